@@ -1,11 +1,15 @@
 //! Everything that is counted and measured in this process, as Prometheus reads it.
 
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
 /// There is one recorder in a process, whoever put it there first.
 static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+
+/// How often samples are folded into their summaries.
+const UPKEEP: Duration = Duration::from_secs(1);
 
 /// Counts from now on. Does nothing if the process counts already.
 pub fn start() {
@@ -14,8 +18,18 @@ pub fn start() {
 
 /// What was counted since [`start`]; nothing if somebody else counts.
 pub fn text() -> Option<String> {
-    let recorder = RECORDER.get()?.as_ref()?;
-    // Whatever nobody asks for would be kept one by one.
-    recorder.run_upkeep();
-    Some(recorder.render())
+    Some(recorder()?.render())
+}
+
+/// Folds samples for as long as it is polled. The recorder keeps one for each request until then, so a node that
+/// nobody scrapes would grow without a bound.
+pub(super) async fn upkeep() {
+    while let Some(recorder) = recorder() {
+        tokio::time::sleep(UPKEEP).await;
+        recorder.run_upkeep();
+    }
+}
+
+fn recorder() -> Option<&'static PrometheusHandle> {
+    RECORDER.get()?.as_ref()
 }

@@ -140,6 +140,8 @@ fn serve<N: Runs>(args: NodeArgs) -> Result<(), ProcessError> {
         .enable_all()
         .build()
         .map_err(ProcessError::System)?;
+    // It ends with the runtime.
+    drop(runtime.spawn(metrics::upkeep()));
     let result = runtime.block_on(until_stopped::<N>(config, args.until_stdin_ends));
     runtime.shutdown_timeout(REST);
     result
