@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use openraft::EntryPayload;
 use redb::{Database, ReadOnlyTable, ReadableDatabase as _};
 
@@ -30,15 +29,18 @@ impl Applier {
         }
     }
 
+    /// Applies entries, and returns their answers if one `is_awaited`. Otherwise, as on a follower, the database is
+    /// not read to learn which keys existed.
     pub(super) fn apply(
         &mut self,
         group: &Arc<Group>,
         entries: &[Entry],
+        is_awaited: bool,
     ) -> Result<Vec<Applied>, StoreError> {
         let id = group.id;
         let mut state = group.state();
         let row = |key: &[u8]| data_key(id, state.generation, key);
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut answers = Vec::with_capacity(if is_awaited { entries.len() } else { 0 });
         let (mut membership, mut new_cluster) = (None, false);
         for entry in entries {
             let index = entry.log_id.index;
@@ -55,10 +57,10 @@ impl Applier {
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(Command::Put { key, value }) => {
-                    answer.existed = self.put(&row(key), Some(value))?;
+                    answer.existed = self.put(&row(key), Some(value), is_awaited)?;
                 }
                 EntryPayload::Normal(Command::Delete { key }) => {
-                    answer.existed = self.put(&row(key), None)?;
+                    answer.existed = self.put(&row(key), None, is_awaited)?;
                 }
                 EntryPayload::Normal(Command::Meta(command)) => {
                     answer = Applied::of_meta(group.cluster.apply(command));
@@ -70,24 +72,31 @@ impl Applier {
             }
             state.digest = digest::chain(id, &state.digest, entry)?;
             state.applied = Some(entry.log_id);
-            answers.push(answer);
+            answers.extend(is_awaited.then_some(answer));
         }
         if new_cluster {
             let cluster = encode(id, "cluster", &*group.cluster.state())?;
-            self.put(&row(CLUSTER), Some(&cluster))?;
+            self.memtables.put(&row(CLUSTER), Some(&cluster));
         }
         group.publish_applied(state, membership);
         self.memtables.note(group);
         Ok(answers)
     }
 
-    /// Returns whether the row had a value before.
-    fn put(&mut self, row: &[u8], value: Option<&[u8]>) -> Result<bool, StoreError> {
-        // A copy: the bytes may be a small part of what a client has sent, which would stay with them.
-        let value = value.map(Bytes::copy_from_slice);
-        if let Some(existed) = self.memtables.put(row, value) {
-            return Ok(existed);
+    /// Returns whether the row had a value before, if that `is_awaited`.
+    fn put(
+        &mut self,
+        row: &[u8],
+        value: Option<&[u8]>,
+        is_awaited: bool,
+    ) -> Result<bool, StoreError> {
+        match self.memtables.put(row, value) {
+            Some(existed) => Ok(existed),
+            None => Ok(is_awaited && self.is_stored(row)?),
         }
+    }
+
+    fn is_stored(&mut self, row: &[u8]) -> Result<bool, StoreError> {
         let stored = match &self.stored {
             Some(stored) => stored,
             None => self.stored.insert(open(&self.db)?),

@@ -293,7 +293,7 @@ mod tests {
         let mut commits = commits(folder, true);
         let group = Arc::new(Group::load(&commits.db, 1, None).unwrap().0);
         let (mut held, mut seed) = (BTreeSet::new(), 4_711);
-        for index in 1..=2_000 {
+        for index in 1..=3_000 {
             let key = format!("key-{}", dice(&mut seed, 12));
             let (command, existed) = match dice(&mut seed, 3) {
                 0 => (Command::delete(key.clone()), held.remove(&key)),
@@ -303,8 +303,11 @@ mod tests {
                 log_id: log_id::<TypeConfig>(1, 1, index),
                 payload: EntryPayload::Normal(command),
             };
-            let answers = commits.applier.apply(&group, &[entry]).unwrap();
-            assert_eq!(answers, [Applied::new(existed)], "entry {index}");
+            // Leadership moves: what was applied for nobody counts for the next answer.
+            let is_awaited = index <= 2_000 || dice(&mut seed, 2) == 0;
+            let answers = commits.applier.apply(&group, &[entry], is_awaited);
+            let expected = is_awaited.then(|| Applied::new(existed));
+            assert_eq!(answers.unwrap(), expected.as_slice(), "entry {index}");
             match dice(&mut seed, 10) {
                 0 => commits.write_behind(Vec::new()).unwrap(),
                 1 => commits.write(&mut [], Durability::None).unwrap(),

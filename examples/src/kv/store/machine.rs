@@ -47,10 +47,12 @@ impl GroupMachine {
         // Before they are: otherwise a snapshot that has them could be taken for one that lacks them. The next
         // would be no newer then, and whoever waits for it would wait for ever.
         self.group.growth.applied(entries.len(), piece.bytes);
+        let is_awaited = piece.responders.iter().any(Option::is_some);
         let answers = self
             .store
             .call(&self.group, piece.bytes, |done| Operation::Apply {
                 entries,
+                is_awaited,
                 answers: Vec::new(),
                 done,
             })

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::group::Group;
 use super::limits::MEMTABLE_GROWTH;
@@ -19,8 +19,11 @@ const ROW_BYTES: usize = 96;
 /// What changing a row costs beside its value: the page that it lies in.
 const PAGE_BYTES: usize = 4096;
 
+/// Keys and values are copied into blocks of this size. Freeing them one by one would hold the writer up.
+const BLOCK_BYTES: usize = 64 * 1024;
+
 /// `None` for a row that is to be removed.
-type Rows = HashMap<Vec<u8>, Option<Bytes>>;
+type Rows = HashMap<Bytes, Option<Bytes>>;
 
 /// A table that does not change any more.
 #[derive(Debug, Default)]
@@ -68,6 +71,8 @@ impl Frozen {
 #[derive(Debug, Default)]
 struct Tables {
     rows: Rows,
+    /// What is left of the newest block.
+    block: BytesMut,
     groups: BTreeMap<u64, Arc<Group>>,
     /// Of all that was put, also under the same key: as much is applied again after a crash.
     bytes: usize,
@@ -77,6 +82,19 @@ struct Tables {
 }
 
 impl Tables {
+    /// A copy: the bytes may be a small part of what a client has sent, which would stay with them.
+    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        // Large ones would leave much of each block unused.
+        if bytes.len() > BLOCK_BYTES / 16 {
+            return Bytes::copy_from_slice(bytes);
+        }
+        if self.block.capacity() < bytes.len() {
+            self.block = BytesMut::with_capacity(BLOCK_BYTES);
+        }
+        self.block.extend_from_slice(bytes);
+        self.block.split().freeze()
+    }
+
     /// Rows lie anywhere among those of the database, and nearly as many pages are written for few as for many. So
     /// they may wait for more, while they are no fourth of what is there.
     fn is_full(&self, limit: usize) -> bool {
@@ -105,17 +123,15 @@ impl MemTables {
     }
 
     /// Sets or removes a row. Returns whether it had a value before, if that is known here.
-    pub(super) fn put(&self, row: &[u8], value: Option<Bytes>) -> Option<bool> {
+    pub(super) fn put(&self, row: &[u8], value: Option<&[u8]>) -> Option<bool> {
         let mut tables = lock(&self.tables);
-        let bytes = row.len() + value.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
+        let bytes = row.len() + value.map_or(0, <[u8]>::len) + ROW_BYTES;
         tables.bytes = tables.bytes.saturating_add(bytes);
-        if let Some(old) = tables.rows.get_mut(row) {
-            return Some(std::mem::replace(old, value).is_some());
+        let (key, value) = (tables.copy(row), value.map(|value| tables.copy(value)));
+        match tables.rows.insert(key, value) {
+            Some(old) => Some(old.is_some()),
+            None => tables.frozen.as_ref()?.rows.get(row).map(Option::is_some),
         }
-        let frozen = tables.frozen.as_ref().and_then(|it| it.rows.get(row));
-        let existed = frozen.map(Option::is_some);
-        tables.rows.insert(row.to_vec(), value);
-        existed
     }
 
     /// The state machine of `group` has gone on.
@@ -188,16 +204,16 @@ mod tests {
         let tables = MemTables::new(0);
         let value = |text: &'static str| Some(Bytes::from(text));
         assert_eq!(
-            (tables.put(b"a", value("1")), tables.get(b"b")),
+            (tables.put(b"a", Some(b"1")), tables.get(b"b")),
             (None, None)
         );
-        assert_eq!(tables.put(b"a", value("2")), Some(true));
+        assert_eq!(tables.put(b"a", Some(b"2")), Some(true));
         let frozen = tables.freeze();
         assert_eq!(frozen.rows.len(), 1);
         assert_eq!(tables.get(b"a"), Some(value("2")));
 
         assert_eq!(tables.put(b"a", None), Some(true));
-        assert_eq!(tables.put(b"a", value("3")), Some(false));
+        assert_eq!(tables.put(b"a", Some(b"3")), Some(false));
         assert_eq!(tables.put(b"a", None), Some(true));
         assert_eq!(tables.get(b"a"), Some(None), "the newer one counts");
         assert!(Arc::ptr_eq(&tables.freeze(), &frozen), "it is not written");
@@ -209,12 +225,25 @@ mod tests {
     }
 
     #[test]
+    fn values_are_whole_across_blocks_and_beside_them() {
+        let tables = MemTables::new(0);
+        let sizes = [0, 100, BLOCK_BYTES / 16, BLOCK_BYTES / 16 + 1];
+        let value = |row: u8| vec![row; sizes[usize::from(row) % sizes.len()]];
+        for row in 0..=u8::MAX {
+            tables.put(&[row], Some(&value(row)));
+        }
+        for row in 0..=u8::MAX {
+            assert_eq!(tables.get(&[row]), Some(Some(value(row).into())), "{row}");
+        }
+    }
+
+    #[test]
     fn more_rows_are_gathered_for_a_large_database() {
         let tables = MemTables::new(4_000);
         tables.are_stored(1_000);
         let mut put = 0_u64;
         while !tables.is_full() {
-            tables.put(&put.to_be_bytes(), Some(Bytes::from(vec![0; 1_000])));
+            tables.put(&put.to_be_bytes(), Some(&[0; 1_000]));
             put += 1;
         }
         assert_eq!(put, 15, "four times the limit");
@@ -222,10 +251,10 @@ mod tests {
         tables.are_stored(20);
         for row in 0..4_u64 {
             assert!(!tables.is_full());
-            tables.put(&row.to_be_bytes(), Some(Bytes::from(vec![0; 1_000])));
+            tables.put(&row.to_be_bytes(), Some(&[0; 1_000]));
         }
         assert!(!tables.is_full(), "no fourth of the rows");
-        tables.put(b"one more", Some(Bytes::new()));
+        tables.put(b"one more", Some(b""));
         assert!(tables.is_full());
     }
 
@@ -236,10 +265,10 @@ mod tests {
         tables.written();
         for key in 0..=u8::MAX {
             let row = data_key(1, 1, &[key.reverse_bits()]);
-            tables.put(&row, (key > 9).then(Bytes::new));
+            tables.put(&row, (key > 9).then_some(b""));
         }
         let cluster = data_key(1, 1, CLUSTER);
-        tables.put(&cluster, Some(Bytes::new()));
+        tables.put(&cluster, Some(b""));
         let frozen = tables.freeze();
         let parts = frozen.parts(10 * PAGE_BYTES);
         assert!(parts.iter().all(|part| part.len() <= 10), "{parts:?}");
@@ -258,12 +287,12 @@ mod tests {
     #[test]
     fn rows_of_one_key_fill_it_too() {
         let tables = MemTables::new(4_000);
-        let value = Bytes::from(vec![0; 1_000]);
+        let value = [0; 1_000];
         for _ in 0..3 {
-            tables.put(b"a", Some(value.clone()));
+            tables.put(b"a", Some(&value));
             assert!(!tables.is_full());
         }
-        tables.put(b"a", Some(value));
+        tables.put(b"a", Some(&value));
         assert!(tables.is_full());
         tables.freeze();
         assert!(!tables.is_full());

@@ -56,6 +56,8 @@ pub(super) enum Operation {
     /// Applies entries; visible, not durable.
     Apply {
         entries: Vec<Entry>,
+        /// Whether a client waits for one of them; otherwise there are no answers.
+        is_awaited: bool,
         answers: Vec<Applied>,
         done: Done<Vec<Applied>>,
     },

@@ -126,11 +126,17 @@ impl Writer {
         let mut applied = Ok(());
         for queued in &mut work {
             if let Operation::Apply {
-                entries, answers, ..
+                entries,
+                is_awaited,
+                answers,
+                ..
             } = &mut queued.operation
                 && applied.is_ok()
             {
-                let done = self.commits.applier.apply(&queued.group, entries);
+                let done = self
+                    .commits
+                    .applier
+                    .apply(&queued.group, entries, *is_awaited);
                 applied = done.map(|done| *answers = done);
             }
         }
