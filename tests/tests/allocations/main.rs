@@ -83,3 +83,13 @@ fn a_small_call_that_is_alone_allocates_no_more_than_was_counted() {
     let each = allocations(1, 1_000);
     assert!(each <= ALONE_MAX, "{each} allocations per call");
 }
+
+/// Each caller that wraps a call copies its future. With room for every wait it has over 1,600 bytes, and the copies
+/// take a tenth of the processor time.
+#[tokio::test(start_paused = true)]
+async fn the_future_of_a_call_is_small() {
+    let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
+    let (peer, request) = (cluster.node(1).peer(2), Request::new(ECHO, 0, REQUEST));
+    let bytes = size_of_val(&peer.call(CallLane::Call, request, Instant::now() + LIMIT));
+    assert!(bytes <= 768, "{bytes} bytes");
+}

@@ -63,7 +63,8 @@ impl Peer {
         let started = Instant::now();
         let in_flight = match self.begin_at_once() {
             Some(in_flight) => in_flight,
-            None => self.begin(group, deadline).await?,
+            // Boxed, because every call would have its size, and is moved by each caller that wraps it.
+            None => Box::pin(self.begin(group, deadline)).await?,
         };
         let link = &in_flight.0;
         let answer = match lane {

@@ -38,6 +38,7 @@ impl Request {
     }
 
     /// The frame that carries it on a lane.
+    #[inline]
     pub(crate) fn into_frame(self, lane: Lane, id: u64) -> Frame {
         let frame = Frame::new(FrameKind::Call, lane, self.method, id, self.body);
         let mut frame = frame.for_group(self.group);

@@ -42,6 +42,7 @@ pub(crate) fn deadline_passed() -> Refusal {
 }
 
 /// An answer to the call behind `header`, as a frame.
+#[inline]
 pub(crate) fn answer_frame(header: &FrameHeader, answer: Result<Bytes, Refusal>) -> Frame {
     let (kind, method, body) = match answer {
         Ok(body) => (FrameKind::Reply, header.method, body),
@@ -57,6 +58,7 @@ pub(crate) fn answers_call(frame: &Frame) -> bool {
 }
 
 /// What a frame answers.
+#[inline]
 pub(crate) fn answer_in(frame: Frame) -> Result<Bytes, Refusal> {
     match frame.header.kind {
         FrameKind::Refusal => Err(Refusal::from_wire(frame.header.method, &frame.body)),

@@ -3,6 +3,7 @@
 use std::task::Waker;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::time::Instant;
 
 use crate::frame::Frame;
@@ -14,15 +15,17 @@ use crate::link::io::pending_calls::{NoPlace, Outcome, outcome_of};
 use crate::link::io::send_queue::SendQueue;
 
 /// Queues a call and waits for its answer, to its deadline. If it is dropped, `cancels` gets a `Cancel` for the peer.
-pub(crate) async fn queued_call(
-    link: &Connection,
-    queue: &CallQueue,
+///
+/// No `async fn`, whose future would have room for the frame three times.
+pub(crate) fn queued_call<'a>(
+    link: &'a Connection,
+    queue: &'a CallQueue,
     mut frame: Frame,
     deadline: Instant,
-    cancels: Option<&SendQueue>,
-) -> Result<Bytes, Failure> {
+    cancels: Option<&'a SendQueue>,
+) -> impl Future<Output = Result<Bytes, Failure>> {
     let lane = frame.header.lane;
-    let begin = |waker: &Waker| {
+    let begin = move |waker: &Waker| {
         let begun = queue.pending.begin(waker, deadline, cancels);
         let pending_call = begun.map_err(|none| match none {
             NoPlace::Full => link.lane_full(lane, CALLS_WAITING_MAX, "calls"),
@@ -33,9 +36,9 @@ pub(crate) async fn queued_call(
         queued.map_err(|full| link.lane_full(lane, full.limit, full.unit))?;
         Ok(pending_call)
     };
-    match outcome_of(begin).await? {
+    outcome_of(begin).map(|outcome| match outcome? {
         Outcome::Answered(answer) => answer.map_err(Failure::Refused),
         Outcome::Late => Err(Failure::Timeout),
         Outcome::Cut(reason) => Err(link.cut(&reason)),
-    }
+    })
 }

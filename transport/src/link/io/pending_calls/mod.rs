@@ -289,11 +289,11 @@ pub(crate) struct PendingCall<'a> {
 /// the table is not locked for a look that would find nothing.
 ///
 /// Cancel safe: dropping this gives the call up as dropping its ticket does.
-pub(crate) async fn outcome_of<'a, E>(
+pub(crate) fn outcome_of<'a, E>(
     begin: impl FnOnce(&Waker) -> Result<PendingCall<'a>, E>,
-) -> Result<Outcome, E> {
+) -> impl Future<Output = Result<Outcome, E>> {
     let (mut begin, mut pending_call) = (Some(begin), None);
-    poll_fn(|context| match (begin.take(), &mut pending_call) {
+    poll_fn(move |context| match (begin.take(), &mut pending_call) {
         (Some(begin), pending_call) => match begin(context.waker()) {
             Ok(begun) => {
                 *pending_call = Some(begun);
@@ -304,7 +304,6 @@ pub(crate) async fn outcome_of<'a, E>(
         (None, Some(pending_call)) => pending_call.poll(context).map(Ok),
         (None, None) => Poll::Pending,
     })
-    .await
 }
 
 impl PendingCall<'_> {

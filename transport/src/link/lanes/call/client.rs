@@ -45,27 +45,32 @@ pub(crate) async fn call(
         let unit = "calls of one group";
         return Err(link.lane_full(Lane::Call, GROUP_CALLS_MAX, unit));
     };
+    // What few calls wait for is boxed, or every small one would have its size.
+    if size > CALL_SHARED_BYTES_MAX {
+        return Box::pin(large_call(link, request, deadline)).await;
+    }
+    let _share = match link.call_budget.try_borrow(size) {
+        Some(share) => share,
+        None => Box::pin(wait_for(link, &link.call_budget, size, deadline)).await?,
+    };
+    let (frame, shared) = (request.into_frame(Lane::Call, 0), &link.calls.shared);
+    queued_call(link, shared, frame, deadline, Some(&shared.send_queue)).await
+}
+
+/// A call that is too large for the shared stream.
+async fn large_call(
+    link: &Connection,
+    request: Request,
+    deadline: Instant,
+) -> Result<Bytes, Failure> {
+    let bytes = request.body.len().min(LARGE_CALLS_BYTES_MAX);
     // Large ones wait for each other here, and not in the lane's queue: there small ones would wait behind
     // them for a group that does not answer.
-    let _large = if size > CALL_SHARED_BYTES_MAX {
-        Some(wait_for(link, &link.calls.large_budget, size, deadline).await?)
-    } else {
-        None
-    };
-    let bytes = size.min(LARGE_CALLS_BYTES_MAX);
-    // As a rule there is nothing to wait for, and then neither a future nor a timer is made.
-    let _share = match link.call_budget.try_borrow(bytes) {
-        Some(share) => share,
-        None => wait_for(link, &link.call_budget, bytes, deadline).await?,
-    };
+    let _large = wait_for(link, &link.calls.large_budget, bytes, deadline).await?;
+    let _share = wait_for(link, &link.call_budget, bytes, deadline).await?;
     let frame = request.into_frame(Lane::Call, 0);
-    if size <= CALL_SHARED_BYTES_MAX {
-        let shared = &link.calls.shared;
-        queued_call(link, shared, frame, deadline, Some(&shared.send_queue)).await
-    } else {
-        let exchange = timeout_at(deadline, exchange(link, frame, deadline));
-        exchange.await.unwrap_or(Err(Failure::Timeout))
-    }
+    let exchange = timeout_at(deadline, exchange(link, frame, deadline));
+    exchange.await.unwrap_or(Err(Failure::Timeout))
 }
 
 /// Bytes of a budget, waited for until the deadline.
