@@ -142,6 +142,8 @@ mod renamed;
 mod roster;
 pub mod service;
 mod socket;
+#[doc(hidden)]
+pub mod task;
 
 pub use address::{InvalidAddress, PeerAddress, Resolver, SystemResolver};
 pub use admission::AuthenticatedNode;

@@ -1,5 +1,6 @@
 //! The shell around a route: asks this node or another one, waits, and gives up at the deadline.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -133,13 +134,14 @@ impl GroupClient {
         let may_leave = matches!(question.method, method::PROPOSE | method::READ_POINT)
             && (peer.is_some() || question.repeatable);
         let before = peer.and_then(links_without_one);
-        let answered = async {
+        // Pinned here, or `select!` would copy it twice.
+        let answered = pin!(async {
             match (&question.here, peer) {
                 (Some(here), None) => here.ask().await,
                 // Boxed, because every proposal would have its size.
                 _ => Box::pin(self.ask_in_bytes(question, peer)).await,
             }
-        };
+        });
         let replaced = async {
             let now = self.another_leads(node, leader).await;
             if !question.repeatable {

@@ -44,6 +44,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         Some(self.ids.raft(node))
     }
 
+    /// The voters beside this node.
+    pub(super) fn other_voters(&self) -> impl Iterator<Item = u64> {
+        let voters = self.voter_ids().map(|node| self.ids.number(&node));
+        voters.filter(|&node| node != self.origin.me())
+    }
+
     /// Who leads, as openraft names it.
     pub(crate) fn named_leader(&self) -> Option<u64> {
         let metrics = self.server_now.borrow_watched();
@@ -104,8 +110,7 @@ where
     }
 
     fn others(&self) -> Vec<u64> {
-        let members = self.voter_ids().map(|node| self.ids.number(&node));
-        members.filter(|&node| node != self.origin.me()).collect()
+        self.other_voters().collect()
     }
 
     fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()> {

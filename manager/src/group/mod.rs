@@ -219,6 +219,9 @@ where
     /// followed at once, and elections are waited out, up to the deadline. A command whose fate is
     /// unknown is not sent again, unless it is [`RequestOptions::idempotent`].
     ///
+    /// Proposals that come while two batches are under way make the next one. They wait for it for
+    /// 1 ms at most, or 25 ms where every voter is within a round trip of 1 ms.
+    ///
     /// # Errors
     ///
     /// [`RequestError`]; [`RequestError::Unknown`] is the only one after which the command may have

@@ -1,5 +1,8 @@
 //! Proposals on their way to the group's Raft. Those that come while others are under way go together, so that one
 //! append and one round trip serve all of them.
+//!
+//! Clients that were answered together ask again together, and are kept so: an append costs as much as dozens of
+//! entries, and a batch that was split once would stay split.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,6 +14,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::WriteResult;
 use openraft::storage::RaftStateMachine;
+use quicraft_transport::NodeId;
+use quicraft_transport::task::yield_once;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
@@ -26,6 +31,16 @@ const UNDER_WAY_MAX: usize = 2;
 
 /// The longest that a proposal waits for others: a follower far away costs it no second round trip.
 const WAIT_MAX: Duration = Duration::from_millis(1);
+
+/// The same where all voters are near, so that a batch takes its time for processors and disks, and a third one would
+/// only queue there. It keeps proposals from staying here when a group commits nothing.
+const NEAR_WAIT_MAX: Duration = Duration::from_millis(25);
+
+/// The shortest round trip to a voter that is near: a second one costs no more than [`WAIT_MAX`].
+const NEAR: Duration = WAIT_MAX;
+
+/// How often tasks that are ready may run before a batch is taken, as long as they add to it.
+const YIELDS_MAX: usize = 4;
 
 /// Bytes of commands that go together, if there is more than one. It bounds the append behind which a vote waits.
 const BATCH_BYTES: usize = 1 << 20;
@@ -43,6 +58,8 @@ struct Queue<C: RaftTypeConfig> {
     waiting: Vec<Waiting<C>>,
     /// Whether a task takes what waits.
     is_served: bool,
+    /// Whether the last batch had several proposals, so that the next one is unlikely to stay alone.
+    is_busy: bool,
 }
 
 /// The proposals of a group on this node. See the module.
@@ -58,14 +75,34 @@ impl<C: RaftTypeConfig> Writes<C> {
             queue: Mutex::new(Queue {
                 waiting: Vec::new(),
                 is_served: false,
+                is_busy: false,
             }),
         }
     }
 
-    /// A turn for one proposal alone, if there is one and nobody waits for it.
+    /// A turn for one proposal alone, if there is one and no others wait for it or are expected.
     fn turn(&self) -> Option<OwnedSemaphorePermit> {
         let turn = || Arc::clone(&self.turns).try_acquire_owned().ok();
-        (!lock(&self.queue).is_served).then(turn)?
+        let queue = lock(&self.queue);
+        (!queue.is_served && !queue.is_busy).then(turn)?
+    }
+
+    /// A turn for a batch; none when the time is up.
+    async fn turn_within(&self, limit: Duration) -> Option<OwnedSemaphorePermit> {
+        let turn = Arc::clone(&self.turns).acquire_owned();
+        timeout(limit, turn).await.ok()?.ok()
+    }
+
+    /// Lets those join that are about to propose.
+    async fn gather(&self) {
+        let waiting = || lock(&self.queue).waiting.len();
+        for _ in 0..YIELDS_MAX {
+            let before = waiting();
+            yield_once().await;
+            if waiting() == before {
+                return;
+            }
+        }
     }
 
     /// The next batch; without one, the next proposal that has to wait is served by another task.
@@ -73,6 +110,9 @@ impl<C: RaftTypeConfig> Writes<C> {
         let mut queue = lock(&self.queue);
         let count = that_fit(queue.waiting.iter().map(|it| it.bytes), BATCH_BYTES);
         queue.is_served = count > 0;
+        if count > 0 {
+            queue.is_busy = count > 1;
+        }
         queue.waiting.drain(..count).collect()
     }
 }
@@ -117,9 +157,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Proposes what waits, until nothing does.
     async fn serve_waiting(self: Arc<Self>) {
         loop {
-            let turn = Arc::clone(&self.writes.turns).acquire_owned();
             // Whoever waits is served when the time is up.
-            let turn = timeout(WAIT_MAX, turn).await;
+            let mut turn = self.writes.turn_within(WAIT_MAX).await;
+            if turn.is_none() && self.are_voters_near() {
+                turn = self.writes.turn_within(NEAR_WAIT_MAX - WAIT_MAX).await;
+            }
+            self.writes.gather().await;
             let batch = self.writes.take();
             if batch.is_empty() {
                 return;
@@ -136,6 +179,17 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 drop(self.origin.handle.runtime().spawn(answered));
             }
         }
+    }
+
+    /// Whether no voter is far. One without a link takes no part in a commit.
+    fn are_voters_near(&self) -> bool {
+        let handle = &self.origin.handle;
+        let voters = self.other_voters().flat_map(NodeId::new);
+        // The shortest round trip stays when a route becomes longer, so the present one counts too.
+        voters.map(|node| handle.peer(node)).all(|peer| {
+            peer.min_rtt().is_none_or(|min| min <= NEAR)
+                && peer.rtt().is_none_or(|now| now <= NEAR_WAIT_MAX)
+        })
     }
 
     /// Tells everybody what has become of a batch; its results come in its order.

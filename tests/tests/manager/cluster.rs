@@ -82,7 +82,12 @@ impl Managed {
 
     /// The same with so many nodes.
     pub(crate) async fn start_of(nodes: u64, on: &[u64], config: RaftManagerConfig) -> Self {
-        let cluster = SimCluster::start_unlinked(SimSpec::new(nodes, 0, ROUND_TRIP)).await;
+        Self::start_in(SimSpec::new(nodes, 0, ROUND_TRIP), on, config).await
+    }
+
+    /// The same in any cluster.
+    pub(crate) async fn start_in(spec: SimSpec, on: &[u64], config: RaftManagerConfig) -> Self {
+        let cluster = SimCluster::start_unlinked(spec).await;
         let mut managers = BTreeMap::new();
         let mut members = BTreeMap::new();
         for node in cluster.nodes() {

@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quicraft_manager::{RaftManagerConfig, RequestOptions};
 use quicraft_tests::raft::Command;
-use quicraft_tests::sim::{LIMIT, MS};
+use quicraft_tests::sim::{LIMIT, MS, SimSpec};
 use quicraft_tests::switch::Conditions;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::cluster::Managed;
@@ -72,4 +73,54 @@ async fn proposals_that_meet_share_appends() {
     managed.members[&leader].log.set_stall(5 * MS);
     let took = propose_at_once(&managed, leader, "together").await;
     assert!(took < 150 * MS, "{took:?}");
+}
+
+/// Voters so far from each other whose disks take so long, and their leader.
+async fn with_disks(round_trip: Duration, flush: Duration) -> (Managed, u64) {
+    let spec = SimSpec::new(3, 0, round_trip);
+    let managed = Managed::start_in(spec, &[1, 2, 3], RaftManagerConfig::default()).await;
+    let leader = managed.led().await;
+    // Both followers replicate after it.
+    spread(&managed, leader, 1).await;
+    for member in managed.members.values() {
+        member.log.set_flush_delay(flush);
+    }
+    (managed, leader)
+}
+
+/// The time from the first answer to the last, of so many clients that propose at once.
+async fn spread(managed: &Managed, leader: u64, clients: usize) -> Duration {
+    let proposing = (0..clients).map(|_| {
+        let group = managed.group(leader).clone();
+        async move {
+            let options = RequestOptions::until(Instant::now() + LIMIT);
+            let proposed = group.propose(Command::new("x"), options).await;
+            proposed.expect("proposed");
+            Instant::now()
+        }
+    });
+    let mut answered = JoinSet::from_iter(proposing).join_all().await;
+    answered.sort_unstable();
+    answered[clients - 1] - answered[0]
+}
+
+/// Two are under way. The third waits for one of them where voters are near, up to its limit, and hardly where they are far.
+#[tokio::test(start_paused = true)]
+async fn a_third_batch_waits_only_where_voters_are_near() {
+    for (round_trip, flush, waits) in [(0, 10, 10), (0, 100, 25), (10, 100, 1)] {
+        let (managed, leader) = with_disks(round_trip * MS, flush * MS).await;
+        let waited = spread(&managed, leader, 3).await;
+        assert!(
+            waited.abs_diff(waits * MS) <= 2 * MS,
+            "{waited:?} with a round trip of {round_trip} ms and a flush of {flush}"
+        );
+    }
+}
+
+/// The first two of a crowd go ahead, because nothing tells of the others. When it asks again, it stays together.
+#[tokio::test(start_paused = true)]
+async fn clients_that_ask_again_are_not_split() {
+    let (managed, leader) = with_disks(Duration::ZERO, 10 * MS).await;
+    assert!(spread(&managed, leader, 16).await >= 10 * MS);
+    assert_eq!(spread(&managed, leader, 16).await, Duration::ZERO);
 }

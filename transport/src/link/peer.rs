@@ -199,6 +199,11 @@ impl Peer {
         self.state.usable().map(|link| link.quic.rtt())
     }
 
+    /// The shortest round trip that the link has had on its path, if there is one: the distance, whatever the load.
+    pub fn min_rtt(&self) -> Option<Duration> {
+        self.state.usable().map(|link| link.quic.min_rtt())
+    }
+
     /// Bytes of the largest body that both ends take in one frame. Without a link: that this end takes.
     pub fn frame_bytes_max(&self) -> usize {
         let own = self.local.config.frame_bytes_max;

@@ -18,6 +18,7 @@ use crate::link::io::budget::BudgetShare;
 use crate::link::io::stream::write_frames;
 use crate::link::lock::lock;
 use crate::link::stats::Counters;
+use crate::task::yield_once;
 
 /// Frames for which a queue keeps its memory while it is empty.
 const KEPT_FRAMES: usize = 1_024;
@@ -221,29 +222,6 @@ fn wake_writer(mut queue: MutexGuard<'_, Queue>) {
     if let Some(writer) = writer {
         writer.wake();
     }
-}
-
-/// Lets those run that are ready, each of them once.
-///
-/// tokio's `yield_now` lets more than them run: it waits until a worker has nothing left to run, or has
-/// polled 61 tasks. The tasks of a bulk transfer are ready again as soon as they were polled: beside
-/// one a heartbeat waited 1.1 ms in the mean and its answer 1.4, 0.2 each with this.
-///
-/// # Cancel safety
-///
-/// Cancel safe: it holds nothing.
-async fn yield_once() {
-    let mut over = false;
-    poll_fn(|context| {
-        if over {
-            return Poll::Ready(());
-        }
-        over = true;
-        // Whoever is woken while it runs goes behind those that are ready.
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 /// For the guard of instruction counts: what [`SendQueue::write`] does to frames before the stream.
