@@ -9,7 +9,7 @@ use quicraft_transport::link::{CallLane, Peer, Request};
 use quicraft_transport::openraft_010::ValueForm;
 use quicraft_transport::{CallError, NodeId, RefusalCode, chance};
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::route::{Route, Step};
 use super::{Answer, GroupClient, MemberError, method};
@@ -50,8 +50,12 @@ pub(super) struct Question<'b, H> {
     pub(super) body: &'b (dyn Fn(ValueForm) -> Result<Bytes, MemberError> + Send + Sync),
 }
 
-/// How long a leader that was replaced may take to say what has become of a command, beside three round trips.
-const LAST_WORD: Duration = Duration::from_millis(50);
+/// How long a leader that was replaced may take to show that it is there, beside three round trips.
+const SIGN_OF_LIFE: Duration = Duration::from_millis(50);
+
+/// How much longer one that is there may take to say what has become of a command. It learns that from the first
+/// commit of its successor, which waits for disks.
+const LAST_WORD: Duration = Duration::from_secs(1);
 
 impl GroupClient {
     /// The node that answered, and its answer.
@@ -144,9 +148,8 @@ impl GroupClient {
         });
         let replaced = async {
             let now = self.another_leads(node, leader).await;
-            if !question.repeatable {
-                let round_trip = peer.and_then(Peer::rtt).unwrap_or_default();
-                sleep(LAST_WORD + 3 * round_trip).await;
+            if let Some(peer) = peer.filter(|_| !question.repeatable) {
+                Box::pin(self.last_word(peer)).await;
             }
             now
         };
@@ -166,6 +169,17 @@ impl GroupClient {
                     Err(MemberError::Unknown(text))
                 }
             }
+        }
+    }
+
+    /// Leaves a leader that was replaced the time to answer: a moment, and more if it is still there.
+    async fn last_word(&self, peer: &Peer) {
+        let until = Instant::now() + SIGN_OF_LIFE + 3 * peer.rtt().unwrap_or_default();
+        // Every release answers this at once, or refuses it.
+        let probe = Request::new(self.origin.id, method::PROGRESS, Bytes::new());
+        match peer.call(CallLane::Call, probe, until).await {
+            Ok(_) | Err(CallError::Refused { .. }) => sleep_until(until + LAST_WORD).await,
+            Err(_) => sleep_until(until).await,
         }
     }
 

@@ -15,7 +15,8 @@ use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Raft, RaftTypeConfig, ServerState};
 use quicraft_transport::openraft_010::NodeIds;
 use quicraft_transport::{NodeId, Refusal};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::TaskTracker;
 
 use super::returning::Returned;
 use super::writes::Writes;
@@ -35,6 +36,8 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     /// Set if this node was in the group before, until the next start.
     pub(crate) returned: Option<Arc<Returned<C>>>,
     pub(super) writes: Writes<C>,
+    /// Proposals of peers that are not answered yet.
+    pub(super) forwarded: TaskTracker,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
@@ -73,6 +76,18 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 // The Raft has stopped, which the next attempt finds.
                 std::future::pending::<()>().await;
             }
+        }
+    }
+
+    /// Waits, if another node leads now, until the proposals that peers have left here are answered: nobody else can
+    /// tell them their fate. While this node leads, new ones would keep coming.
+    pub(super) async fn settle_forwarded(&self, deadline: Instant) {
+        if self
+            .named_leader()
+            .is_some_and(|leader| leader != self.origin.me())
+        {
+            self.forwarded.close();
+            drop(timeout_at(deadline, self.forwarded.wait()).await);
         }
     }
 

@@ -188,6 +188,7 @@ where
             keep_nodes,
             returned,
             writes: Writes::new(),
+            forwarded: TaskTracker::new(),
         });
         let service = GroupService::new(Arc::clone(&raft), spec.snapshots);
         let registration = handle.register(id, Arc::new(service)).map_err(|source| {

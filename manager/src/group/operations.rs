@@ -70,6 +70,7 @@ pub trait GroupOperations: Any + Send + Sync {
     fn refuse_requests(&self);
     /// Waits until the requests of this node's host are answered, and returns how many are not when
     /// the time is up. To be called after [`GroupOperations::refuse_requests`].
+    /// Where another node leads now, it also waits for the proposals that peers had forwarded to this one.
     ///
     /// # Cancel safety
     ///
@@ -197,7 +198,10 @@ where
     }
 
     fn settle(&self, deadline: Instant) -> BoxFuture<'_, usize> {
-        self.inner.client.origin.settle(deadline).boxed()
+        Box::pin(async move {
+            self.inner.raft.settle_forwarded(deadline).await;
+            self.inner.client.origin.settle(deadline).await
+        })
     }
 
     fn shut_down(&self) -> BoxFuture<'_, Result<(), OperationError>> {

@@ -81,6 +81,7 @@ where
                 let command = decode_value(form, &body).map_err(undecodable)?;
                 let size = body.len();
                 drop(body);
+                let _unanswered = self.forwarded.token();
                 let written = self.propose(command, size).await;
                 Answer::from(written).encode_in(form, answer_bytes_max(config))
             }

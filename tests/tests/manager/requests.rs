@@ -205,6 +205,38 @@ async fn no_request_waits_for_a_leader_that_was_replaced() {
     assert_eq!(link.links, 1, "nobody waited for the link to be lost");
 }
 
+/// A leader hands over and stops while a command waits for slow disks. Only it can say what became of the command,
+/// when its successor has committed; the caller waits for that, and so does the shutdown.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_stops_in_order_answers_what_was_forwarded() {
+    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
+    let (follower, leader) = managed.follower_and_leader().await;
+    let group = managed.group(follower);
+    let before = group.propose(Command::new("a"), until(LIMIT)).await;
+    let index = before.expect("it is led").log_id.index + 1;
+    for node in [1, 2, 3].into_iter().filter(|&node| node != follower) {
+        managed.members[&node].log.set_flush_delay(300 * MS);
+    }
+    let stopping = async {
+        let wait = group.raft().wait(Some(LIMIT));
+        let appended = wait.log_index_at_least(Some(index), "the command").await;
+        appended.expect("it is replicated");
+        let moved = managed
+            .group(leader)
+            .transfer(follower, Instant::now() + LIMIT);
+        moved.await.expect("handed over");
+        assert_eq!(
+            managed.members[&leader].applied().len(),
+            1,
+            "it is not committed"
+        );
+        managed.managers[&leader].shut_down().await;
+    };
+    let (proposed, ()) = tokio::join!(group.propose(Command::new("b"), until(LIMIT)), stopping);
+    let proposed = proposed.expect("its fate is known");
+    assert_eq!((proposed.leader, proposed.log_id.index), (leader, index));
+}
+
 /// The answer is lost. The caller is told so, unless it said that twice is once.
 #[tokio::test(start_paused = true)]
 async fn a_lost_answer_is_unknown_and_never_asked_for_again() {
