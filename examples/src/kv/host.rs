@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use openraft::SnapshotPolicy;
 use quicraft_manager::{
     ClusterError, ClusterSpec, GroupName, InvalidConfig, Meta, NewFamilyError, NewGroup,
-    OperationError, RaftManager, RaftManagerConfig, RemoteGroup, ShardFamily,
+    NodeStanding, OperationError, RaftManager, RaftManagerConfig, RemoteGroup, ShardFamily,
 };
 use quicraft_transport::openraft_010::FileSnapshots;
 use quicraft_transport::{NodeId, TransportHandle};
@@ -206,8 +207,12 @@ impl KvHost {
         self.groups.get(id)
     }
 
-    /// The group with keys of this number for proposals, wherever it is; `None` if the cluster has none.
+    /// The group with keys of this number for proposals, wherever it is; `None` if the cluster has none, or this
+    /// node leaves the cluster: its peers cut and refuse what it forwards, so clients had better ask another at once.
     pub fn group_elsewhere(&self, id: u64) -> Option<RemoteGroup<TypeConfig>> {
+        if self.is_leaving() {
+            return None;
+        }
         let mut known = lock(&self.elsewhere);
         if let Some(group) = known.get(&id) {
             return Some(group.clone());
@@ -231,6 +236,15 @@ impl KvHost {
         };
         let node = voters.iter().max_by_key(|&&node| is_linked(node))?;
         Some(state.nodes.get(node)?.record.data.clone())
+    }
+
+    /// Whether this node is being taken out of the cluster, or is out. One that was away meanwhile hears it from peers.
+    fn is_leaving(&self) -> bool {
+        let standing = self.cluster.state().standing(self.config.node);
+        matches!(
+            standing,
+            Some(NodeStanding::Leaving | NodeStanding::Removed)
+        ) || self.manager.excluded().now_or_never().is_some()
     }
 
     fn name_of(&self, id: u64) -> Option<GroupName> {

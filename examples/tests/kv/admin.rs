@@ -95,6 +95,20 @@ async fn serves_what_it_does_not_have(one: &Front, two: &Front) {
     assert_eq!(deleted["existed"], true, "{deleted}");
 }
 
+/// No peer takes what it forwards, so it does not look for a leader until the client's deadline.
+#[tokio::test]
+async fn a_removed_node_refuses_writes_at_once() {
+    let wires = Wires::new(2);
+    let (one, two) = Front::two(&wires, 3_000, 30_000).await;
+    let removed = one.ask(Method::DELETE, "/admin/nodes/2", "").await;
+    assert_eq!(removed.status(), StatusCode::OK);
+    let refused = two.ask(Method::PUT, "/kv/key", "value").await;
+    assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
+    let error = json(refused).await["error"].to_string();
+    assert!(error.contains("does not run on this node"), "{error}");
+    Front::stop_both(one, two).await;
+}
+
 #[tokio::test]
 async fn a_node_leaves_all_groups_and_comes_back() {
     let wires = Wires::new(2);

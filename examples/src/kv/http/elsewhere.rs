@@ -10,7 +10,7 @@ use super::Front;
 use crate::kv::host::KvHost;
 use crate::kv::types::{Command, TypeConfig};
 
-/// Proposes a command wherever the group is; `None` if this node knows no such group.
+/// Proposes a command wherever the group is; `None` if this node knows no such group, or leaves the cluster.
 pub(super) async fn propose(
     front: &Front,
     group: u64,
