@@ -61,6 +61,14 @@ const FILLED_PART: (u64, u64) = (3, 4);
 /// is carried and the queue still stands, it is looked whether the queue is ours.
 const BEST_PART: (u64, u64) = (9, 10);
 
+/// quinn paces packets at 5/4 of a window in a round trip (RFC 9002, 7.7). A burst that is shorter than the window
+/// meets no other bound, so it would leave faster than a path carries whose window fits. A sender of such bursts has
+/// a window that is so much smaller.
+const PACING_GAIN: (u64, u64) = (5, 4);
+
+/// On a shorter way the queue of such a burst, a fifth of the way at most, is no longer than [`QUEUE_MIN`].
+const BURSTS_WAY_MIN: Duration = Duration::from_millis(10);
+
 /// Whether late acknowledgements are looked into: it may be others who queue, or the path may be one
 /// whose delay varies. To wait for that would make the sender slower, round by round, without end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,6 +104,10 @@ pub(super) struct WindowCap {
     rate: [u64; 2],
     rate_since: Option<Instant>,
     round: Round,
+    /// Whether the round before was [`Round::full`].
+    was_full: bool,
+    /// Whether the sender has lately both paused and had more to send than it might.
+    in_bursts: bool,
     /// The last packet that left.
     sent: u64,
     /// The newest packet of the acknowledgement that is being read: its round trip.
@@ -133,6 +145,8 @@ struct Round {
     count: u32,
     /// Whether the sender had more to send than it might.
     full: bool,
+    /// Whether the sender had nothing to send while half of a long path was empty.
+    idle: bool,
     /// Whether it was the allowance that has held it back, and not another bound.
     held: bool,
     queued: bool,
@@ -152,10 +166,15 @@ impl WindowCap {
         let Some(allowed) = self.allowed else {
             return u64::MAX;
         };
-        match self.look {
-            Look::Draining(bytes) => bytes.min(allowed).max(self.floor),
-            Look::No | Look::Looking => allowed.max(self.floor),
-        }
+        let bytes = match self.look {
+            Look::Draining(bytes) => bytes.min(allowed),
+            _ if self.in_bursts => {
+                let (rate, window) = PACING_GAIN;
+                allowed / rate * window
+            }
+            Look::No | Look::Looking => allowed,
+        };
+        bytes.max(self.floor)
     }
 
     /// Packets up to `packet` have left.
@@ -198,6 +217,10 @@ impl WindowCap {
             }
         }
         self.round.full |= waits;
+        if !waits && self.is_half_empty(in_flight) {
+            self.round.idle = true;
+            self.in_bursts = self.round.full || self.was_full;
+        }
         self.round.held |= limit == Limit::WindowCap;
         if packet >= self.round.end && elapsed >= ROUND_MIN {
             self.note_rate(now, elapsed, self.round.full);
@@ -207,7 +230,15 @@ impl WindowCap {
         }
     }
 
+    /// Whether a long path holds twice as much, although it was not drained.
+    fn is_half_empty(&self, in_flight: u64) -> bool {
+        let is_known = self.allowed.is_some() && self.look == Look::No;
+        is_known && self.way() >= BURSTS_WAY_MIN && in_flight < self.carried(Duration::ZERO) / 2
+    }
+
     fn begin(&mut self, now: Instant) {
+        self.was_full = self.round.full;
+        self.in_bursts &= self.round.idle;
         self.round = Round {
             since: Some(now),
             end: self.sent,
@@ -236,7 +267,10 @@ impl WindowCap {
                 let carried = per_second(self.round.acknowledged, elapsed);
                 let (part, whole) = BEST_PART;
                 let slow = self.round.queued && carried < self.best / whole * part;
-                if self.allowed.is_some() && (self.due || slow && self.round.full) {
+                // A sender that pauses is slow by itself, and its queue drains by itself. A window of what it has
+                // carried would hold every heartbeat behind its next burst.
+                let is_due = !self.round.idle && (self.due || slow && self.round.full);
+                if self.allowed.is_some() && is_due {
                     self.due = false;
                     // Of what it carries now: what it has carried before may be more.
                     let held = u128::from(carried) * self.way().as_micros() / 1_000_000;

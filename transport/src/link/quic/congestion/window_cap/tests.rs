@@ -303,6 +303,35 @@ fn a_bound_that_is_met_in_bursts_does_not_grow() {
     assert!(after < before * 21 / 20, "{after} of {before}");
 }
 
+/// The bound on a path that was full, and the least of it in five rounds of short bursts behind a queue of 8 ms.
+fn behind_bursts() -> (u64, u64) {
+    let mut path = Path::new(12_500_000, 100 * MS, 16 << 20);
+    path.run(Duration::from_secs(5));
+    let (mut cap, mut packet) = (path.cap, path.sent);
+    let (before, mut least) = (cap.bytes(), u64::MAX);
+    for _ in 0..5 {
+        path.now += 80 * MS;
+        for step in 0..20 {
+            (path.now, packet) = (path.now + MS, packet + 1);
+            cap.sent(packet);
+            cap.acknowledged(path.now, path.now - 108 * MS, 10 * PACKET);
+            let limit = [Limit::Nothing, Limit::WindowCap][step % 2];
+            cap.ended(path.now, 2 * FLOOR, packet, limit);
+            least = least.min(cap.bytes());
+        }
+    }
+    (before, least)
+}
+
+/// A receiver that is slower than the path. Its bursts are paced at what the path carries, and no slower: a window
+/// below what is in flight would hold heartbeats back.
+#[test]
+fn bursts_that_make_a_queue_are_paced_at_the_rate_of_the_path() {
+    let (before, least) = behind_bursts();
+    let share = least as f64 / before as f64;
+    assert!((0.75..0.85).contains(&share), "{least} of {before}");
+}
+
 /// What had left before a cut is lost behind the queue that the cut is for.
 #[test]
 fn a_queue_is_answered_once() {
