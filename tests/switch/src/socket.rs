@@ -17,8 +17,8 @@ use crate::inboxes::Binding;
 /// What the kernel would decide for a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SocketOptions {
-    /// How many datagrams one send may carry (segmentation offload). Default 10, which is what
-    /// quinn uses at most; 1 is a kernel without offload.
+    /// How many datagrams one send may carry (segmentation offload). Default 64, as on
+    /// Linux; 1 is a kernel without offload.
     pub max_transmit_segments: usize,
     /// Whether the card refuses the segmented sends that its kernel has promised. Then the first is lost,
     /// and from there on each send carries one datagram, as with quinn's own sockets. Default false.
@@ -32,7 +32,7 @@ pub struct SocketOptions {
 impl Default for SocketOptions {
     fn default() -> Self {
         Self {
-            max_transmit_segments: 10,
+            max_transmit_segments: 64,
             refuses_segments: false,
             receive_buffer_bytes: 4 * 1024 * 1024,
         }

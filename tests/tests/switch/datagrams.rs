@@ -148,7 +148,7 @@ async fn a_segmented_send_is_split_into_its_datagrams() {
     );
     assert_eq!(parts.concat(), batch);
     assert_eq!(switch.total().sent, 3);
-    assert_eq!(one.max_transmit_segments(), 10);
+    assert_eq!(one.max_transmit_segments(), 64);
     let plain = SocketOptions {
         max_transmit_segments: 1,
         ..SocketOptions::default()
@@ -167,7 +167,7 @@ async fn a_card_that_refuses_segments_loses_the_first_of_them() {
     let three = switch.bind(address(3), options).unwrap();
     send(&three, address(2), b"alone");
     assert_eq!(receive_all(&switch, &two).await, [b"alone"]);
-    assert_eq!(three.max_transmit_segments(), 10);
+    assert_eq!(three.max_transmit_segments(), 64);
     send_segmented(&three, address(2), &[0; 2_000], Some(1_000));
     assert!(receive_all(&switch, &two).await.is_empty());
     assert_eq!(three.max_transmit_segments(), 1);

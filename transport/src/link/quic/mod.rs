@@ -4,4 +4,5 @@ pub(crate) mod config;
 pub(crate) mod congestion;
 pub(crate) mod ending;
 pub(crate) mod runtime;
+mod send_batch;
 pub(crate) mod udp;

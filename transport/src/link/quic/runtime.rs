@@ -1,5 +1,5 @@
 //! The runtime as quinn gets it: where appends travel, a task of quinn lets those run that are ready
-//! before it works.
+//! before it works. What it sends meanwhile is [batched](super::send_batch).
 //!
 //! Each write to a stream wakes the task that sends the packets of its connection, and tokio runs next
 //! whom it has woken last. So of sixty groups that are about to append or to answer, each would get a
@@ -17,6 +17,8 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
+
+use super::send_batch::SendBatching;
 
 /// A task of quinn.
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -48,6 +50,7 @@ impl Runtime for JoiningRuntime {
             appended,
             seen: 0,
             waited: false,
+            batching: SendBatching::default(),
         }));
     }
 
@@ -68,6 +71,7 @@ struct Joined {
     seen: u64,
     /// Whether it has had its turn. It never takes two, or those who go on appending would hold it up.
     waited: bool,
+    batching: SendBatching,
 }
 
 impl Future for Joined {
@@ -83,7 +87,8 @@ impl Future for Joined {
         }
         self.waited = false;
         self.seen = appended;
-        self.task.as_mut().poll(context)
+        let Self { task, batching, .. } = &mut *self;
+        batching.poll(context, |context| task.as_mut().poll(context))
     }
 }
 
@@ -147,6 +152,7 @@ mod tests {
             appended: Arc::clone(&appended),
             seen: 0,
             waited: false,
+            batching: SendBatching::default(),
         };
         let mut works_after = |appends: u64| {
             appended.fetch_add(appends, Ordering::Relaxed);

@@ -14,6 +14,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::send_batch::{self, OpenSocket};
 use crate::TransportConfig;
 use crate::limits::{LAST_PACKETS_LIMIT, UDP_PAYLOAD_BYTES_MAX};
 use crate::link::lock::lock;
@@ -36,13 +37,6 @@ pub(crate) struct CappedSocket {
     pollers: Mutex<Vec<Weak<PollerSlot>>>,
     /// Datagrams that leave at once; the socket may take fewer.
     segments_max: usize,
-}
-
-#[derive(Debug)]
-struct OpenSocket {
-    inner: Arc<dyn AsyncUdpSocket>,
-    /// Dropped behind the socket.
-    held: TaskTrackerToken,
 }
 
 impl CappedSocket {
@@ -99,7 +93,10 @@ impl AsyncUdpSocket for CappedSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.ask(Ok(()), |socket| socket.try_send(transmit))
+        match &*self.open.load() {
+            Some(open) => send_batch::try_send(open, transmit),
+            None => Ok(()),
+        }
     }
 
     fn poll_recv(
