@@ -96,6 +96,22 @@ pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
 /// resolution of the timer, and a follower applies that much later when nothing else is written.
 pub const APPEND_COMMIT_WINDOW: Duration = Duration::from_millis(1);
 
+/// How often the tasks that are ready may run before a commit leaves without entries. 4: it is applied, its client is
+/// told, openraft takes the next write, and the entry comes back here. That takes no time on an idle node, and longer
+/// than [`APPEND_COMMIT_WINDOW`] on a busy one, where two of five appends would carry nothing else.
+pub const APPEND_COMMIT_YIELDS_MAX: usize = 4;
+
+/// Entries of a request behind which the next one is taken at once: openraft has probably cut it at its
+/// `max_payload_entries`, 300 by default, and there is no need to wait for writers.
+pub const APPEND_FULL_ENTRIES: usize = 256;
+
+/// Append frames that a follower gives openraft as one request, if they have arrived together; one more begins
+/// another request. So many are read beyond the window of a stream.
+pub const APPEND_JOINED_FRAMES_MAX: usize = 16;
+
+/// The same in bytes, if there is more than one frame. 1 MiB: it bounds the write for which the first of them waits.
+pub const APPEND_JOINED_BYTES_MAX: usize = 1 << 20;
+
 /// What openraft waits after a peer that is there has refused an append (its group does not run yet,
 /// its lane is full): this at first, twice as long each time, and at most [`APPEND_BACKOFF_MAX`]. A
 /// group that is about to start does so within a few of these.

@@ -1,22 +1,25 @@
 //! Which request leaves next, and when: what could leave together does.
 //!
 //! An append costs as much as dozens of entries, for the leader's core, for both ends of the link and
-//! for the follower's core. So with a peer that answers quickly a commit that nothing else carries
-//! waits a moment for entries. A peer that is far or slow gets every request at once, because there
-//! the time counts that a request is on its way. This room must not know frames or sessions.
+//! for the follower's core. So a commit that nothing else carries lets the writers run that it has
+//! answered, and with a peer that answers quickly it waits a moment for their entries. For a peer that is
+//! far or slow no request waits for a timer, because there the time counts that it is on its way.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::stream::{Inspect, Peekable};
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::in_flight::InFlight;
 use crate::limits::SESSION_IDLE;
-use crate::openraft_010::limits::APPEND_COMMIT_WINDOW;
+use crate::openraft_010::limits::{
+    APPEND_COMMIT_WINDOW, APPEND_COMMIT_YIELDS_MAX, APPEND_FULL_ENTRIES,
+};
+use crate::task::yield_once;
 
 /// What comes next.
 pub(super) enum Next<C: RaftTypeConfig> {
@@ -35,6 +38,8 @@ where
 {
     input: Peekable<Inspect<In, NoteMade<C>>>,
     in_flight: Arc<InFlight<C>>,
+    /// Whether the last request had [`APPEND_FULL_ENTRIES`].
+    was_full: bool,
 }
 
 /// Takes note of a request as soon as openraft has made it.
@@ -51,6 +56,7 @@ where
         Self {
             input: input.inspect(note_made).peekable(),
             in_flight,
+            was_full: false,
         }
     }
 
@@ -58,7 +64,7 @@ where
     ///
     /// Not cancel safe: a dropped wait may have taken a request.
     pub(super) async fn next(&mut self) -> Next<C> {
-        if !self.in_flight.is_empty() {
+        if !self.was_full && !self.in_flight.is_empty() {
             // Whoever is about to write joins the next request. Measured with `quicraft-bench
             // cluster`: 45 us of CPU a write instead of 75 with 1,024 clients of 64 groups, 23 instead
             // of 43 with 64 of one; more turns gain nothing, and a client alone waits for none.
@@ -69,15 +75,35 @@ where
             Ok(None) => return Next::End,
             Err(_) => return Next::Idle,
         };
-        if request.entries.is_empty() && self.in_flight.is_quick() {
-            let until = Instant::now() + APPEND_COMMIT_WINDOW;
-            while request.entries.is_empty()
-                && let Ok(Some(next)) = timeout_at(until, self.next_with(&request)).await
-            {
+        if request.entries.is_empty() {
+            request = self.with_entries(request).await;
+        }
+        self.was_full = request.entries.len() >= APPEND_FULL_ENTRIES;
+        Next::Request(request)
+    }
+
+    /// A request that says the same as one without entries, and has some if they come in time.
+    async fn with_entries(
+        &mut self,
+        mut request: AppendEntriesRequest<C>,
+    ) -> AppendEntriesRequest<C> {
+        let until = Instant::now() + APPEND_COMMIT_WINDOW;
+        for _ in 0..APPEND_COMMIT_YIELDS_MAX {
+            yield_once().await;
+            while let Some(Some(next)) = self.next_with(&request).now_or_never() {
                 request = next;
+                if !request.entries.is_empty() {
+                    return request;
+                }
             }
         }
-        Next::Request(request)
+        while request.entries.is_empty()
+            && self.in_flight.is_quick()
+            && let Ok(Some(next)) = timeout_at(until, self.next_with(&request)).await
+        {
+            request = next;
+        }
+        request
     }
 
     /// The next request, if it says the same as one without entries, and more. openraft takes the acknowledgement
@@ -180,6 +206,45 @@ mod tests {
             assert_eq!(left.entries.len() as u64, to - from);
         }
         assert_eq!(start.elapsed(), Duration::ZERO);
+    }
+
+    /// The entries of the request that leaves, if some come when tasks have run so often behind a commit.
+    fn entries_after(asked: &mut Asked, yields: usize) -> usize {
+        asked.ask(request(2, 2, 1));
+        let requests = asked.requests.clone().unwrap();
+        let mut leaving = std::pin::pin!(asked.leave(10));
+        for yielded in 0.. {
+            if yielded == yields {
+                requests.try_send(request(2, 4, 1)).unwrap();
+            }
+            if let Some(left) = leaving.as_mut().now_or_never() {
+                return left.entries.len();
+            }
+        }
+        unreachable!()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_travels_with_the_entries_of_the_writers_that_are_ready() {
+        for (yields, entries) in [
+            (APPEND_COMMIT_YIELDS_MAX, 2),
+            (APPEND_COMMIT_YIELDS_MAX + 1, 0),
+        ] {
+            let mut far = Asked::answering_in(100 * MS).await;
+            assert_eq!(entries_after(&mut far, yields), entries);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn behind_a_full_request_the_next_one_lets_nobody_run_first() {
+        let full = APPEND_FULL_ENTRIES as u64;
+        for (entries, at_once) in [(full - 1, false), (full, true)] {
+            let mut asked = Asked::new();
+            asked.ask(request(0, entries, 0));
+            asked.ask(request(entries, entries + 1, 0));
+            asked.leave(10).await;
+            assert_eq!(asked.leave(10).now_or_never().is_some(), at_once);
+        }
     }
 
     /// Before the first answer nobody knows how far the peer is.

@@ -20,8 +20,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
 use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::{FutureExt as _, Stream};
 use openraft::RaftTypeConfig;
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
@@ -96,9 +96,9 @@ pub(crate) struct AppendContext<I> {
     pub(crate) postdated_max: Duration,
 }
 
-/// Sends `input` over a session and yields the acknowledgements, one for each request and in their
-/// order; a commit that waited for entries (see [`Gathering`]) is acknowledged with them. Ends after
-/// the first one that is not a success, or an error.
+/// Sends `input` over a session and yields the acknowledgements in their order. Of those that have
+/// arrived together the last stands for all, and a commit that waited for entries (see [`Gathering`]) is
+/// acknowledged with them. Ends after the first one that is not a success, or an error.
 ///
 /// Whatever is wrong with the session, a request is taken before it is reported: openraft waits out
 /// its backoff inside `input`, so an error without taking a request would come back at once, for
@@ -128,6 +128,7 @@ where
         writer: Some(Box::pin(writer)),
         in_flight,
         unreported: None,
+        refusal: None,
         failure: None,
     };
     Box::pin(futures_util::stream::unfold(
@@ -212,6 +213,8 @@ struct Pipeline<C: RaftTypeConfig, Rx> {
     /// Frames of an unfinished request that the peer has acknowledged, as one log id. openraft is
     /// told of it only if the request does not come to its end.
     unreported: Option<Option<LogIdOf<C>>>,
+    /// A conflict or a higher vote that came together with acknowledgements, and is told behind them.
+    refusal: Option<AppendResult<C>>,
     /// What the session ends with.
     failure: Option<CallFailure>,
 }
@@ -241,8 +244,11 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
                 reply = reply => reply,
             };
             if let Some(item) = self.judge(reply) {
-                return Some(item);
+                return Some(self.latest(item));
             }
+        }
+        if let Some(refusal) = self.refusal.take() {
+            return Some(refusal);
         }
         // What the peer took of a request that was not finished must not be sent again.
         if let Some(matched) = self.unreported.take() {
@@ -256,6 +262,21 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         // Whatever else it is, it came from a peer that is there.
         outage.set_reported(is_outage(&failure));
         Some(Err(error))
+    }
+
+    /// The last acknowledgement that has arrived behind `item`, or that one. Each that openraft is given costs its
+    /// core two notifications and a report of its metrics.
+    fn latest(&mut self, mut item: AppendResult<C>) -> AppendResult<C> {
+        while !self.in_flight.is_empty()
+            && let Some(receiver) = &mut self.receiver
+            && let Some(reply) = receiver.next().now_or_never()
+        {
+            match self.judge(reply) {
+                Some(later @ Ok(Ok(_))) => item = later,
+                refusal => self.refusal = refusal,
+            }
+        }
+        item
     }
 
     /// No more requests, no more replies.

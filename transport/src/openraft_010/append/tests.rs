@@ -202,6 +202,28 @@ async fn requests_leave_before_answers_come_and_answers_keep_their_order() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn of_acknowledgements_that_arrive_together_openraft_gets_the_last() {
+    let mut played = Played::wide();
+    for index in 0..5 {
+        played.ask(request(index, index + 1, 1)).await;
+    }
+    assert!(played.poll().await.is_none());
+    for index in 0..3 {
+        played.reply(matched(index)).await;
+    }
+    assert_eq!(acknowledged(played.next().await), 2);
+    assert!(played.poll().await.is_none());
+
+    // One that is no success takes nothing away from those before it.
+    played.reply(matched(3)).await;
+    played.reply(Reply::Conflict(log_id(3, 1, 3))).await;
+    assert_eq!(acknowledged(played.next().await), 3);
+    let conflict = played.next().await.unwrap().unwrap();
+    assert!(matches!(conflict, Err(StreamAppendError::Conflict(_))));
+    played.assert_over().await;
+}
+
 /// openraft dates the reply to a request from the last one at the same end of the log, and takes it for the
 /// confirmation of every read that began before that one.
 #[tokio::test(start_paused = true)]
@@ -223,8 +245,8 @@ async fn a_reply_does_not_speak_for_a_later_request() {
             let mut request = request(from, to, 1);
             request.leader_commit = committed;
             played.ask(request).await;
+            assert!(played.poll().await.is_none());
         }
-        assert!(played.poll().await.is_none());
         assert_eq!(played.sent(), 4);
 
         played.reply(matched(0)).await;
@@ -659,6 +681,7 @@ async fn a_peer_that_has_stalled_gets_one_entry_until_it_answers() {
     let mut played = Played::wide();
     played.outage.set_stalled(true);
     played.ask(request(1, 1, 1)).await;
+    assert!(played.poll().await.is_none());
     played.ask(request(1, 4, 1)).await;
     for index in 4..10 {
         played.ask(request(index, index + 1, 1)).await;

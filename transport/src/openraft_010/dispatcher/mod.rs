@@ -5,20 +5,18 @@
 //! checked: a follower that lags behind must accept a leader that it does not know yet. This room
 //! must not know links, lanes or frames.
 
+mod append;
 mod guard;
 mod lease;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{StreamExt, unfold};
 use openraft::async_runtime::WatchReceiver;
-use openraft::entry::RaftEntry;
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::{AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::AppendEntriesResponse;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{Raft, RaftTypeConfig};
@@ -26,10 +24,9 @@ use tokio::io::AsyncRead;
 
 use self::lease::GrantedLease;
 use super::wire::{
-    AppendReply, HeartbeatReply, SnapshotHead, SnapshotOfferRequest, TransferReply,
-    TransferRequest, VoteReply, VoteRequestBody, decode_append, decode_heartbeat, method,
+    HeartbeatReply, SnapshotHead, SnapshotOfferRequest, TransferReply, TransferRequest, VoteReply,
+    VoteRequestBody, decode_heartbeat, method,
 };
-use crate::limits::SESSION_REQUESTS_MAX;
 use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, spawn_on, undecodable};
 use crate::raft_common::line::{Line, form_of};
@@ -251,56 +248,6 @@ where
         self.dispatcher.check_origin(context, vote)?;
         let guard = self.guard.as_ref();
         guard.map_or(Ok(()), |guard| guard.leader(vote))
-    }
-
-    /// What openraft says to an append frame.
-    async fn append(
-        &self,
-        context: &CallContext,
-        body: &[u8],
-    ) -> Result<StreamAppendResult<C>, Refusal> {
-        let request = decode_append::<C>(body, form_of(context.method));
-        let request =
-            request.map_err(|error| self.dispatcher.undecodable_append(context, error))?;
-        self.check_leader(context, &request.vote)?;
-        let (prev, last) = (request.prev_log_id.clone(), request.entries.last());
-        let last = last.map(RaftEntry::log_id).or_else(|| prev.clone());
-        let response = self.raft.append_entries(request).await.map_err(stopped)?;
-        Ok(response.into_stream_result(prev, last))
-    }
-
-    /// Answers append frames in their order, while later ones are read and handed over. All of it is polled by the
-    /// task that reads and writes the stream: openraft's own `stream_append` has another one, and wakes both for each
-    /// request.
-    fn append_session(
-        self,
-        context: CallContext,
-        requests: AppendStreamRequests,
-    ) -> AppendStreamReplies {
-        let session = Arc::new((self, context, AtomicBool::new(false)));
-        let answers = requests.map(move |body| {
-            let session = Arc::clone(&session);
-            async move {
-                let (service, context, refused) = &*session;
-                if refused.load(Ordering::Relaxed) {
-                    // To take what is behind a request that was refused would leave a gap.
-                    return Err(internal("a request before this one was refused"));
-                }
-                let answer = service.append(context, &body).await;
-                refused.fetch_or(answer.is_err(), Ordering::Relaxed);
-                answer
-            }
-        });
-        let answers = answers.buffered(SESSION_REQUESTS_MAX);
-        Box::pin(unfold(Some(answers), async |answers| {
-            let mut answers = answers?;
-            let answer = answers.next().await?;
-            // Nothing is said behind one that is no success.
-            let more = matches!(answer, Ok(Ok(_))).then_some(answers);
-            let reply =
-                answer.and_then(|said| AppendReply::<C>::from(said).encode().map_err(internal));
-            Some((reply, more))
-        }))
     }
 }
 

@@ -6,7 +6,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures_util::StreamExt;
 use openraft::async_runtime::WatchReceiver;
+use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, VoteOf};
@@ -17,11 +19,12 @@ use tokio_util::io::StreamReader;
 use super::*;
 use crate::Event;
 use crate::link::ReadChunks;
+use crate::openraft_010::limits::APPEND_JOINED_FRAMES_MAX;
 use crate::openraft_010::testing::{
     GROUP, Machine, TestConfig, TestRaft, WiredFactory, context, entry, leader_vote, log_id, raft,
     service,
 };
-use crate::openraft_010::wire::{AppendSplitter, SnapshotReply, encode_heartbeat};
+use crate::openraft_010::wire::{AppendReply, AppendSplitter, SnapshotReply, encode_heartbeat};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::snapshot::{HashedChunks, HashedPrefix, MemorySnapshots};
 use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply};
@@ -312,6 +315,43 @@ async fn a_session_appends_in_order_and_ends_with_its_requests() {
     let wait = follower.raft.wait(Some(Duration::from_secs(5)));
     wait.applied_index(Some(2), "three lines").await.unwrap();
     assert_eq!(follower.machine.lines(), ["a", "b", "c"]);
+}
+
+/// Frames with one entry each, from an index on.
+fn run_of_frames(from: u64, frames: usize) -> Vec<Bytes> {
+    let one = |index: u64| {
+        let prev = index.checked_sub(1).map(|index| log_id(3, 1, index));
+        frame(leader_vote(3, 1), prev, vec![entry(3, 1, index, "x")])
+    };
+    (from..).take(frames).map(one).collect()
+}
+
+/// R8: frames that openraft has taken as one have an answer each; those that it has not taken have one in all.
+#[tokio::test(start_paused = true)]
+async fn frames_that_arrive_together_are_acknowledged_only_if_they_were_taken() {
+    for frames in [APPEND_JOINED_FRAMES_MAX, APPEND_JOINED_FRAMES_MAX + 1] {
+        let follower = Follower::start().await;
+        let replies = follower.append_stream(1, run_of_frames(5, frames)).await;
+        let replies: Vec<_> = replies.iter().map(matched).collect();
+        assert_eq!(replies, [AppendReply::Conflict(log_id(3, 1, 4))]);
+
+        let replies = follower.append_stream(1, run_of_frames(0, frames)).await;
+        let each = (0..frames as u64).map(|index| AppendReply::Matched(Some(log_id(3, 1, index))));
+        assert!(replies.iter().map(matched).eq(each));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_taken_behind_a_refusal_in_frames_that_were_read_before() {
+    let follower = Follower::start().await;
+    let mut frames = vec![Bytes::from_static(b"garbage"); APPEND_JOINED_FRAMES_MAX];
+    frames.extend(run_of_frames(0, 1));
+    let replies = follower.append_stream(1, frames).await;
+    assert_eq!(codes(&replies), [Some(RefusalCode::Undecodable)]);
+    let probe = heartbeat(leader_vote(3, 1), Some(log_id(3, 1, 0)), 1);
+    let reply = follower.call(1, method::HEARTBEAT, probe).await.unwrap();
+    let reply = HeartbeatReply::<TestConfig>::decode(&reply).unwrap();
+    assert_eq!(reply, HeartbeatReply::Conflict);
 }
 
 /// R8: what ends a session.
