@@ -64,17 +64,20 @@ impl GroupClient {
         question: &Question<'_, impl AskHere<T>>,
     ) -> Result<(u64, T), RequestError> {
         let measure = self.origin.meter.begin(question.method);
-        let answered = self.answered(question).await;
+        let answered = match self.origin.admit() {
+            Ok(_place) => self.answered(question).await,
+            Err(error) => Err(error),
+        };
         measure.end(answered.as_ref().err());
         answered
     }
 
-    async fn answered<T: DeserializeOwned>(
+    /// The same for a request that is admitted and measured.
+    pub(super) async fn answered<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
     ) -> Result<(u64, T), RequestError> {
         let (origin, guide) = (&*self.origin, &*self.guide);
-        let _turn = origin.admit()?;
         let started = Instant::now();
         let mut route = Route::new(origin.backoff());
         let (mut last, mut lost) = (None, None);
@@ -158,7 +161,7 @@ impl GroupClient {
             answer = answered => answer,
             // A call to a peer ends then by itself.
             () = sleep_until(question.deadline), if peer.is_none() => {
-                Err(MemberError::Unknown("no answer before the deadline".to_owned()))
+                Err(MemberError::late())
             }
             now = replaced, if may_leave => {
                 let text = format!("no answer before node {now} led");

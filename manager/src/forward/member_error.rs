@@ -37,3 +37,10 @@ pub(crate) enum MemberError {
     #[error("{0}")]
     Failed(String),
 }
+
+impl MemberError {
+    /// The Raft of this node may have the request, and the caller waits no longer.
+    pub(crate) fn late() -> Self {
+        Self::Unknown("no answer before the deadline".to_owned())
+    }
+}

@@ -24,5 +24,5 @@ pub(crate) use command::{answer_bytes_max, fits_log};
 pub(crate) use guide::{Guide, Members};
 pub(crate) use member_error::MemberError;
 pub(crate) use origin::{Origin, reaches};
-pub(crate) use request::Written;
+pub(crate) use request::{ProposeHere, Written};
 pub(crate) use wire::{Answer, encoded, method};

@@ -9,7 +9,7 @@ use openraft::{RaftTypeConfig, ReadPolicy};
 use tokio::time::Instant;
 
 use super::ask::Nowhere;
-use super::{GroupClient, MemberError, Proposed, RequestOptions, Written};
+use super::{GroupClient, MemberError, ProposeHere, Proposed, RequestOptions, Written};
 use crate::RequestError;
 
 /// A group that this node does not host, with its types. Cloning gives another handle on the same
@@ -64,7 +64,8 @@ impl<C: RaftTypeConfig> RemoteGroup<C> {
         command: C::D,
         options: RequestOptions,
     ) -> Result<Proposed<C>, RequestError> {
-        let nowhere = None::<fn(&C::D, usize) -> Ready<Result<Written<C>, MemberError>>>;
+        let nowhere =
+            None::<ProposeHere<fn(&C::D, usize) -> Ready<Result<Written<C>, MemberError>>>>;
         self.client.propose(command, options, nowhere).await
     }
 

@@ -56,40 +56,71 @@ pub struct Proposed<C: RaftTypeConfig> {
 /// The place of a command in the log, and what applying it gave.
 pub(crate) type Written<C> = (LogIdOf<C>, <C as RaftTypeConfig>::R);
 
+/// The Raft of this node, as a proposal meets it.
+pub(crate) struct ProposeHere<F> {
+    /// Whether it is asked before anybody looks for the leader.
+    pub(crate) seems_to_lead: bool,
+    /// Proposes a command of so many bytes, and ends by the deadline.
+    pub(crate) propose: F,
+}
+
 impl GroupClient {
-    /// Proposes a command at whoever leads. `here` proposes one of so many bytes to the Raft of this node.
+    /// Proposes a command at whoever leads.
     pub(crate) async fn propose<C: RaftTypeConfig, A>(
         &self,
         command: C::D,
         options: RequestOptions,
-        here: Option<impl Fn(&C::D, usize) -> A + Sync>,
+        here: Option<ProposeHere<impl Fn(&C::D, usize) -> A + Sync>>,
     ) -> Result<Proposed<C>, RequestError>
     where
         A: Future<Output = Result<Written<C>, MemberError>> + Send,
     {
-        let origin = &*self.origin;
-        let encoded = encode_command(&origin.handle, &command);
-        let encoded = encoded.map_err(|error| origin.error(origin.me(), error));
-        let encoded = encoded.inspect_err(|error| {
-            origin.meter.begin(method::PROPOSE).end(Some(error));
-        })?;
-        let size = encoded.len();
-        // The Raft of this node does not need them, and has many proposals to keep.
-        let leads = here.is_some() && self.guide.leader() == Some(origin.me());
-        let encoded = (!leads).then(|| encoded.freeze());
-        let question = Question {
-            method: method::PROPOSE,
-            repeatable: options.idempotent,
-            deadline: options.deadline,
-            here: here.as_ref().map(|here| || here(&command, size)),
-            body: &|form| command_body(&origin.handle, &command, encoded.as_ref(), form),
-        };
-        let (leader, (log_id, response)) = self.ask(&question).await?;
+        let measure = self.origin.meter.begin(method::PROPOSE);
+        let written = self.written::<C, A>(&command, options, here.as_ref()).await;
+        measure.end(written.as_ref().err());
+        let (leader, (log_id, response)) = written?;
         Ok(Proposed {
             log_id,
             response,
             leader,
         })
+    }
+
+    /// The leader that has applied a command, and what it says.
+    async fn written<C: RaftTypeConfig, A>(
+        &self,
+        command: &C::D,
+        options: RequestOptions,
+        here: Option<&ProposeHere<impl Fn(&C::D, usize) -> A + Sync>>,
+    ) -> Result<(u64, Written<C>), RequestError>
+    where
+        A: Future<Output = Result<Written<C>, MemberError>> + Send,
+    {
+        let (origin, me) = (&*self.origin, self.origin.me());
+        let encoded = encode_command(&origin.handle, command);
+        let encoded = encoded.map_err(|error| origin.error(me, error))?;
+        let size = encoded.len();
+        let leader = here.filter(|here| here.seems_to_lead);
+        // The Raft of this node does not need them, and has many proposals to keep.
+        let encoded = leader.is_none().then(|| encoded.freeze());
+        let _place = origin.admit()?;
+        // One that may be run twice does not stay with a leader that is replaced, so it needs a route from the start.
+        if let Some(leader) = leader.filter(|_| !options.idempotent) {
+            match (leader.propose)(command, size).await {
+                Ok(written) => return Ok((me, written)),
+                Err(MemberError::NotLeader(_) | MemberError::NotNow(_)) => {}
+                Err(error) => return Err(origin.error(me, error)),
+            }
+        }
+        let question = Question {
+            method: method::PROPOSE,
+            repeatable: options.idempotent,
+            deadline: options.deadline,
+            here: here.map(|here| || (here.propose)(command, size)),
+            body: &|form| command_body(&origin.handle, command, encoded.as_ref(), form),
+        };
+        // Boxed, because every proposal on a leader would have its size.
+        Box::pin(self.answered(&question)).await
     }
 
     /// The node that answered, and an entry that it has, which a majority confirms, and all that is committed before.

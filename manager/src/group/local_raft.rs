@@ -59,7 +59,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         self.leader_in(metrics.current_leader.as_ref(), metrics.state)
     }
 
-    /// The same by other metrics. Openraft still names a node that took itself out of its group while it led, and has
+    /// The same, unless this Raft has ended and would not hear of another.
+    pub(super) fn live_leader(&self) -> Option<u64> {
+        (!self.is_left_to_others()).then(|| self.named_leader())?
+    }
+
+    /// Who leads, by other metrics. Openraft still names a node that took itself out of its group while it led, and has
     /// started again since; it leads nothing.
     pub(super) fn leader_in(&self, named: Option<&C::NodeId>, state: ServerState) -> Option<u64> {
         let leads = state == ServerState::Leader;
@@ -121,7 +126,7 @@ where
     SM: RaftStateMachine<C>,
 {
     fn leader(&self) -> Option<u64> {
-        (!self.is_left_to_others()).then(|| self.named_leader())?
+        self.live_leader()
     }
 
     fn others(&self) -> Vec<u64> {

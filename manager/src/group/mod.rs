@@ -35,7 +35,7 @@ pub use goal::{Changed, GroupGoal, GroupProgress, GroupRefusal, GroupStep, Trans
 pub use operations::{GroupOperations, GroupStatus};
 
 use crate::config::RaftManagerConfig;
-use crate::forward::{GroupClient, Origin, Proposed, RequestOptions};
+use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::raft_config::staggered;
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
 use lent::LentLog;
@@ -187,7 +187,7 @@ where
             origin: Arc::clone(&origin),
             keep_nodes,
             returned,
-            writes: Writes::new(),
+            writes: Writes::<C>::new(),
             forwarded: TaskTracker::new(),
         });
         let service = GroupService::new(Arc::clone(&raft), spec.snapshots);
@@ -238,7 +238,10 @@ where
     ) -> Result<Proposed<C>, RequestError> {
         let GroupInner { client, raft, .. } = &*self.inner;
         client.origin.accepts()?;
-        let here = |command: &C::D, bytes| raft.propose(command.clone(), bytes);
+        let here = ProposeHere {
+            seems_to_lead: raft.seems_to_lead(),
+            propose: |command: &C::D, bytes| raft.propose(command.clone(), bytes, options.deadline),
+        };
         client.propose(command, options, Some(here)).await
     }
 

@@ -82,7 +82,7 @@ where
                 let size = body.len();
                 drop(body);
                 let _unanswered = self.forwarded.token();
-                let written = self.propose(command, size).await;
+                let written = self.propose(command, size, deadline).await;
                 Answer::from(written).encode_in(form, answer_bytes_max(config))
             }
             method::READ_POINT => Answer::from(self.read_point(policy_of(&body)?).await).encode(),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quicraft_manager::{RaftManagerConfig, RequestOptions};
+use quicraft_manager::{GroupOperations as _, RaftManagerConfig, RequestError, RequestOptions};
 use quicraft_tests::raft::Command;
 use quicraft_tests::sim::{LIMIT, MS, SimSpec};
 use quicraft_tests::switch::Conditions;
@@ -123,4 +123,58 @@ async fn clients_that_ask_again_are_not_split() {
     let (managed, leader) = with_disks(Duration::ZERO, 10 * MS).await;
     assert!(spread(&managed, leader, 16).await >= 10 * MS);
     assert_eq!(spread(&managed, leader, 16).await, Duration::ZERO);
+}
+
+/// The disks take a second. A deadline is kept whether it passes while its proposal waits for a batch, or in one.
+#[tokio::test(start_paused = true)]
+async fn each_proposal_of_a_batch_has_its_own_deadline() {
+    let (managed, leader) = with_disks(Duration::ZERO, 1_000 * MS).await;
+    let (group, start) = (managed.group(leader), Instant::now());
+    let limits = [300, 400, 5, 50, 51, 700, 5_000];
+    let proposed = limits.map(async |limit| {
+        let options = RequestOptions::until(start + limit * MS);
+        let proposed = group.propose(Command::new("x"), options).await;
+        (proposed, start.elapsed())
+    });
+    let mut proposed = join_all(proposed).await;
+    proposed.pop().expect("seven").0.expect("it has the time");
+    for ((proposed, took), limit) in proposed.into_iter().zip(limits) {
+        assert!(
+            matches!(proposed, Err(RequestError::Unknown { .. })),
+            "{proposed:?}"
+        );
+        assert_eq!(took, limit * MS);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proposal_whose_deadline_has_passed_is_not_run() {
+    let (managed, leader) = with_disks(Duration::ZERO, Duration::ZERO).await;
+    let options = RequestOptions::until(Instant::now());
+    let late = managed.group(leader).propose(Command::new("late"), options);
+    let late = late.await;
+    assert!(
+        matches!(late, Err(RequestError::NoLeader { .. })),
+        "{late:?}"
+    );
+    spread(&managed, leader, 1).await;
+    assert_eq!(managed.members[&leader].applied(), [b"x", b"x"]);
+}
+
+/// The last batch of the node was large, so it takes itself for the leader until the next one looks.
+#[tokio::test(start_paused = true)]
+async fn a_crowd_on_a_former_leader_finds_the_next_one() {
+    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
+    let (follower, leader) = managed.follower_and_leader().await;
+    propose_at_once(&managed, leader, "before").await;
+    let moved = managed
+        .group(leader)
+        .transfer(follower, Instant::now() + LIMIT);
+    moved.await.expect("handed over");
+    assert_eq!(managed.led().await, follower);
+    // Its own Raft is not asked, however slow that is.
+    managed.members[&leader].log.set_stall(10_000 * MS);
+    propose_at_once(&managed, follower, "between").await;
+    let took = propose_at_once(&managed, leader, "after").await;
+    assert!(took < 1_000 * MS, "{took:?}");
 }

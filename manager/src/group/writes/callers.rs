@@ -1,0 +1,130 @@
+//! The callers of one batch: each gets the answer to its command, or hears at its deadline that there is none.
+
+use std::collections::VecDeque;
+
+use futures_util::{Stream, StreamExt as _};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use crate::forward::MemberError;
+
+pub(super) type Answer<R> = Result<R, MemberError>;
+
+/// Where the answer to one command goes, and until when.
+pub(super) struct Caller<R> {
+    pub(super) deadline: Instant,
+    pub(super) answer: oneshot::Sender<Answer<R>>,
+}
+
+impl<R> Caller<R> {
+    fn tell(self, answer: Answer<R>) {
+        // It may have stopped waiting.
+        drop(self.answer.send(answer));
+    }
+}
+
+/// In the order of their commands. One whose deadline has passed leaves a gap.
+pub(super) struct Callers<R>(VecDeque<Option<Caller<R>>>);
+
+impl<R> Callers<R> {
+    pub(super) fn with_capacity(callers: usize) -> Self {
+        Self(VecDeque::with_capacity(callers))
+    }
+
+    pub(super) fn push(&mut self, caller: Caller<R>) {
+        self.0.push_back(Some(caller));
+    }
+
+    /// Tells all of them the same.
+    pub(super) fn fail(self, error: &MemberError) {
+        for caller in self.0.into_iter().flatten() {
+            caller.tell(Err(error.clone()));
+        }
+    }
+
+    /// Hands out the answers, which come in the order of the commands. It ends when nobody waits any more, or the
+    /// answers break off; the remaining callers are dropped then.
+    pub(super) async fn answer<E>(
+        mut self,
+        mut answers: impl Stream<Item = Result<Answer<R>, E>> + Unpin,
+    ) {
+        while let Some(deadline) = self.0.iter().flatten().map(|it| it.deadline).min() {
+            match timeout_at(deadline, self.hand_out(&mut answers)).await {
+                Ok(()) => return,
+                Err(_) => self.expire(Instant::now().max(deadline)),
+            }
+        }
+    }
+
+    /// Cancel safe: no answer is lost.
+    async fn hand_out<E>(
+        &mut self,
+        answers: &mut (impl Stream<Item = Result<Answer<R>, E>> + Unpin),
+    ) {
+        while let Some(Ok(answer)) = answers.next().await {
+            if let Some(caller) = self.0.pop_front().flatten() {
+                caller.tell(answer);
+            }
+        }
+    }
+
+    fn expire(&mut self, now: Instant) {
+        for place in &mut self.0 {
+            if let Some(caller) = place.take_if(|caller| caller.deadline <= now) {
+                caller.tell(Err(MemberError::late()));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::future::{join, join_all};
+    use futures_util::stream;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// What callers with deadlines after so many ms hear, and when, if an answer comes every 10 ms.
+    async fn heard(
+        deadlines: &[u32],
+        answers: Vec<Result<Answer<u8>, ()>>,
+    ) -> Vec<(Option<Answer<u8>>, u128)> {
+        let (start, mut callers) = (Instant::now(), Callers::with_capacity(0));
+        let waits = join_all(deadlines.iter().map(|&after| {
+            let ((answer, answered), deadline) = (oneshot::channel(), start + after * MS);
+            callers.push(Caller { deadline, answer });
+            async move { (answered.await.ok(), start.elapsed().as_millis()) }
+        }));
+        let answers = stream::iter(answers).then(async |answer| {
+            sleep(10 * MS).await;
+            answer
+        });
+        join(waits, callers.answer(Box::pin(answers))).await.0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_caller_has_its_own_answer_or_its_own_deadline() {
+        let answers = (1..=4).map(|number| Ok(Ok(number))).collect();
+        let late = || Some(Err(MemberError::late()));
+        assert_eq!(
+            heard(&[10, 19, 100, 5], answers).await,
+            [
+                (Some(Ok(1)), 10),
+                (late(), 19),
+                (Some(Ok(3)), 30),
+                (late(), 5)
+            ]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_that_break_off_leave_nobody_waiting() {
+        let heard = heard(&[100, 100, 100], vec![Ok(Ok(1)), Err(())]).await;
+        assert_eq!(heard, [(Some(Ok(1)), 10), (None, 20), (None, 20)]);
+    }
+}
