@@ -83,7 +83,7 @@ pub enum RequestError {
         /// Why.
         reason: String,
     },
-    /// Nothing was done: the group or this node is being shut down.
+    /// Nothing was done: the group or this node is being shut down, or this node was removed from its cluster.
     #[error("group {group} is stopped on this node")]
     Stopped {
         /// The group.

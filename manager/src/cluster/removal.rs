@@ -48,6 +48,14 @@ impl Cluster {
         }
     }
 
+    /// Whether this node has learned that it was removed.
+    pub(crate) fn is_removed(&self) -> bool {
+        matches!(
+            *self.phase.borrow(),
+            Phase::Failed(ClusterError::Gone { .. })
+        )
+    }
+
     /// Waits until this node learns that it may not be in the cluster, or is shut down.
     pub(super) async fn excluded(&self) -> ClusterError {
         let mut phases = self.phase.subscribe();

@@ -81,7 +81,10 @@ impl GroupClient {
         let started = Instant::now();
         let mut route = Route::new(origin.backoff());
         let (mut last, mut lost) = (None, None);
-        while Instant::now() < question.deadline && !origin.is_closed() {
+        // A removed node still drives the rest of its own removal, so only proposals end for that.
+        let is_stopped =
+            || origin.is_closed() || question.method == method::PROPOSE && guide.is_removed();
+        while Instant::now() < question.deadline && !is_stopped() {
             let leader = guide.leader();
             let node = match route.next(leader, || guide.others(), chance::random()) {
                 Step::Ask(node) => node,
@@ -113,7 +116,7 @@ impl GroupClient {
         match lost {
             // An attempt may have done it, although no later one was answered.
             Some(unknown) if question.method == method::PROPOSE => Err(unknown),
-            _ if origin.is_closed() => Err(origin.stopped()),
+            _ if is_stopped() => Err(origin.stopped()),
             _ => {
                 let last = last.unwrap_or_else(|| "no leader is known".to_owned());
                 Err(origin.no_leader(guide.leader(), started.elapsed(), last))

@@ -23,6 +23,10 @@ pub(crate) trait Guide: Send + Sync {
     fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()>;
     /// Notes that a node has served as the leader, or that it has not.
     fn note(&self, _node: u64, _served: bool) {}
+    /// Whether this node knows that it was removed from its cluster, so that no peer answers it.
+    fn is_removed(&self) -> bool {
+        false
+    }
     /// Asks this node, in the bytes in which a peer would be asked.
     fn answer(
         self: Arc<Self>,
@@ -38,6 +42,8 @@ pub(crate) struct Members {
     named: Box<dyn Fn() -> Vec<u64> + Send + Sync>,
     /// Finds the group where this node hosts it after all.
     hosted: Box<dyn Fn() -> Option<GroupClient> + Send + Sync>,
+    /// Tells whether this node was removed from its cluster.
+    removed: Box<dyn Fn() -> bool + Send + Sync>,
     /// Whoever served last, until it does not.
     served: Mutex<Option<u64>>,
 }
@@ -46,10 +52,12 @@ impl Members {
     pub(crate) fn new(
         named: impl Fn() -> Vec<u64> + Send + Sync + 'static,
         hosted: impl Fn() -> Option<GroupClient> + Send + Sync + 'static,
+        removed: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
         Self {
             named: Box::new(named),
             hosted: Box::new(hosted),
+            removed: Box::new(removed),
             served: Mutex::default(),
         }
     }
@@ -78,6 +86,10 @@ impl Guide for Members {
         }
     }
 
+    fn is_removed(&self) -> bool {
+        (self.removed)()
+    }
+
     fn answer(
         self: Arc<Self>,
         method: u16,
@@ -101,7 +113,7 @@ mod tests {
 
     #[test]
     fn whoever_served_last_is_asked_until_it_does_not_serve() {
-        let guide = Members::new(|| vec![1, 4, 2], || None);
+        let guide = Members::new(|| vec![1, 4, 2], || None, || false);
         assert_eq!((guide.leader(), guide.others()), (None, vec![1, 4, 2]));
         guide.note(2, true);
         assert_eq!(guide.leader(), Some(2));

@@ -271,7 +271,16 @@ impl RaftManager {
             (client.id() == id && serves).then_some(client)
         };
         let origin = Origin::new(name, id, handle, config);
-        GroupClient::new(origin, Arc::new(Members::new(members, hosted)), false)
+        let shared = Arc::downgrade(&self.shared);
+        let removed = move || {
+            let cluster = shared.upgrade().and_then(|shared| shared.cluster().clone());
+            cluster.is_some_and(|cluster| cluster.is_removed())
+        };
+        GroupClient::new(
+            origin,
+            Arc::new(Members::new(members, hosted, removed)),
+            false,
+        )
     }
 
     /// A group that this node does not host, with its types: a client's way to it. `members` as for

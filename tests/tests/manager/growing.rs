@@ -6,10 +6,10 @@ use std::time::Duration;
 use openraft::SnapshotPolicy;
 use quicraft_manager::{
     ChangeOptions, ClusterError, GroupName, GroupSelection, MetaRefusal, NodeRecord, NodeStanding,
-    RequestOptions,
+    RequestError, RequestOptions,
 };
 use quicraft_tests::managed::{ManagedCluster, ManagedSpec, meta_name, orders};
-use quicraft_tests::raft::Command;
+use quicraft_tests::raft::{Command, TypeConfig};
 use quicraft_tests::sim::{LIMIT, MS};
 use quicraft_transport::LinkState;
 use quicraft_transport::close::CloseCode;
@@ -168,6 +168,16 @@ async fn w05_a_removed_node_is_told_and_stays_out() {
     let excluded = timeout(LIMIT, cluster.node(4).manager.excluded()).await;
     let why = excluded.expect("it learns it").expect("it is in a cluster");
     assert!(matches!(why, ClusterError::Gone { node: 4, .. }), "{why}");
+    // No peer would answer, so a proposal does not look for a leader until its deadline.
+    let placed = cluster.node(4).manager.placed::<TypeConfig>(&orders(0));
+    let (placed, start) = (placed.expect("it knows the group"), Instant::now());
+    let refused_here = placed.propose(Command::new("late"), RequestOptions::until(start + LIMIT));
+    let refused_here = refused_here.await;
+    assert!(
+        matches!(refused_here, Err(RequestError::Stopped { .. })),
+        "{refused_here:?}"
+    );
+    assert_eq!(start.elapsed(), Duration::ZERO);
     for empty in [false, true] {
         cluster.crash(4);
         if empty {
