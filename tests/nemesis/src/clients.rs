@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use openraft::ReadPolicy;
 use quicraft_checker::history::{Action, History, Key, Outcome};
 use quicraft_manager::{GroupName, RequestError, RequestOptions};
@@ -25,6 +25,10 @@ use crate::trace::Trace;
 const CLIENTS: u64 = 3;
 /// The most registers of a group that clients use.
 const REGISTERS_MAX: u64 = 4;
+/// One change of so many comes in a crowd.
+const CROWD_EVERY: u64 = 32;
+/// Other writes of a crowd, to a register that nobody reads: more than go to a Raft one by one.
+const CROWD: usize = 6;
 /// How long a client waits for an answer at most. Longer than an election, shorter than many faults.
 const PATIENCE: Duration = Duration::from_secs(4);
 
@@ -259,7 +263,23 @@ impl Client {
         }
     }
 
+    /// Asks for a change, now and then behind others with which it makes a batch.
     async fn change(&self, hosted: &Hosted, door: &Door, request: Request) -> Outcome {
+        let in_crowd = request.operation.is_multiple_of(CROWD_EVERY);
+        let others = (0..if in_crowd { CROWD } else { 0 }).map(|_| {
+            let operation = self.operation();
+            let other = Request {
+                operation,
+                register: REGISTERS_MAX,
+                change: Change::Write(operation),
+            };
+            self.propose(hosted, door, other)
+        });
+        let (_, outcome) = join(join_all(others), self.propose(hosted, door, request)).await;
+        outcome
+    }
+
+    async fn propose(&self, hosted: &Hosted, door: &Door, request: Request) -> Outcome {
         let mut down = door.down.clone();
         let wordings = self.habits.wordings;
         let wording = wordings[(request.operation % wordings.len() as u64) as usize];

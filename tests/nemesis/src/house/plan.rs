@@ -51,7 +51,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// So many nodes and groups, 2 ms apart, with the timing of the hosts (heartbeat 200 ms, election
+    /// So many nodes and groups, 2 ms apart or in one rack, with the timing of the hosts (heartbeat 200 ms, election
     /// 1,000 to 2,000 ms). A snapshot is taken every 100 entries, so that each day has some.
     pub fn new(seed: u64, nodes: u64, groups: u32) -> Self {
         let raft = Config {
@@ -63,11 +63,13 @@ impl Plan {
         let mut transport = TransportConfig::default().with_timing(RaftTiming::derive(&raft));
         // Half a second for each, so that faults meet it on its way.
         transport.snapshot_bytes_per_second = 128 << 10;
+        // Proposals and commits wait longer for others where all voters are near.
+        let delay_ms = if seed.is_multiple_of(3) { 0 } else { 2 };
         Self {
             seed,
             nodes,
             groups: (0..groups).map(orders).collect(),
-            conditions: Conditions::delayed(Duration::from_millis(2)),
+            conditions: Conditions::delayed(Duration::from_millis(delay_ms)),
             transport,
             raft,
             manager: RaftManagerConfig::default(),
