@@ -89,7 +89,7 @@ pub const APPEND_HOLD_LIMIT: Duration = Duration::from_secs(5);
 
 /// A peer that has answered an append with entries as quickly as this is near and has a fast disk;
 /// commits that go to it wait for entries, see [`APPEND_COMMIT_WINDOW`]. 2 ms: the round trip of a
-/// data centre and a flush. On longer paths every request leaves at once.
+/// data centre and a flush. On longer paths no request waits for a timer.
 pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
 
 /// How long a commit that a quick peer is to be told of waits for entries to travel with. 1 ms: the

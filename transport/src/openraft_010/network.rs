@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::entry::RaftEntry;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout};
 use openraft::network::{Backoff, RPCOption, RaftNetworkV2};
 use openraft::raft::{
@@ -29,7 +28,7 @@ use super::errors::{rpc_error, snapshot_error};
 use super::heartbeat::HeartbeatClient;
 use super::wire::{
     HeartbeatReply, SnapshotHead, TransferReply, TransferRequest, VoteReply, VoteRequestBody,
-    encode_heartbeat, method,
+    encode_heartbeat, end_of, method,
 };
 use crate::link::Peer;
 use crate::raft_common::client::{Client, Ends, raise_unsendable};
@@ -209,8 +208,7 @@ where
     N: RaftNetworkV2<C>,
 {
     let limit = option.soft_ttl();
-    let last = request.entries.last().map(RaftEntry::log_id);
-    let last = last.or_else(|| request.prev_log_id.clone());
+    let last = end_of(&request);
     let input = Box::pin(stream::once(ready(request)));
     let mut replies = network.stream_append(input, option).await?;
     let reply = tokio::time::timeout(limit, replies.next()).await;

@@ -124,14 +124,13 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use openraft::entry::RaftEntry;
     use tokio::sync::mpsc;
     use tokio::time::advance;
 
     use super::*;
     use crate::openraft_010::limits::APPEND_QUICK_MAX;
     use crate::openraft_010::testing::{TestConfig, entry, leader_vote, log_id};
-    use crate::openraft_010::wire::AppendFrame;
+    use crate::openraft_010::wire::{AppendFrame, end_of};
 
     const MS: Duration = Duration::from_millis(1);
     const US: Duration = Duration::from_micros(1);
@@ -185,11 +184,10 @@ mod tests {
             let Next::Request(request) = self.gathering.next().await else {
                 panic!("no request")
             };
-            let last = request.entries.last().map(RaftEntry::log_id);
             self.in_flight.push(&AppendFrame {
                 body: Bytes::from(vec![0; bytes]),
                 prev: request.prev_log_id,
-                last: last.or(request.prev_log_id),
+                last: end_of(&request),
                 closes: true,
             });
             request

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use openraft::RaftTypeConfig;
-use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::LogIdOf;
@@ -21,7 +20,7 @@ use super::{RaftService, stopped};
 use crate::Refusal;
 use crate::limits::SESSION_REQUESTS_MAX;
 use crate::openraft_010::limits::{APPEND_JOINED_BYTES_MAX, APPEND_JOINED_FRAMES_MAX};
-use crate::openraft_010::wire::{AppendReply, decode_append};
+use crate::openraft_010::wire::{AppendReply, decode_append, end_of};
 use crate::raft_common::dispatcher::internal;
 use crate::raft_common::line::form_of;
 use crate::raft_common::snapshot::SnapshotIo;
@@ -80,11 +79,6 @@ fn continues<C: RaftTypeConfig>(
     next.vote == request.vote && next.prev_log_id == end_of(request)
 }
 
-fn end_of<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> Option<LogIdOf<C>> {
-    let last = request.entries.last().map(RaftEntry::log_id);
-    last.or_else(|| request.prev_log_id.clone())
-}
-
 impl<C, SM, S> RaftService<C, SM, S>
 where
     C: RaftTypeConfig,
@@ -97,7 +91,8 @@ where
         context: CallContext,
         requests: AppendStreamRequests,
     ) -> AppendStreamReplies {
-        let (service, decoding) = (Arc::new(self.clone()), self);
+        let service = Arc::new(self);
+        let decoding = Arc::clone(&service);
         let arrived = requests.ready_chunks(APPEND_JOINED_FRAMES_MAX);
         let frames = arrived.scan(false, move |refused, bodies| {
             let decoded = |body: Bytes| (decoding.decode(&context, &body), body.len());

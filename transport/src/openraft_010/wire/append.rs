@@ -126,6 +126,12 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
     }
 }
 
+/// Up to where a log matches that has taken `request`.
+pub(crate) fn end_of<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> Option<LogIdOf<C>> {
+    let last = request.entries.last().map(RaftEntry::log_id);
+    last.or_else(|| request.prev_log_id.clone())
+}
+
 /// The request in one frame, if a leader may send it.
 pub(crate) fn decode_append<C: RaftTypeConfig>(
     body: &[u8],

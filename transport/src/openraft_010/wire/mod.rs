@@ -27,7 +27,7 @@ use openraft::type_config::alias::{CommittedLeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{Membership, RaftTypeConfig};
 
-pub(crate) use self::append::{AppendFrame, AppendReply, AppendSplitter, decode_append};
+pub(crate) use self::append::{AppendFrame, AppendReply, AppendSplitter, decode_append, end_of};
 pub(crate) use self::heartbeat::{HeartbeatReply, decode_heartbeat, encode_heartbeat};
 pub(crate) use self::snapshot::SnapshotHead;
 pub(crate) use self::transfer::{TransferReply, TransferRequest};
