@@ -32,6 +32,7 @@ mod inboxes;
 mod network;
 mod path;
 mod paths;
+mod send_buffer;
 mod socket;
 mod state;
 

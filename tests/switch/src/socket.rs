@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::delivery::Shared;
 use crate::inboxes::Binding;
+use crate::send_buffer::SendBuffer;
 
 /// What the kernel would decide for a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +25,8 @@ pub struct SocketOptions {
     /// Whether the card refuses the segmented sends that its kernel has promised. Then the first is lost,
     /// and from there on each send carries one datagram, as with quinn's own sockets. Default false.
     pub refuses_segments: bool,
+    /// After so many sends the send buffer is full for a millisecond, again and again. Default: never.
+    pub full_after: Option<NonZeroU32>,
     /// How many bytes may wait to be read; a datagram that does not fit is dropped. The same bounds
     /// what the socket sends while it is paused. Default 4 MiB, what the transport asks the kernel
     /// for.
@@ -34,6 +38,7 @@ impl Default for SocketOptions {
         Self {
             max_transmit_segments: 64,
             refuses_segments: false,
+            full_after: None,
             receive_buffer_bytes: 4 * 1024 * 1024,
         }
     }
@@ -41,7 +46,7 @@ impl Default for SocketOptions {
 
 /// One bound socket of the switch.
 ///
-/// Sending never blocks and never fails, as with quinn's own sockets, which log the kernel's
+/// Sending fails only for a full send buffer, as with quinn's own sockets, which log the kernel's other
 /// errors and go on: what cannot be sent is dropped and counted. Dropping the socket frees its
 /// address; what is under way to it reaches the next socket that binds the address, or nobody.
 #[derive(Debug)]
@@ -53,6 +58,7 @@ pub struct SwitchSocket {
     options: SocketOptions,
     /// Whether a segmented send was refused.
     refused: AtomicBool,
+    send_buffer: Arc<SendBuffer>,
 }
 
 impl SwitchSocket {
@@ -68,6 +74,7 @@ impl SwitchSocket {
             own,
             options,
             refused: AtomicBool::new(false),
+            send_buffer: SendBuffer::new(options.full_after),
         }))
     }
 
@@ -95,10 +102,11 @@ impl Drop for SwitchSocket {
 
 impl AsyncUdpSocket for SwitchSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(AlwaysWritable)
+        Arc::clone(&self.send_buffer).poller()
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.send_buffer.take()?;
         if self.options.refuses_segments && transmit.segment_size.is_some() {
             self.refused.store(true, Ordering::Relaxed);
             return Ok(());
@@ -157,15 +165,5 @@ impl AsyncUdpSocket for SwitchSocket {
 
     fn may_fragment(&self) -> bool {
         false
-    }
-}
-
-/// The switch has no send buffer that could be full: what waits, waits in the path's queue.
-#[derive(Debug)]
-struct AlwaysWritable;
-
-impl UdpPoller for AlwaysWritable {
-    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
     }
 }

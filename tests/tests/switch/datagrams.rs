@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io::{ErrorKind, IoSliceMut};
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,14 +35,17 @@ fn send(socket: &SwitchSocket, to: SocketAddr, contents: &[u8]) {
 }
 
 fn send_segmented(socket: &SwitchSocket, to: SocketAddr, contents: &[u8], size: Option<usize>) {
-    let transmit = Transmit {
+    socket.try_send(&transmit(to, contents, size)).unwrap();
+}
+
+const fn transmit(to: SocketAddr, contents: &[u8], size: Option<usize>) -> Transmit<'_> {
+    Transmit {
         destination: to,
         ecn: Some(EcnCodepoint::Ect0),
         contents,
         segment_size: size,
         src_ip: None,
-    };
-    socket.try_send(&transmit).unwrap();
+    }
 }
 
 /// The next datagram. A test that waits for one that never comes hangs under the paused clock, so
@@ -171,6 +175,28 @@ async fn a_card_that_refuses_segments_loses_the_first_of_them() {
     send_segmented(&three, address(2), &[0; 2_000], Some(1_000));
     assert!(receive_all(&switch, &two).await.is_empty());
     assert_eq!(three.max_transmit_segments(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_send_buffer_takes_nothing_until_it_has_drained() {
+    let (switch, _, two) = pair(1, Conditions::default());
+    let options = SocketOptions {
+        full_after: NonZeroU32::new(2),
+        ..SocketOptions::default()
+    };
+    let three = switch.bind(address(3), options).unwrap();
+    let mut poller = Arc::clone(&three).create_io_poller();
+    for _ in 0..2 {
+        send(&three, address(2), b"fits");
+        send(&three, address(2), b"fits");
+        let refused = three.try_send(&transmit(address(2), b"over", None));
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::WouldBlock);
+        let start = Instant::now();
+        let writable = poll_fn(|cx| poller.as_mut().poll_writable(cx));
+        writable.await.unwrap();
+        assert_eq!(start.elapsed(), MS);
+    }
+    assert_eq!(receive_all(&switch, &two).await, [b"fits"; 4]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! What a cluster is made of.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
@@ -81,10 +82,12 @@ impl Plan {
     }
 
     /// What the kernel and the network card of a run are like: one of four refuses the large sends that it has
-    /// promised to take.
+    /// promised to take, and one of three has a send buffer that is often full.
     pub(super) fn socket(&self, node: u64, run: u64) -> SocketOptions {
+        let drawn = self.seed + node + run;
         SocketOptions {
-            refuses_segments: (self.seed + node + run).is_multiple_of(4),
+            refuses_segments: drawn.is_multiple_of(4),
+            full_after: NonZeroU32::new(3).filter(|_| drawn.is_multiple_of(3)),
             ..SocketOptions::default()
         }
     }
