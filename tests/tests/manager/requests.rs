@@ -237,6 +237,42 @@ async fn a_leader_that_stops_in_order_answers_what_was_forwarded() {
     assert_eq!((proposed.leader, proposed.log_id.index), (leader, index));
 }
 
+/// A leader that has handed over learns the fate of a command from the first commit of its successor. The caller waits
+/// a second for that, and a sign of life, and no longer.
+#[tokio::test(start_paused = true)]
+async fn a_replaced_leader_has_a_second_for_its_last_word() {
+    for (first_commit, is_known) in [(1_000 * MS, true), (1_100 * MS, false)] {
+        let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
+        let (follower, leader) = managed.follower_and_leader().await;
+        let group = managed.group(follower);
+        let before = group.propose(Command::new("a"), until(LIMIT)).await;
+        let index = before.expect("it is led").log_id.index + 1;
+        let slow_down = |delay| {
+            for node in [1, 2, 3].into_iter().filter(|&node| node != follower) {
+                managed.members[&node].log.set_flush_delay(delay);
+            }
+        };
+        slow_down(300 * MS);
+        let handing_over = async {
+            let wait = group.raft().wait(Some(LIMIT));
+            let appended = wait.log_index_at_least(Some(index), "the command").await;
+            appended.expect("it is replicated");
+            let moved = managed
+                .group(leader)
+                .transfer(follower, Instant::now() + LIMIT);
+            slow_down(first_commit);
+            moved.await.expect("handed over");
+        };
+        let (proposed, ()) =
+            tokio::join!(group.propose(Command::new("b"), until(LIMIT)), handing_over);
+        match proposed {
+            Ok(proposed) if is_known => assert_eq!(proposed.log_id.index, index),
+            Err(RequestError::Unknown { .. }) if !is_known => {}
+            other => panic!("{other:?} with a first commit of {first_commit:?}"),
+        }
+    }
+}
+
 /// The answer is lost. The caller is told so, unless it said that twice is once.
 #[tokio::test(start_paused = true)]
 async fn a_lost_answer_is_unknown_and_never_asked_for_again() {

@@ -332,6 +332,21 @@ fn bursts_that_make_a_queue_are_paced_at_the_rate_of_the_path() {
     assert!((0.75..0.85).contains(&share), "{least} of {before}");
 }
 
+#[test]
+fn a_path_counts_as_half_empty_from_a_way_at_the_limit_on() {
+    let is_half_empty = |way| {
+        let cap = WindowCap {
+            way: [way; 2],
+            rate: [12_500_000; 2],
+            allowed: Some(FLOOR),
+            ..WindowCap::new(FLOOR)
+        };
+        cap.is_half_empty(0)
+    };
+    assert!(is_half_empty(BURSTS_WAY_MIN));
+    assert!(!is_half_empty(BURSTS_WAY_MIN - Duration::from_nanos(1)));
+}
+
 /// What had left before a cut is lost behind the queue that the cut is for.
 #[test]
 fn a_queue_is_answered_once() {
