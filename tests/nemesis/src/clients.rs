@@ -11,6 +11,7 @@ use futures_util::future::{join, join_all};
 use openraft::ReadPolicy;
 use quicraft_checker::history::{Action, History, Key, Outcome};
 use quicraft_manager::{GroupName, RequestError, RequestOptions};
+use quicraft_transport::openraft_010::limits::APPEND_CROWD_ENTRIES;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
@@ -25,10 +26,9 @@ use crate::trace::Trace;
 const CLIENTS: u64 = 3;
 /// The most registers of a group that clients use.
 const REGISTERS_MAX: u64 = 4;
-/// One change of so many comes in a crowd.
-const CROWD_EVERY: u64 = 32;
-/// Other writes of a crowd, to a register that nobody reads: more than go to a Raft one by one.
-const CROWD: usize = 6;
+/// One change of so many comes behind so many other writes, to a register that nobody reads: more than the network
+/// takes for a crowd, or more than go to a Raft one by one.
+const CROWDS: [(u64, usize); 2] = [(256, APPEND_CROWD_ENTRIES + 8), (32, 6)];
 /// How long a client waits for an answer at most. Longer than an election, shorter than many faults.
 const PATIENCE: Duration = Duration::from_secs(4);
 
@@ -265,8 +265,9 @@ impl Client {
 
     /// Asks for a change, now and then behind others with which it makes a batch.
     async fn change(&self, hosted: &Hosted, door: &Door, request: Request) -> Outcome {
-        let in_crowd = request.operation.is_multiple_of(CROWD_EVERY);
-        let others = (0..if in_crowd { CROWD } else { 0 }).map(|_| {
+        let mut crowds = CROWDS.into_iter();
+        let crowd = crowds.find(|&(every, _)| request.operation.is_multiple_of(every));
+        let others = (0..crowd.map_or(0, |(_, others)| others)).map(|_| {
             let operation = self.operation();
             let other = Request {
                 operation,

@@ -101,6 +101,17 @@ pub const APPEND_COMMIT_WINDOW: Duration = Duration::from_millis(1);
 /// than [`APPEND_COMMIT_WINDOW`] on a busy one, where two of five appends would carry nothing else.
 pub const APPEND_COMMIT_YIELDS_MAX: usize = 4;
 
+/// Entries of a request from which its writers are a crowd, for which the next request waits longer. 32: with fewer in
+/// each of many groups the waiting costs more than the appends that it saves.
+pub const APPEND_CROWD_ENTRIES: usize = 32;
+
+/// How often the tasks that are ready may run behind a crowd. 16: in that time those that an earlier append has
+/// answered write again. With 64 clients of one group it saves over half of the appends, and a fifth of the time.
+pub const APPEND_CROWD_YIELDS_MAX: usize = 16;
+
+/// After this time they do not run once more. 1 ms: a host whose tasks are long delays a request by that and one turn.
+pub const APPEND_CROWD_WINDOW: Duration = Duration::from_millis(1);
+
 /// Entries of a request behind which the next one is taken at once: openraft has probably cut it at its
 /// `max_payload_entries`, 300 by default, and there is no need to wait for writers.
 pub const APPEND_FULL_ENTRIES: usize = 256;
