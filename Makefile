@@ -115,6 +115,8 @@ clippy: ## A step of verify: the lints, in all targets.
 features: ## A step of verify: the libraries without their default features, and with optional ones.
 	cargo clippy -p quicraft-identity -p quicraft-certs -p quicraft-transport --no-default-features --locked -- -D warnings
 	cargo clippy -p quicraft-transport --no-default-features --features openraft-09,openraft09/generic-snapshot-data,openraft09/storage-v2 --locked -- -D warnings
+	@# Alone, no other crate of the workspace lends its tests a feature.
+	cargo check -p quicraft-manager --tests --locked
 	@if cargo tree -p quicraft-manager -e normal --locked | grep -q 'rcgen v'; then \
 		echo "quicraft-manager or quicraft-transport has rcgen, which only quicraft-certs needs"; exit 1; \
 	fi
