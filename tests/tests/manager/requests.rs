@@ -205,6 +205,31 @@ async fn no_request_waits_for_a_leader_that_was_replaced() {
     assert_eq!(link.links, 1, "nobody waited for the link to be lost");
 }
 
+/// Lets the disks of all nodes but one take so long.
+fn slow_down_all_but(managed: &Managed, fast: u64, flush: Duration) {
+    for node in [1, 2, 3].into_iter().filter(|&node| node != fast) {
+        managed.members[&node].log.set_flush_delay(flush);
+    }
+}
+
+/// Waits until the follower has the entry at `index`, and makes it the leader. Other disks take `flush` from then on.
+async fn hand_over_behind(
+    managed: &Managed,
+    index: u64,
+    leader: u64,
+    follower: u64,
+    flush: Duration,
+) {
+    let wait = managed.group(follower).raft().wait(Some(LIMIT));
+    let appended = wait.log_index_at_least(Some(index), "the command").await;
+    appended.expect("it is replicated");
+    slow_down_all_but(managed, follower, flush);
+    let moved = managed
+        .group(leader)
+        .transfer(follower, Instant::now() + LIMIT);
+    moved.await.expect("handed over");
+}
+
 /// A leader hands over and stops while a command waits for slow disks. Only it can say what became of the command,
 /// when its successor has committed; the caller waits for that, and so does the shutdown.
 #[tokio::test(start_paused = true)]
@@ -214,17 +239,9 @@ async fn a_leader_that_stops_in_order_answers_what_was_forwarded() {
     let group = managed.group(follower);
     let before = group.propose(Command::new("a"), until(LIMIT)).await;
     let index = before.expect("it is led").log_id.index + 1;
-    for node in [1, 2, 3].into_iter().filter(|&node| node != follower) {
-        managed.members[&node].log.set_flush_delay(300 * MS);
-    }
+    slow_down_all_but(&managed, follower, 300 * MS);
     let stopping = async {
-        let wait = group.raft().wait(Some(LIMIT));
-        let appended = wait.log_index_at_least(Some(index), "the command").await;
-        appended.expect("it is replicated");
-        let moved = managed
-            .group(leader)
-            .transfer(follower, Instant::now() + LIMIT);
-        moved.await.expect("handed over");
+        hand_over_behind(&managed, index, leader, follower, 300 * MS).await;
         assert_eq!(
             managed.members[&leader].applied().len(),
             1,
@@ -247,22 +264,8 @@ async fn a_replaced_leader_has_a_second_for_its_last_word() {
         let group = managed.group(follower);
         let before = group.propose(Command::new("a"), until(LIMIT)).await;
         let index = before.expect("it is led").log_id.index + 1;
-        let slow_down = |delay| {
-            for node in [1, 2, 3].into_iter().filter(|&node| node != follower) {
-                managed.members[&node].log.set_flush_delay(delay);
-            }
-        };
-        slow_down(300 * MS);
-        let handing_over = async {
-            let wait = group.raft().wait(Some(LIMIT));
-            let appended = wait.log_index_at_least(Some(index), "the command").await;
-            appended.expect("it is replicated");
-            let moved = managed
-                .group(leader)
-                .transfer(follower, Instant::now() + LIMIT);
-            slow_down(first_commit);
-            moved.await.expect("handed over");
-        };
+        slow_down_all_but(&managed, follower, 300 * MS);
+        let handing_over = hand_over_behind(&managed, index, leader, follower, first_commit);
         let (proposed, ()) =
             tokio::join!(group.propose(Command::new("b"), until(LIMIT)), handing_over);
         match proposed {
