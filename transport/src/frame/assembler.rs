@@ -1,25 +1,25 @@
-//! Puts frames together from the pieces in which a stream delivers them.
+//! Reassembles frames from the chunks that a stream delivers.
 //!
-//! A body that lies in one piece is handed out as a slice of it, without a copy. Memory is taken as
-//! bytes arrive, never ahead of them because a header announced many.
+//! A body that lies within one chunk is returned as a slice of that chunk, without a copy. Memory
+//! is allocated as bytes arrive, never in advance based on the length in a header.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::header::{Frame, FrameError, FrameHeader, HEADER_BYTES, TRACE_BYTES};
 use crate::TraceContext;
 
-/// Turns pieces of a stream into frames.
+/// Reassembles the chunks of a stream into frames.
 #[derive(Debug)]
 pub struct FrameAssembler {
     body_bytes_max: usize,
-    /// Bytes that were received and not yet handed out.
+    /// Bytes that have been received but not yet returned.
     pieces: Pieces,
-    /// A header whose body is still on its way.
+    /// The header of a frame whose body is still incomplete.
     header: Option<FrameHeader>,
 }
 
 impl FrameAssembler {
-    /// An assembler that refuses bodies over `body_bytes_max` bytes.
+    /// Creates an assembler that rejects bodies larger than `body_bytes_max` bytes.
     pub fn new(body_bytes_max: usize) -> Self {
         Self {
             body_bytes_max,
@@ -28,16 +28,17 @@ impl FrameAssembler {
         }
     }
 
-    /// Takes the next piece of the stream.
+    /// Appends the next chunk of the stream.
     pub fn push(&mut self, piece: Bytes) {
         self.pieces.push(piece);
     }
 
-    /// The next whole frame, or `None` until more bytes were pushed.
+    /// Returns the next complete frame, or `None` if more bytes are needed.
     ///
     /// # Errors
     ///
-    /// [`FrameError`] for bytes that are no frame or one over the limit. The stream cannot be read on.
+    /// Returns [`FrameError`] if the bytes are not a valid frame or the body exceeds the limit. The
+    /// stream cannot be read any further.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         let header = match self.header.take() {
             Some(header) => header,
@@ -47,19 +48,19 @@ impl FrameAssembler {
             },
         };
         let Some(body) = self.pieces.take(header.body_bytes as usize) else {
-            // Its body is still on its way.
+            // The body is still incomplete.
             self.header = Some(header);
             return Ok(None);
         };
         Ok(Some(Frame { header, body }))
     }
 
-    /// The header of the next frame as soon as it is there, whether its body is or not. The frame
-    /// itself stays, for [`FrameAssembler::next_frame`].
+    /// Returns the header of the next frame, even if its body has not arrived yet. The frame is not
+    /// consumed, so [`FrameAssembler::next_frame`] still returns it.
     ///
     /// # Errors
     ///
-    /// As for [`FrameAssembler::next_frame`].
+    /// Fails in the same cases as [`FrameAssembler::next_frame`].
     pub fn header(&mut self) -> Result<Option<FrameHeader>, FrameError> {
         if self.header.is_none() {
             self.header = self.next_header()?;
@@ -67,12 +68,12 @@ impl FrameAssembler {
         Ok(self.header)
     }
 
-    /// The header of a frame whose body is still on its way, where it was read already.
+    /// Returns the header of the frame being received, if that header has already been parsed.
     pub const fn arriving(&self) -> Option<&FrameHeader> {
         self.header.as_ref()
     }
 
-    /// Bytes that were pushed and not handed out, headers apart whose bodies are on their way.
+    /// Returns the number of buffered bytes, excluding a header that has already been parsed.
     pub const fn held(&self) -> usize {
         self.pieces.len
     }
@@ -82,7 +83,7 @@ impl FrameAssembler {
             return Ok(None);
         };
         let (mut header, traced) = FrameHeader::decode(&fixed)?;
-        // The limit comes before anything is kept or allocated for the body.
+        // Check the limit before allocating anything for the body.
         let size = header.body_bytes as usize;
         if size > self.body_bytes_max {
             let limit = self.body_bytes_max;
@@ -107,11 +108,11 @@ impl FrameAssembler {
         Ok(Some(header))
     }
 
-    /// What is left when the stream has ended.
+    /// Checks that the stream ended on a frame boundary.
     ///
     /// # Errors
     ///
-    /// [`FrameError::Cut`] if it ended inside a frame.
+    /// Returns [`FrameError::Cut`] if the stream ended in the middle of a frame.
     pub const fn finish(&self) -> Result<(), FrameError> {
         if self.header.is_none() && self.pieces.len == 0 {
             Ok(())
@@ -120,17 +121,18 @@ impl FrameAssembler {
         }
     }
 
-    /// Gives back the bytes behind the last frame, for a stream that goes on with raw bytes.
+    /// Returns the bytes that follow the last frame, for a stream that continues with raw bytes.
     pub fn into_rest(mut self) -> Bytes {
         let len = self.pieces.len;
         self.pieces.take(len).unwrap_or_default()
     }
 }
 
-/// A queue of pieces: one that is read where it lies, or several joined in one buffer; never both.
+/// A byte queue that holds either a single chunk, read in place, or several chunks joined in one
+/// buffer, but never both.
 ///
-/// The first piece moves into the buffer as soon as a second one comes. Joining both when the frame is
-/// whole would copy 8 MiB in one go, for milliseconds in which whoever runs on the same thread waits.
+/// The first chunk is copied into the buffer as soon as a second one arrives. Joining them only
+/// when the frame is complete could copy 8 MiB in one go and block the thread for milliseconds.
 #[derive(Debug, Default)]
 struct Pieces {
     front: Bytes,
@@ -150,7 +152,7 @@ impl Pieces {
         }
     }
 
-    /// A copy of the first `N` bytes, if there are that many.
+    /// Returns a copy of the first `N` bytes, or `None` if fewer are buffered.
     fn peek<const N: usize>(&self) -> Option<[u8; N]> {
         if let Some(bytes) = self.front.first_chunk() {
             return Some(*bytes);
@@ -158,7 +160,7 @@ impl Pieces {
         self.back.first_chunk().copied()
     }
 
-    /// Passes over the first `size` bytes, if there are that many.
+    /// Discards the first `size` bytes. Does nothing if fewer are buffered.
     fn skip(&mut self, size: usize) {
         if self.front.len() >= size {
             self.front.advance(size);
@@ -168,7 +170,8 @@ impl Pieces {
         }
     }
 
-    /// The first `size` bytes, if there are that many: a slice where one piece holds them all.
+    /// Removes and returns the first `size` bytes, or returns `None` if fewer are buffered. Does
+    /// not copy if one chunk holds them all.
     fn take(&mut self, size: usize) -> Option<Bytes> {
         if self.len < size {
             return None;
@@ -205,7 +208,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_survive_any_cut(
+        fn frames_are_reassembled_from_any_chunking(
             sizes in proptest::collection::vec((0_usize..300, any::<bool>()), 1..8),
             cuts in proptest::collection::vec(1_usize..70, 1..64),
         ) {
@@ -226,7 +229,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_frame_or_an_error(pieces in proptest::collection::vec(
+        fn arbitrary_bytes_yield_a_frame_or_an_error(pieces in proptest::collection::vec(
             proptest::collection::vec(any::<u8>(), 0..80), 0..8)) {
             let mut assembler = FrameAssembler::new(64);
             for piece in pieces {
@@ -238,9 +241,9 @@ mod tests {
         }
     }
 
-    /// F5: the limit itself passes, one past it is refused before its body came.
+    /// F5: a body at the limit is accepted, and a larger one is rejected before it arrives.
     #[test]
-    fn a_body_at_the_limit_and_one_past_it() {
+    fn body_is_accepted_at_the_limit_and_rejected_above_it() {
         let mut assembler = FrameAssembler::new(100);
         assembler.push(encoded(&call(100, false)).into());
         assert!(assembler.next_frame().unwrap().is_some());
@@ -258,7 +261,7 @@ mod tests {
         ));
     }
 
-    /// F5: memory follows the bytes that came, not the length that was announced.
+    /// F5: memory use depends on the bytes received, not on the announced length.
     #[test]
     fn an_announced_length_allocates_nothing() {
         let mut assembler = FrameAssembler::new(usize::MAX);
@@ -284,14 +287,14 @@ mod tests {
     }
 
     #[test]
-    fn an_end_inside_a_frame_is_told() {
+    fn finish_reports_a_truncated_frame() {
         let mut assembler = FrameAssembler::new(200);
         let bytes = encoded(&call(200, false));
         assembler.push(Bytes::copy_from_slice(&bytes[..bytes.len() - 1]));
         assert_eq!(assembler.next_frame(), Ok(None));
         assert!(matches!(assembler.finish(), Err(FrameError::Cut(199))));
-        // Inside a header, behind one, and behind a whole frame.
-        for (end, told) in [
+        // End the stream inside a header, right after a header, and after a complete frame.
+        for (end, expected) in [
             (HEADER_BYTES - 1, Err(FrameError::Cut(HEADER_BYTES - 1))),
             (HEADER_BYTES, Err(FrameError::Cut(0))),
             (bytes.len(), Ok(())),
@@ -300,23 +303,31 @@ mod tests {
             assembler.push(Bytes::copy_from_slice(&bytes[..end]));
             let whole = assembler.next_frame().unwrap().is_some();
             assert_eq!(whole, end == bytes.len(), "{end}");
-            assert_eq!(assembler.finish(), told, "{end}");
+            assert_eq!(assembler.finish(), expected, "{end}");
         }
     }
 
     #[test]
-    fn a_header_is_seen_before_its_body_and_the_frame_stays() {
+    fn header_can_be_peeked_before_the_body_arrives() {
         let frame = call(5, true);
         let bytes = encoded(&frame);
         let mut assembler = FrameAssembler::new(5);
         assembler.push(Bytes::copy_from_slice(&bytes[..HEADER_BYTES]));
-        assert_eq!(assembler.header(), Ok(None), "its trace is missing");
+        assert_eq!(assembler.header(), Ok(None), "the trace context is missing");
         assembler.push(Bytes::copy_from_slice(
             &bytes[HEADER_BYTES..bytes.len() - 1],
         ));
-        assert_eq!(assembler.arriving(), None, "nobody has looked");
+        assert_eq!(
+            assembler.arriving(),
+            None,
+            "the header has not been parsed yet"
+        );
         assert_eq!(assembler.header(), Ok(Some(frame.header)));
-        assert_eq!(assembler.header(), Ok(Some(frame.header)), "it stays");
+        assert_eq!(
+            assembler.header(),
+            Ok(Some(frame.header)),
+            "the header is not consumed"
+        );
         assert_eq!(assembler.arriving(), Some(&frame.header));
         assert_eq!(assembler.next_frame(), Ok(None));
         assembler.push(Bytes::copy_from_slice(&bytes[bytes.len() - 1..]));
@@ -324,9 +335,9 @@ mod tests {
         assert_eq!(assembler.arriving(), None);
     }
 
-    /// L8: raw bytes follow the head of a transfer.
+    /// L8: raw bytes follow the first frame of a transfer.
     #[test]
-    fn what_follows_a_frame_is_given_back() {
+    fn into_rest_returns_the_bytes_after_the_last_frame() {
         let mut assembler = FrameAssembler::new(5);
         assembler.push([encoded(&call(5, false)), b"raw".to_vec()].concat().into());
         assert!(assembler.next_frame().unwrap().is_some());

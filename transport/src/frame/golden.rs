@@ -1,5 +1,6 @@
-//! The bytes of every kind of frame and of every handshake message, as they are. A test that fails
-//! here means a new [`PROTOCOL_VERSION`](super::PROTOCOL_VERSION), not new bytes in the test.
+//! Golden bytes for every frame kind and handshake message. If a test here fails, the wire format
+//! has changed: raise [`PROTOCOL_VERSION`](super::PROTOCOL_VERSION) rather than just updating the
+//! expected bytes.
 
 use bytes::{Bytes, BytesMut};
 use quicraft_identity::{ClusterName, NodeId};
@@ -17,8 +18,8 @@ fn bytes(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// A frame of each kind as it is sent, and its bytes: kind, lane, method, length, id, group, deadline,
-/// flags, reserved, what follows.
+/// Returns a frame of each kind with its expected encoding. The fields are kind, lane, method,
+/// length, ID, group, deadline, flags and reserved, followed by the trace context and body.
 fn frames() -> Vec<(Frame, &'static str)> {
     let new = |kind, lane, method, id, body: &'static [u8]| {
         Frame::new(kind, lane, method, id, Bytes::from_static(body))
@@ -83,9 +84,9 @@ fn frames() -> Vec<(Frame, &'static str)> {
     ]
 }
 
-/// F1 to F3: each kind has its bytes, and they are read as they were written.
+/// F1 to F3: each frame kind encodes to its golden bytes and decodes back from them.
 #[test]
-fn frames_have_their_bytes() {
+fn frames_match_their_golden_bytes() {
     for (frame, golden) in frames() {
         let golden = bytes(golden);
         let mut buffer = BytesMut::new();
@@ -99,7 +100,7 @@ fn frames_have_their_bytes() {
     }
 }
 
-/// F3, L1: no kind and no lane is without golden bytes.
+/// F3, L1: every frame kind and every lane is covered by golden bytes.
 #[test]
 fn every_kind_and_every_lane_has_golden_bytes() {
     let goldens: Vec<_> = frames().iter().map(|(_, golden)| bytes(golden)).collect();
@@ -126,9 +127,9 @@ fn every_kind_and_every_lane_has_golden_bytes() {
     assert_eq!(known, (10, Lane::ALL.len()));
 }
 
-/// L1: the numbers of the lanes, and what logs and metrics call them.
+/// L1: the lane numbers and the names used in logs and metrics are stable.
 #[test]
-fn lanes_have_their_numbers_and_their_names() {
+fn lane_numbers_and_names_are_stable() {
     let lanes = Lane::ALL.map(|lane| (lane.index(), lane.name()));
     let expected = [(0, "control"), (1, "append"), (2, "call"), (3, "snapshot")];
     assert_eq!(lanes, expected);
@@ -155,9 +156,9 @@ const INTRODUCTION: &str = "00000000000000000000000000000001 0000000000000002 \
      00000000000000000000000000000003 0000000000000004 0000000000000005 0000000000000006 \
      07 0008 00010009 0000000a 0c 70726f642e6578616d706c65 000000000000000b";
 
-/// H1 to H3: every field of the three messages, in its order.
+/// H1 to H3: the three handshake messages encode every field in the specified order.
 #[test]
-fn handshake_messages_have_their_bytes() {
+fn handshake_messages_match_their_golden_bytes() {
     let hello = Hello {
         version_min: 1,
         version_max: 2,

@@ -1,5 +1,5 @@
-//! Hello, Welcome and Confirm: fixed layouts that no codec touches, so that codecs can be
-//! negotiated for ever (PROTOCOL.md, H clauses).
+//! The `Hello`, `Welcome` and `Confirm` messages (PROTOCOL.md, H clauses). Their layouts are fixed
+//! and independent of any codec, so that the codec itself can always be negotiated.
 
 use bytes::{Buf, BufMut, BytesMut, TryGetError};
 use quicraft_identity::{ClusterName, NodeId};
@@ -8,84 +8,84 @@ use crate::limits::{CONTROL_BODY_BYTES_MAX, HELLO_BYTES_MAX};
 
 const MAGIC: [u8; 4] = *b"QCFT";
 
-/// Magic, kind, a reserved zero byte and the length of what follows.
+/// Size of the message prefix: magic, kind, a reserved zero byte and the length of the remainder.
 pub(crate) const HANDSHAKE_PREFIX_BYTES: usize = 8;
 
-/// From here on a count of dials is none: no end comes so far, and one that began here could reach
-/// the last number, above which no dial ranks.
+/// The lowest invalid dial generation. No real node dials this often. A peer that started this high
+/// could reach `u64::MAX`, which no later dial could outrank.
 const GENERATION_END: u64 = 1 << 63;
 
-/// The messages of a handshake, by their numbers on the wire.
+/// The handshake message kinds and their numbers on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HandshakeMessage {
-    /// The dialer's first.
+    /// The dialer's first message.
     Hello = 1,
-    /// The acceptor's answer.
+    /// The acceptor's response.
     Welcome = 2,
-    /// The dialer's second.
+    /// The dialer's second message.
     Confirm = 3,
 }
 
-/// Why bytes are not the handshake message that is due.
+/// An error from decoding a handshake message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandshakeError {
-    /// Not this protocol.
+    /// The message does not start with this protocol's magic bytes.
     #[error("the message does not start with the magic of this protocol")]
     Magic,
-    /// Another message than the one that is due.
-    #[error("message kind {found} where {expected} is due")]
+    /// The message is not of the expected kind.
+    #[error("received handshake message kind {found}, expected kind {expected}")]
     Kind {
-        /// What came.
+        /// The kind that was received.
         found: u8,
-        /// What is due.
+        /// The kind that was expected.
         expected: u8,
     },
-    /// Longer than a handshake message may be.
+    /// The message exceeds the size limit for handshake messages.
     #[error("a handshake message of {size} bytes is over the limit of {limit}")]
     TooLarge {
-        /// Bytes announced.
+        /// The announced size in bytes.
         size: usize,
-        /// Bytes allowed.
+        /// The maximum size in bytes.
         limit: usize,
     },
     /// The message ends before its last field.
     #[error("the message ends inside the field {0}")]
     Short(&'static str),
-    /// A field has a value that it can never have.
-    #[error("the field {0} has a value that it cannot have")]
+    /// The named field has an invalid value.
+    #[error("the field {0} has an invalid value")]
     Field(&'static str),
 }
 
-/// What both ends say about themselves.
+/// The information that each side sends about itself in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Introduction {
-    /// The trust domain.
+    /// The cluster name, which is also the trust domain.
     pub cluster: ClusterName,
-    /// The 128-bit uid drawn when the cluster was founded; 0 before.
+    /// The random 128-bit ID chosen when the cluster was bootstrapped, or 0 before that.
     pub cluster_uid: u128,
-    /// Who speaks.
+    /// The sender's node ID.
     pub from: NodeId,
-    /// Random per start of the process.
+    /// A random value chosen each time the process starts.
     pub boot: u128,
-    /// Persisted counter of starts; 0 where nothing is persisted.
+    /// The persisted number of times the node has started, or 0 if nothing is persisted.
     pub epoch: u64,
-    /// The dialer's count of dials; the acceptor echoes it.
+    /// The dialer's dial counter. The acceptor echoes it.
     pub generation: u64,
-    /// Optional abilities, one bit each; both ends use what both have.
+    /// Optional features, one bit each. A feature is used only if both sides support it.
     pub features: u64,
-    /// The codec of message bodies, as that of the version at hand: the lowest of a hello, the one of
-    /// a welcome.
+    /// The codec for message bodies. In a `Hello` it is the codec of the lowest offered version,
+    /// and in a `Welcome` that of the chosen version.
     pub codec: u8,
-    /// The version of the Raft messages, of the same version as the codec.
+    /// The version of the Raft message format, for the same protocol version as `codec`.
     pub raft_wire: u16,
-    /// The largest frame body that the speaker takes.
+    /// The largest frame body that the sender accepts, in bytes.
     pub frame_bytes_max: u32,
-    /// The largest log entry that the speaker takes.
+    /// The largest log entry that the sender accepts, in bytes.
     pub entry_bytes_max: u32,
-    /// The number that the speaker's host has given to its release; 0 where it says none.
+    /// The release number of the sender's application, or 0 if it has not set one.
     pub release: u64,
 }
 
@@ -93,42 +93,42 @@ pub struct Introduction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hello {
-    /// The lowest version that the dialer speaks.
+    /// The lowest protocol version that the dialer supports.
     pub version_min: u16,
-    /// The highest version that the dialer speaks.
+    /// The highest protocol version that the dialer supports.
     pub version_max: u16,
-    /// Whom it wants.
+    /// The node that the dialer wants to reach.
     pub to: NodeId,
-    /// Who it is.
+    /// Information about the dialer.
     pub introduction: Introduction,
 }
 
-/// The acceptor's answer: the dialer was judged and may enter.
+/// The acceptor's response, sent once it has admitted the dialer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Welcome {
-    /// The version that both will speak.
+    /// The protocol version that both sides will use.
     pub version: u16,
-    /// The node id that the acceptor read from the dialer's certificate.
+    /// The node ID that the acceptor read from the dialer's certificate.
     pub you: NodeId,
-    /// Who the acceptor is.
+    /// Information about the acceptor.
     pub introduction: Introduction,
 }
 
-/// The dialer has adopted the connection; from here on calls flow.
+/// The dialer's confirmation that it has adopted the connection. Calls may follow it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Confirm {
-    /// The generation of the hello.
+    /// The generation that was sent in the `Hello`.
     pub generation: u64,
 }
 
-/// Reads the prefix of a message and says how many bytes follow it.
+/// Parses a message prefix and returns the number of bytes that follow it.
 ///
 /// # Errors
 ///
-/// [`HandshakeError`] for another magic, another kind, or a length over the limit; nothing has been
-/// allocated for the rest then.
+/// Returns [`HandshakeError`] if the magic or kind is wrong or the length exceeds the limit.
+/// Nothing has been allocated for the rest of the message at that point.
 pub(crate) fn handshake_length(
     prefix: [u8; HANDSHAKE_PREFIX_BYTES],
     expected: HandshakeMessage,
@@ -156,7 +156,7 @@ fn sealed(kind: HandshakeMessage, fields: &BytesMut) -> BytesMut {
     message.put_slice(&MAGIC);
     message.put_u8(kind as u8);
     message.put_u8(0);
-    // The fields are fixed but for the cluster name, which has at most 180 bytes.
+    // All fields have a fixed size except the cluster name, which is at most 180 bytes.
     message.put_u16(u16::try_from(fields.len()).unwrap_or(u16::MAX));
     message.put_slice(fields);
     message
@@ -193,7 +193,7 @@ impl Introduction {
             frame_bytes_max: fields.try_get_u32().map_err(short("frame limit"))?,
             entry_bytes_max: fields.try_get_u32().map_err(short("entry limit"))?,
             cluster: cluster(fields)?,
-            // V5: the first release of this protocol ends here.
+            // V5: release `25a1ee9` ends the message here, without this field.
             release: match fields.is_empty() {
                 true => 0,
                 false => fields.try_get_u64().map_err(short("release"))?,
@@ -223,7 +223,7 @@ fn cluster(fields: &mut &[u8]) -> Result<ClusterName, HandshakeError> {
     name.ok_or(HandshakeError::Field("cluster"))
 }
 
-/// What it means that the message ends inside a field.
+/// Returns a closure that reports the message as truncated in `field`.
 fn short(field: &'static str) -> impl FnOnce(TryGetError) -> HandshakeError {
     move |_| HandshakeError::Short(field)
 }
@@ -234,7 +234,7 @@ fn node_id(fields: &mut &[u8], field: &'static str) -> Result<NodeId, HandshakeE
 }
 
 impl Hello {
-    /// The message in bytes, prefix included.
+    /// Encodes the message, including its prefix.
     pub fn encode(&self) -> BytesMut {
         let mut fields = BytesMut::with_capacity(HELLO_BYTES_MAX);
         fields.put_u16(self.version_min);
@@ -244,12 +244,12 @@ impl Hello {
         sealed(HandshakeMessage::Hello, &fields)
     }
 
-    /// Reads what follows the prefix. Bytes behind the last known field belong to a later version
-    /// and are skipped.
+    /// Decodes the bytes after the prefix. Bytes after the last known field belong to a later
+    /// protocol version and are ignored.
     ///
     /// # Errors
     ///
-    /// [`HandshakeError`] naming the field that is short or impossible.
+    /// Returns a [`HandshakeError`] that names the truncated or invalid field.
     pub fn decode(mut fields: &[u8]) -> Result<Self, HandshakeError> {
         Ok(Self {
             version_min: fields.try_get_u16().map_err(short("version min"))?,
@@ -261,7 +261,7 @@ impl Hello {
 }
 
 impl Welcome {
-    /// The message in bytes, prefix included.
+    /// Encodes the message, including its prefix.
     pub fn encode(&self) -> BytesMut {
         let mut fields = BytesMut::with_capacity(HELLO_BYTES_MAX);
         fields.put_u16(self.version);
@@ -270,11 +270,11 @@ impl Welcome {
         sealed(HandshakeMessage::Welcome, &fields)
     }
 
-    /// Reads what follows the prefix; later fields are skipped.
+    /// Decodes the bytes after the prefix, ignoring any unknown trailing fields.
     ///
     /// # Errors
     ///
-    /// [`HandshakeError`] naming the field that is short or impossible.
+    /// Returns a [`HandshakeError`] that names the truncated or invalid field.
     pub fn decode(mut fields: &[u8]) -> Result<Self, HandshakeError> {
         Ok(Self {
             version: fields.try_get_u16().map_err(short("version"))?,
@@ -285,23 +285,23 @@ impl Welcome {
 }
 
 impl Confirm {
-    /// A confirm for the hello of this generation.
+    /// Creates a confirmation for the `Hello` with the given generation.
     pub const fn new(generation: u64) -> Self {
         Self { generation }
     }
 
-    /// The message in bytes, prefix included.
+    /// Encodes the message, including its prefix.
     pub fn encode(&self) -> BytesMut {
         let mut fields = BytesMut::with_capacity(8);
         fields.put_u64(self.generation);
         sealed(HandshakeMessage::Confirm, &fields)
     }
 
-    /// Reads what follows the prefix; later fields are skipped.
+    /// Decodes the bytes after the prefix, ignoring any unknown trailing fields.
     ///
     /// # Errors
     ///
-    /// [`HandshakeError::Short`] if the generation is missing.
+    /// Returns [`HandshakeError::Short`] if the generation is missing.
     pub fn decode(mut fields: &[u8]) -> Result<Self, HandshakeError> {
         let generation = fields.try_get_u64().map_err(short("generation"))?;
         Ok(Self { generation })
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_survive_the_wire() {
+    fn messages_round_trip() {
         let hello = hello();
         assert_eq!(
             Hello::decode(&fields(&hello.encode(), HandshakeMessage::Hello)),
@@ -380,9 +380,9 @@ mod tests {
         assert_eq!(Hello::decode(&bytes), Ok(hello));
     }
 
-    /// V5: a message without a release is whole; it is of release 0.
+    /// V5: a message without the release field is complete, and its release is 0.
     #[test]
-    fn every_short_hello_names_its_field() {
+    fn truncated_hello_is_rejected_unless_only_the_release_is_missing() {
         let bytes = fields(&hello().encode(), HandshakeMessage::Hello);
         let first = bytes.len() - 8;
         for end in (0..bytes.len()).filter(|&end| end != first) {
@@ -397,7 +397,7 @@ mod tests {
 
     /// H2: the limit is checked on the prefix, before the rest is read.
     #[test]
-    fn length_at_the_limit_and_one_past_it() {
+    fn length_is_accepted_at_the_limit_and_rejected_above_it() {
         let limit = HELLO_BYTES_MAX - HANDSHAKE_PREFIX_BYTES;
         let prefix = |size: usize| {
             let mut prefix = *b"QCFT\x01\x00\x00\x00";
@@ -414,7 +414,7 @@ mod tests {
         );
     }
 
-    /// H2, H4: what can never be.
+    /// H2, H4: invalid values are rejected.
     #[test]
     fn id_zero_and_a_foreign_magic_are_refused() {
         let mut bytes = fields(&hello().encode(), HandshakeMessage::Hello);
@@ -434,9 +434,9 @@ mod tests {
         );
     }
 
-    /// H4: a count of dials at its end would leave no rank for another dial.
+    /// H4: a generation near the maximum is rejected, because no later dial could outrank it.
     #[test]
-    fn a_generation_at_its_end_is_refused_and_one_before_it_passes() {
+    fn generation_must_be_below_the_limit() {
         let decoded = |generation: u64| {
             let mut hello = hello();
             hello.introduction.generation = generation;
@@ -452,9 +452,9 @@ mod tests {
         }
     }
 
-    /// H4: who takes less than any frame of Control, or no entry at all, cannot be spoken to.
+    /// H4: a peer must accept at least a full-size Control frame and a non-empty log entry.
     #[test]
-    fn what_an_end_takes_is_accepted_at_the_least_and_refused_below_it() {
+    fn announced_limits_below_the_minimum_are_rejected() {
         let decoded = |frame_bytes_max: usize, entry_bytes_max: u32| {
             let mut hello = hello();
             hello.introduction.frame_bytes_max = u32::try_from(frame_bytes_max).unwrap();
@@ -470,7 +470,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_message_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             drop(Hello::decode(&bytes));
             drop(Welcome::decode(&bytes));
             drop(Confirm::decode(&bytes));

@@ -4,39 +4,38 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{GroupId, TraceContext};
 
-/// Bytes of the fixed header.
+/// Size of the fixed header in bytes.
 pub const HEADER_BYTES: usize = 32;
 
-/// Bytes of the trace context that follows the header when its flag is set.
+/// Size in bytes of the trace context that follows the header when the trace flag is set.
 pub const TRACE_BYTES: usize = 24;
 
 const FLAG_TRACE: u16 = 0x0001;
 
-/// The priority of the stream of Control. quinn sends higher ones first; all other streams have its
-/// default of 0 and take turns, packet by packet. Behind a log that a slow path does not keep up with,
-/// nothing of a lower one would ever leave.
-// L1: the order of the lanes.
+/// L1: the priority of the Control stream. quinn sends higher-priority streams first. All other
+/// streams keep the default of 0 and take turns packet by packet. If any had a lower priority, it
+/// would starve whenever log replication saturates a slow path.
 pub(crate) const CONTROL_PRIORITY: i32 = 1;
 
 /// A class of traffic with its own streams and bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Lane {
-    /// Votes, heartbeats, leader transfer, probes, going-away.
+    /// Votes, heartbeats, leadership transfers, probes and shutdown notices.
     Control,
     /// Log replication.
     Append,
     /// Forwarded proposals, reads, membership and application calls.
     Call,
-    /// Snapshots.
+    /// Snapshot transfers.
     Snapshot,
 }
 
 impl Lane {
-    /// All lanes, by their numbers.
+    /// All lanes, ordered by lane number.
     pub const ALL: [Self; 4] = [Self::Control, Self::Append, Self::Call, Self::Snapshot];
 
-    /// The name that logs and metrics use.
+    /// Returns the name used in logs and metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Control => "control",
@@ -46,7 +45,7 @@ impl Lane {
         }
     }
 
-    /// Its place in an array with one slot for each lane.
+    /// Returns the lane's index in an array with one element per lane.
     pub(crate) const fn index(self) -> usize {
         self as usize
     }
@@ -56,29 +55,30 @@ impl Lane {
     }
 }
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FrameKind {
-    /// A call, a request of a session, or the head of a transfer.
+    /// A call, a request on an append stream, or the first frame of a snapshot transfer.
     Call,
-    /// The answer to the call of the same id.
+    /// The response to the call with the same ID.
     Reply,
-    /// An answer that says no; `method` carries the code and the body a text.
+    /// An error response. `method` holds the refusal code and the body holds a message.
     Refusal,
-    /// A receiver has taken the bytes of a transfer, or of a session's stream, up to `id`.
+    /// Reports that the receiver has consumed a snapshot or append stream up to byte offset `id`.
     Progress,
-    /// A caller has taken a large reply; its bytes count no longer.
+    /// Reports that the caller has received a large reply, which no longer counts against the reply
+    /// budget.
     Taken,
-    /// Are you there? On Control only.
+    /// A liveness probe. Sent only on the Control lane.
     Ping,
-    /// The answer to the ping of the same id.
+    /// The response to the ping with the same ID.
     Pong,
-    /// The sender is about to shut down: count it as down at once.
+    /// Announces that the sender is about to shut down and should be treated as down immediately.
     GoingAway,
-    /// A draining end has no call of its own in flight any more.
+    /// Announces that the sender has no more calls of its own in flight on a draining connection.
     Done,
-    /// The caller has given the call of this id up.
+    /// Reports that the caller has abandoned the call with this ID.
     Cancel,
 }
 
@@ -100,49 +100,49 @@ impl FrameKind {
     }
 }
 
-/// Everything of a frame but its body.
+/// The header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FrameHeader {
-    /// What it is.
+    /// The type of the frame.
     pub kind: FrameKind,
-    /// The lane that it belongs to; all frames of a stream have the same.
+    /// The lane that the frame belongs to. All frames on a stream have the same lane.
     pub lane: Lane,
     /// The service's method, or the code of a refusal.
     pub method: u16,
-    /// Bytes of the body.
+    /// Length of the body in bytes.
     pub body_bytes: u32,
-    /// The call that it belongs to, chosen by the caller; the offset in a progress frame.
+    /// The call ID, chosen by the caller. In a progress frame, this is the byte offset.
     pub id: u64,
-    /// The group.
+    /// The group that the frame is addressed to.
     pub group: GroupId,
-    /// Milliseconds that the caller will still wait; 0 means that it did not say.
+    /// The caller's remaining timeout in milliseconds, or 0 if unspecified.
     pub deadline_ms: u32,
-    /// The caller's trace.
+    /// The caller's trace context.
     pub trace: Option<TraceContext>,
 }
 
-/// Why bytes are not a frame that may stand here.
+/// An error from decoding a frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// No such kind.
+    /// The frame kind is unknown.
     #[error("frame kind {0} is not known")]
     UnknownKind(u8),
-    /// No such lane.
+    /// The lane is unknown.
     #[error("lane {0} is not known")]
     UnknownLane(u8),
-    /// Bits that this version does not define are set.
+    /// The header sets bits that this protocol version does not define.
     #[error("flags {0:#06x} are not known")]
     UnknownFlags(u16),
-    /// The body is over the limit; nothing was allocated for it.
+    /// The body exceeds the size limit. Nothing was allocated for it.
     #[error("a body of {size} bytes is over the limit of {limit}")]
     TooLarge {
         /// The frame's header, so that its call can be refused.
         header: Box<FrameHeader>,
-        /// Bytes announced.
+        /// The announced size in bytes.
         size: usize,
-        /// Bytes allowed.
+        /// The maximum size in bytes.
         limit: usize,
     },
     /// The stream ended inside a frame.
@@ -150,20 +150,21 @@ pub enum FrameError {
     Cut(usize),
 }
 
-/// A frame.
+/// A frame, consisting of a header and a body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Frame {
-    /// Everything but the body.
+    /// The frame header.
     pub header: FrameHeader,
     /// The body; its length is `header.body_bytes`.
     pub body: Bytes,
 }
 
 impl Frame {
-    /// A frame with a body. The group, the deadline and the trace are empty until they are set.
+    /// Creates a frame with the given body. The group, deadline and trace context are left unset.
     ///
-    /// A body over `u32::MAX` bytes cannot be announced; every lane's limit lies far below.
+    /// The header cannot represent a body larger than `u32::MAX` bytes, but every lane's limit is
+    /// far below that.
     pub fn new(kind: FrameKind, lane: Lane, method: u16, id: u64, body: Bytes) -> Self {
         let body_bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
         let header = FrameHeader {
@@ -179,17 +180,17 @@ impl Frame {
         Self { header, body }
     }
 
-    /// A frame without a body.
+    /// Creates a frame without a body.
     pub fn bare(kind: FrameKind, lane: Lane, id: u64) -> Self {
         Self::new(kind, lane, 0, id, Bytes::new())
     }
 
-    /// Bytes of the whole frame on the wire.
+    /// Returns the encoded size of the frame in bytes.
     pub fn encoded_bytes(&self) -> usize {
         self.header.encoded_bytes() + self.body.len()
     }
 
-    /// The same frame for a group.
+    /// Sets the group that the frame is addressed to.
     #[must_use]
     pub fn for_group(mut self, group: GroupId) -> Self {
         self.header.group = group;
@@ -198,7 +199,7 @@ impl Frame {
 }
 
 impl FrameHeader {
-    /// Bytes of the header with its trace.
+    /// Returns the encoded size of the header in bytes, including any trace context.
     pub const fn encoded_bytes(&self) -> usize {
         if self.trace.is_some() {
             HEADER_BYTES + TRACE_BYTES
@@ -220,7 +221,7 @@ impl FrameHeader {
         fixed[24..28].copy_from_slice(&self.deadline_ms.to_be_bytes());
         fixed[28..30].copy_from_slice(&flags.to_be_bytes());
         buffer.reserve(self.encoded_bytes());
-        // In one piece: the buffer looks at its room once, not for each field.
+        // A single write checks the buffer's capacity once rather than once per field.
         buffer.put_slice(&fixed);
         if let Some(trace) = &self.trace {
             buffer.put_slice(&trace.trace_id);
@@ -228,13 +229,13 @@ impl FrameHeader {
         }
     }
 
-    /// Reads the fixed part. The second value says whether a trace context follows.
+    /// Decodes the fixed part of a header. The returned flag is `true` if a trace context follows.
     ///
     /// # Errors
     ///
-    /// [`FrameError`] for a kind, a lane or a flag that this version does not know.
+    /// Returns [`FrameError`] if the kind, lane or a flag is unknown to this protocol version.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<(Self, bool), FrameError> {
-        // The fields as one pattern, so that the compiler reads each with one load.
+        // Destructure in one pattern so that the compiler reads each field with a single load.
         #[rustfmt::skip]
         let [
             kind, lane, m0, m1, b0, b1, b2, b3,
@@ -283,7 +284,7 @@ mod tests {
         }
     }
 
-    /// F4: what this version does not define is refused, not skipped.
+    /// F4: values that this protocol version does not define are rejected, not ignored.
     #[test]
     fn unknown_bits_are_refused() {
         let mut buffer = BytesMut::new();
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_survive_the_wire() {
+    fn frame_kinds_round_trip() {
         for byte in 1..=10 {
             assert_eq!(
                 FrameKind::from_wire(byte).map(|kind| kind as u8 + 1),

@@ -1,7 +1,7 @@
-//! The wire, without I/O: what a frame and a handshake message look like in bytes.
+//! Encoding and decoding of frames and handshake messages.
 //!
-//! Nothing here is async, names quinn, or knows what a body means. Bytes from a peer never panic,
-//! and a length is checked before a byte is allocated for it.
+//! This module performs no I/O and treats bodies as opaque bytes. Input from a peer never causes a
+//! panic, and every length is checked before memory is allocated for it.
 
 mod assembler;
 mod handshake;

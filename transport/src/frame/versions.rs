@@ -1,18 +1,20 @@
-//! Which versions of the protocol an end speaks, and which of them two ends speak with each other
-//! (PROTOCOL.md, V clauses). It must not know where the other end's range was read.
+//! Protocol versions and how two nodes negotiate one (PROTOCOL.md, V clauses).
 
-/// The highest version of the protocol that this code speaks. 2: sessions are reported on (L7). 3: calls
-/// share a stream (L6). There was no release of 1 and 2. 4: all changes up to the next release.
+/// The highest protocol version that this crate supports.
+///
+/// Version 2 added progress reports on append streams (L7), and version 3 let calls share a stream
+/// (L6). Versions 1 and 2 were never released. Version 4 collects all changes up to the next
+/// release.
 pub const PROTOCOL_VERSION: u16 = 4;
 
-/// The version of the Raft messages that belongs to a version of the protocol. Both have the same
-/// number, so that one of them cannot be changed without the other.
+/// Returns the version of the Raft message format for a protocol version. The two numbers are
+/// equal, so that neither can change without the other.
 pub const fn raft_wire_of(version: u16) -> u16 {
-    // V3: each version has its own.
+    // V3: each protocol version has its own Raft message version.
     version
 }
 
-/// The versions of the protocol that an end speaks: the lowest, the highest, and all between them.
+/// An inclusive range of protocol versions that a node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
     min: u16,
@@ -20,14 +22,14 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// Those of this release: its own and the one before it.
+    /// The versions that this crate supports: [`PROTOCOL_VERSION`] and the version before it.
     pub const SPOKEN: Self = Self {
-        // V4: nodes are upgraded one by one.
+        // V4: supporting the previous version allows rolling upgrades.
         min: PROTOCOL_VERSION - 1,
         max: PROTOCOL_VERSION,
     };
 
-    /// All from `min` to `max`; none if that is no version at all.
+    /// Creates the range from `min` to `max` inclusive, or returns `None` if `min > max`.
     pub const fn new(min: u16, max: u16) -> Option<Self> {
         if min <= max {
             Some(Self { min, max })
@@ -36,23 +38,23 @@ impl Versions {
         }
     }
 
-    /// The lowest.
+    /// Returns the lowest version in the range.
     pub const fn min(self) -> u16 {
         self.min
     }
 
-    /// The highest.
+    /// Returns the highest version in the range.
     pub const fn max(self) -> u16 {
         self.max
     }
 
-    /// Whether a version is one of them.
+    /// Returns whether `version` is in the range.
     pub const fn contains(self, version: u16) -> bool {
         self.min <= version && version <= self.max
     }
 
-    /// The highest that an end with the versions from `low` to `high` speaks as well. What it said
-    /// may be no range.
+    /// Returns the highest version that is also in the peer's range `low..=high`, or `None` if
+    /// there is none. The peer's range may be empty (`low > high`).
     pub const fn common(self, low: u16, high: u16) -> Option<u16> {
         let highest = if self.max < high { self.max } else { high };
         if self.contains(highest) && low <= highest {
@@ -82,28 +84,28 @@ mod tests {
         Versions::new(min, max).unwrap()
     }
 
-    /// V1: these golden bytes, those of the frames, and what follows which frame are this version's.
+    /// V1: the golden bytes and the order of frames belong to this protocol version.
     #[test]
     fn golden_version() {
         assert_eq!(PROTOCOL_VERSION, 4);
     }
 
-    /// V4: a release speaks its own version and the one before.
+    /// V4: a release supports its own protocol version and the previous one.
     #[test]
-    fn this_release_speaks_its_own_version_and_the_one_before() {
+    fn current_and_previous_versions_are_supported() {
         assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 4));
         assert_eq!(Versions::new(4, 3), None);
     }
 
-    /// V3: what the releases say of themselves.
+    /// V3: each protocol version announces the matching Raft message version.
     #[test]
-    fn each_version_has_its_raft_messages() {
+    fn raft_wire_version_equals_protocol_version() {
         assert_eq!((raft_wire_of(3), raft_wire_of(4)), (3, 4));
     }
 
-    /// V3: the highest that both have.
+    /// V3: negotiation picks the highest version that both sides support.
     #[test]
-    fn the_highest_common_version_is_spoken() {
+    fn highest_common_version_is_chosen() {
         let table = [
             (versions(3, 3), (3, 3), Some(3)),
             (versions(3, 3), (3, 4), Some(3)),
@@ -117,7 +119,7 @@ mod tests {
             (versions(5, 6), (3, 4), None),
             (versions(3, 3), (4, u16::MAX), None),
             (versions(3, 3), (0, 2), None),
-            // What is no range holds nothing.
+            // An inverted range is empty.
             (versions(3, 3), (3, 2), None),
             (versions(3, 4), (4, 3), None),
             (versions(0, u16::MAX), (u16::MAX, 0), None),
@@ -130,9 +132,9 @@ mod tests {
     }
 
     proptest! {
-        /// V3: both ends find the same one, and it is the highest that is in both ranges.
+        /// V3: both sides pick the same version, and it is the highest one in both ranges.
         #[test]
-        fn both_ends_find_the_same(a: u16, b: u16, c: u16, d: u16) {
+        fn both_sides_choose_the_same_version(a: u16, b: u16, c: u16, d: u16) {
             let one = versions(a.min(b), a.max(b));
             let other = versions(c.min(d), c.max(d));
             let common = one.common(other.min, other.max);
