@@ -1,4 +1,4 @@
-//! Does what an operator asks of a group on this node, and waits for what comes of it.
+//! Runs an operator's action on this node's member of a group and waits for the outcome.
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
@@ -12,7 +12,8 @@ use super::action::{ActionOutcome, GroupAction};
 use super::goal::GroupRefusal;
 use crate::forward::MemberError;
 
-/// An action is not asked of anybody else, so the end of the Raft is a failure, also one in order.
+/// An action is never retried on another node, so even a graceful Raft shutdown counts as a
+/// failure.
 impl<C: RaftTypeConfig> From<Fatal<C>> for MemberError {
     fn from(error: Fatal<C>) -> Self {
         Self::Failed(error.to_string())
@@ -38,7 +39,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Waits until the metrics say what is looked for.
+    /// Waits until the Raft metrics satisfy `seen`, or the Raft stops.
     pub(super) async fn until(
         &self,
         seen: impl Fn(&RaftMetrics<C>) -> bool + Send + Sync,
@@ -63,14 +64,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 return Ok(ActionOutcome::Snapshot { index });
             }
             self.trigger().snapshot().await?;
-            // One that was being built already may end before the entry that was asked for.
+            // A snapshot that was already being built may end before the requested entry.
             self.until(|now| now.snapshot.index() > before).await?;
         }
     }
 
     async fn purge(&self, upto: u64) -> Result<ActionOutcome, MemberError> {
         let Some(snapshot) = self.metrics().borrow_watched().snapshot.index() else {
-            return nothing("there is no snapshot, so the log is all there is");
+            return nothing("there is no snapshot, so no entries can be purged");
         };
         let upto = upto.min(snapshot);
         self.trigger().purge_log(upto).await?;
@@ -82,9 +83,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     async fn elect(&self) -> Result<ActionOutcome, MemberError> {
         let back = self.returned.as_ref();
         if back.is_some_and(|returned| !returned.campaigns()) {
-            return nothing("it has come back to the group, and lacks entries of before");
+            return nothing("it has rejoined the group and has not caught up with the log yet");
         }
-        // As long as a campaign may take.
+        // Allow as much time as an election may take.
         let limit = Instant::now() + self.silence();
         self.trigger().elect(true).await?;
         let leads = self.until(|now| now.state == ServerState::Leader);
@@ -105,11 +106,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
             Err(MemberError::NotLeader(Some(leader))) => {
                 return nothing(format!("it does not lead: node {leader} does"));
             }
-            Err(refusal) => return nothing(format!("nobody else could lead: {refusal}")),
+            Err(refusal) => return nothing(format!("no other voter can become leader: {refusal}")),
         };
         match self.hand_over(to, deadline).await {
             Ok(_) => Ok(ActionOutcome::SteppedDown { leader: to }),
-            // Another one than the one that was meant: the node has stepped down all the same.
+            // A different node than the intended one won, but this node has still stepped down.
             Err(GroupRefusal::NotTransferred {
                 leader: Some(leader),
                 ..

@@ -1,52 +1,52 @@
-//! What an operator asks of a group on one node, and what came of it.
+//! Actions that an operator can run on one member of a group, and their outcomes.
 
 use serde::{Deserialize, Serialize};
 
-/// Something that is done on the node that is asked, not at the group's leader.
+/// An action that runs on the node that receives it, rather than on the group's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum GroupAction {
-    /// A snapshot of all that the node has applied.
+    /// Builds a snapshot of everything that the node has applied.
     Snapshot,
-    /// The log is forgotten up to this entry, or to the newest snapshot if that is older.
+    /// Purges the log up to `upto`, or up to the latest snapshot if that is older.
     Purge {
-        /// The last entry to forget.
+        /// The index of the last entry to purge.
         upto: u64,
     },
-    /// The node campaigns. It asks first whether it could win, so that it takes nothing from a leader
-    /// that is followed: to move leadership, transfer it.
+    /// Starts an election. A pre-vote runs first, so a healthy leader is not displaced. To move
+    /// leadership, use a leadership transfer instead.
     Elect,
-    /// The node hands its leadership to the voter that follows most closely.
+    /// Transfers this node's leadership to the voter with the least replication lag.
     StepDown,
 }
 
-/// What happened, not what was queued.
+/// The result of a [`GroupAction`], reported after the action has finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ActionOutcome {
-    /// There is a snapshot.
+    /// A snapshot is available.
     Snapshot {
-        /// The last entry in it.
+        /// The index of the last entry in the snapshot.
         index: u64,
     },
-    /// The log was forgotten.
+    /// The log was purged.
     Purged {
-        /// The last entry that was.
+        /// The index of the last purged entry.
         upto: u64,
     },
-    /// The node leads.
+    /// This node is the leader.
     Leads {
-        /// The term, as openraft writes it.
+        /// The term, as formatted by openraft.
         term: String,
     },
-    /// Another node leads.
+    /// This node stepped down, and another node is the leader.
     SteppedDown {
-        /// Which.
+        /// The new leader's node ID.
         leader: u64,
     },
-    /// Nothing was done.
+    /// The action had no effect.
     Nothing {
-        /// Why.
+        /// The reason why the action had no effect.
         reason: String,
     },
 }

@@ -1,4 +1,4 @@
-//! What the Raft of this node makes of a request: the one table from openraft's results to ours.
+//! Maps the results of requests to the local Raft from openraft's error types to ours.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use super::LocalRaft;
 use crate::forward::MemberError;
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Why an entry was not written, or whether nobody knows.
+    /// Converts a write error, distinguishing writes that were rejected from those whose outcome is
+    /// unknown.
     pub(super) fn not_written(&self, error: RaftError<C, ClientWriteError<C>>) -> MemberError {
         let error = match error {
             RaftError::APIError(error) => error,
@@ -22,10 +23,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         };
         match error {
             ClientWriteError::ForwardToLeader(to) => self.elsewhere(&to),
-            ClientWriteError::LogEntryDiscarded(to) => {
-                MemberError::Unknown(format!("its entry was discarded with its leadership; {to}"))
-            }
-            // Somebody else was faster; what is left to do is decided anew.
+            ClientWriteError::LogEntryDiscarded(to) => MemberError::Unknown(format!(
+                "the entry was discarded when the node lost leadership; {to}"
+            )),
+            // A concurrent change won the race. The next attempt plans the remaining steps again.
             ClientWriteError::PreconditionFailed(error) => MemberError::NotNow(error.to_string()),
             ClientWriteError::ChangeMembershipError(
                 error @ (ChangeMembershipError::InProgress(_)
@@ -37,7 +38,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Asks the Raft of this node, as the leader, up to where a state machine must have applied.
+    /// Asks the local Raft, as leader, which entry a state machine must have applied before it
+    /// serves a read.
     pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
         let option = linearizer_option(self.config(), policy);
         match self.get_read_linearizer(option).await {
@@ -52,22 +54,23 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Nothing was done. Whether somebody else may do it now depends on why.
+    /// Converts a rejection that had no effect. Its reason determines whether another node could
+    /// serve the request now.
     fn elsewhere(&self, to: &ForwardToLeader<C>) -> MemberError {
         match to.reason {
             ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
                 MemberError::NotLeader(to.leader_id.as_ref().map(|node| self.ids.number(node)))
             }
-            // It still leads: nobody else does, so hunting for another would only cost.
+            // This node is still the leader, so looking for another one would only waste time.
             ForwardReason::LeaseExpired => MemberError::NotNow("its lease has run out".to_owned()),
         }
     }
 }
 
-/// What openraft has to know before it names a read point.
+/// Returns the conditions that openraft must check before it returns a read point.
 ///
-/// It may date the last acknowledgement of a majority up to a heartbeat interval late (see
-/// [`quicraft_transport::openraft_010`]), so a lease is taken for so much shorter.
+/// openraft may timestamp the latest quorum acknowledgement up to one heartbeat interval too late
+/// (see [`quicraft_transport::openraft_010`]), so the lease is shortened by that interval.
 fn linearizer_option(config: &Config, policy: ReadPolicy) -> LinearizerOption {
     match policy {
         ReadPolicy::ReadIndex => policy.into(),
@@ -80,14 +83,16 @@ fn linearizer_option(config: &Config, policy: ReadPolicy) -> LinearizerOption {
     }
 }
 
-/// The Raft of this node has ended before it answered. Where it was ended in order, the group has not
-/// failed: its other members go on, and `in_order` says what that means for the request.
+/// Converts the error of a local Raft that stopped before it responded.
+///
+/// A graceful stop is not a failure of the group, because the other members keep running. In that
+/// case `graceful` builds the error for the request.
 pub(super) fn ended<C: RaftTypeConfig>(
     error: &Fatal<C>,
-    in_order: fn(String) -> MemberError,
+    graceful: fn(String) -> MemberError,
 ) -> MemberError {
     match error {
-        Fatal::Stopped => in_order(error.to_string()),
+        Fatal::Stopped => graceful(error.to_string()),
         Fatal::StorageError(_) | Fatal::Panicked => MemberError::Failed(error.to_string()),
     }
 }

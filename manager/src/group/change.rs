@@ -1,4 +1,4 @@
-//! Takes one step of a change of members, at the leader.
+//! Performs one step of a membership change on the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ where
     C::Node: ClusterNode,
     SM: RaftStateMachine<C>,
 {
-    /// Takes the next step towards the goal, if this node leads.
+    /// Takes the next step towards `goal`, if this node is the leader.
     pub(super) async fn change(
         &self,
         goal: GroupGoal,
@@ -37,7 +37,7 @@ where
     async fn step(&self, goal: GroupGoal, deadline: Instant) -> Result<Changed, MemberError> {
         let metrics = self.leading()?;
         let Some(id) = self.id_of(goal.node.node) else {
-            return Err(MemberError::Failed("0 is no node".to_owned()));
+            return Err(MemberError::Failed("0 is not a valid node ID".to_owned()));
         };
         let known = metrics.membership_config.get_node(&id);
         let node = known
@@ -54,7 +54,7 @@ where
         let (mut leader, mut changed) = (seen.me, None);
         let change = change_of(step, id, votes, node).filter(|_| !goal.dry);
         if let Some((members, retain)) = change {
-            // Only if the membership is still the one that was seen.
+            // Apply the change only if the membership is still the one that it was planned on.
             let seen = Precondition::LastMembershipLogId {
                 last_membership_log_id: metrics.membership_config.log_id().clone(),
             };
@@ -63,13 +63,14 @@ where
         } else if let GroupStep::MoveLeader { to } = step
             && !goal.dry
         {
-            // So that this node can lose its vote. Whoever leads if that fails decides the next step.
+            // Transfer leadership so that this node can lose its vote. If the transfer fails, the
+            // leader at that time decides the next step.
             let moved = self.hand_over(to, deadline).await;
             moved.map_err(|refusal| MemberError::NotNow(refusal.to_string()))?;
             leader = to;
         } else {
-            // Nothing is to be done. That is only true of a leader that still leads: one that was cut off may
-            // see a membership of long ago.
+            // There is nothing to change. Confirm that this node is still the leader, because a
+            // partitioned leader may see an outdated membership.
             self.read_point(ReadPolicy::ReadIndex).await?;
         }
         let now = changed.as_ref();
@@ -84,7 +85,8 @@ where
     }
 }
 
-/// What openraft is asked to change for a step, if anything, and whether voters that lose their vote stay as learners.
+/// Returns the openraft membership change for `step`, if any, and whether removed voters are
+/// retained as learners.
 fn change_of<I: openraft::NodeId, N: openraft::Node>(
     step: GroupStep,
     id: I,
@@ -99,7 +101,7 @@ fn change_of<I: openraft::NodeId, N: openraft::Node>(
         GroupStep::Demote => (ChangeMembers::RemoveVoters(one), true),
         GroupStep::Remove if votes => (ChangeMembers::RemoveVoters(one), false),
         GroupStep::Remove => (ChangeMembers::RemoveNodes(one), true),
-        // No voter more: openraft goes on from the joint config to the one that it leads to.
+        // Adding no voters makes openraft move from the joint config to its target config.
         GroupStep::Settle => (ChangeMembers::AddVoterIds(BTreeSet::new()), true),
         GroupStep::Done | GroupStep::AwaitLag { .. } | GroupStep::MoveLeader { .. } => return None,
     })

@@ -1,4 +1,4 @@
-//! The beginning of a group: its first membership and its first leader.
+//! Bootstraps a group: stores its initial membership and elects its first leader.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::LocalRaft;
 use crate::{ClusterNode, NodeRecord, OperationError};
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Gives the group its first voters. One that has some already is left as it is.
+    /// Initializes the group with `voters`. Does nothing if the group is already initialized.
     pub(super) async fn found(&self, voters: Vec<NodeRecord>) -> Result<(), OperationError>
     where
         C::Node: ClusterNode,
@@ -25,7 +25,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 OperationError::InvalidNode { group, source }
             })?;
         }
-        // Each was validated, so none is left out here.
+        // Every voter was validated above, so this filter drops none.
         let nodes = voters
             .iter()
             .filter_map(|voter| Some((self.id_of(voter.node)?, C::Node::of(voter))));
@@ -34,8 +34,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => return Err(self.origin.failed(error)),
         }
-        // Openraft answers before the disk has the members. A group that counted as founded then would have
-        // nobody to found it after a crash. A vote is stored behind them, so it proves them as well.
+        // openraft responds before the membership is on disk. If the group counted as bootstrapped
+        // at that point, no node would bootstrap it again after a crash. A vote is stored after the
+        // membership, so a flushed vote also shows that the membership is durable.
         let mut log = self.watch_log_progress();
         let kept = log.wait_until(|flushed| {
             flushed.as_ref().is_some_and(|last| {
@@ -46,12 +47,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         kept.map(drop).map_err(|error| self.origin.failed(error))
     }
 
-    /// Campaigns until there is a leader, for as long as an election timeout.
+    /// Starts elections until the group has a leader, for at most one election timeout.
     ///
-    /// Openraft campaigns once as the group is founded, when the other voters may still be opening it, and
-    /// again only after an election timeout: 1.2 s on a local network, many seconds on some others. Each
-    /// campaign begins with the question whether it could be won, so it disturbs nobody who leads. The waits
-    /// double, so that on any network the answers come before the next campaign.
+    /// openraft starts one election at bootstrap, when the other voters may still be opening the
+    /// group, and retries only after an election timeout: 1.2 s on a LAN, and many seconds on some
+    /// other networks. Each election here begins with a pre-vote, so it does not disturb an
+    /// existing leader. The delay doubles each time, so that on any network the responses
+    /// eventually arrive before the next election.
     pub(super) async fn elect_first(&self) {
         let silence = self.silence();
         let end = Instant::now() + silence;
@@ -59,7 +61,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         while Instant::now() < end {
             let next = end.min(Instant::now() + backoff.next_wait(chance::random()));
             let led = self.until(|metrics| metrics.current_leader.is_some());
-            // With a leader, or without a Raft, there is nothing left to do.
+            // Stop once there is a leader or the Raft has shut down.
             if timeout_at(next, led).await.is_ok() || self.trigger().elect(true).await.is_err() {
                 return;
             }

@@ -1,5 +1,5 @@
-//! What is asked of a group's members and leadership, and what is answered: all that travels between
-//! a node that wants a change and the leader that makes it. It must not know how either is done.
+//! Requests and responses for membership changes and leadership transfers. They are exchanged
+//! between the node that wants a change and the leader that makes it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,21 +9,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::meta::{GroupRole, NodeRecord};
 
-/// What a node is to be in a group.
+/// The desired role of one node in a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[must_use]
 pub struct GroupGoal {
-    /// The node, as the group is to know it.
+    /// The node record that the group should store.
     pub node: NodeRecord,
-    /// What it is to be; `None`: not in the group at all.
+    /// The desired role, or `None` to remove the node from the group.
     pub role: Option<GroupRole>,
-    /// Whether the next step is only to be told, and not taken. Default `false`.
+    /// Whether to only report the next step without taking it. Defaults to `false`.
     pub dry: bool,
 }
 
 impl GroupGoal {
-    /// The node is to have this role, or none.
+    /// Creates a goal that gives `node` the role `role`, or removes the node if `role` is `None`.
     pub const fn new(node: NodeRecord, role: Option<GroupRole>) -> Self {
         Self {
             node,
@@ -32,7 +32,7 @@ impl GroupGoal {
         }
     }
 
-    /// The same, only to be told the next step.
+    /// Turns the goal into a dry run, which only reports the next step.
     pub const fn dry(mut self) -> Self {
         self.dry = true;
         self
@@ -43,29 +43,29 @@ impl GroupGoal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum GroupStep {
-    /// Nothing is left to do.
+    /// The goal has been reached.
     Done,
-    /// A change that another leader had begun is brought to its end.
+    /// Completes a membership change that another leader started.
     Settle,
-    /// The node gets the log.
+    /// Adds the node as a learner, so that it receives the log.
     AddLearner,
-    /// Nothing was done: the node does not follow closely enough to vote. Ask again.
+    /// Nothing was changed, because the node lags too far behind to vote. Try again later.
     AwaitLag {
-        /// Entries that it lacks; `None` when it is not heard of.
+        /// The number of entries that the node lacks, or `None` if it is not responding.
         entries: Option<u64>,
     },
-    /// The learner votes.
+    /// Promotes the learner to a voter.
     Promote,
-    /// The voter stays as a learner.
+    /// Demotes the voter to a learner.
     Demote,
-    /// The node leads, so another voter takes over first.
+    /// Transfers leadership to another voter first, because the node is the leader.
     MoveLeader {
-        /// Who leads now.
+        /// The new leader's node ID.
         to: u64,
     },
-    /// The node is not in the group any more.
+    /// Removes the node from the group.
     Remove,
-    /// The group knows the node as its record says.
+    /// Updates the node's entry in the group's membership to match its record.
     SetNode,
 }
 
@@ -75,7 +75,7 @@ impl fmt::Display for GroupStep {
             Self::Done => f.write_str("done"),
             Self::Settle => f.write_str("settle"),
             Self::AddLearner => f.write_str("add learner"),
-            Self::AwaitLag { entries: None } => f.write_str("await lag, not heard of"),
+            Self::AwaitLag { entries: None } => f.write_str("await lag, not responding"),
             Self::AwaitLag { entries: Some(n) } => write!(f, "await lag, {n} entries behind"),
             Self::Promote => f.write_str("promote"),
             Self::Demote => f.write_str("demote"),
@@ -86,100 +86,101 @@ impl fmt::Display for GroupStep {
     }
 }
 
-/// The step that was taken now.
+/// The result of one step of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Changed {
-    /// The step; after [`GroupStep::AwaitLag`] nothing was done and the caller asks again.
+    /// The step that was taken. [`GroupStep::AwaitLag`] means that nothing changed and the caller
+    /// should try again.
     pub step: GroupStep,
-    /// Who leads the group now.
+    /// The current leader's node ID.
     pub leader: u64,
-    /// The voters now, in the order of their ids.
+    /// The current voters, sorted by node ID.
     pub voters: Vec<u64>,
-    /// The learners now, in the order of their ids.
+    /// The current learners, sorted by node ID.
     pub learners: Vec<u64>,
 }
 
-/// How a group stands, as its leader sees it.
+/// The membership and replication progress of a group, as seen by its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupProgress {
-    /// The leader that answered.
+    /// The node ID of the leader that responded.
     pub leader: u64,
-    /// Its term, as openraft writes it.
+    /// The leader's term, as formatted by openraft.
     pub term: String,
-    /// The voters, in the order of their ids.
+    /// The voters, sorted by node ID.
     pub voters: Vec<u64>,
-    /// The learners, in the order of their ids.
+    /// The learners, sorted by node ID.
     pub learners: Vec<u64>,
-    /// Whether a change of voters is half done.
+    /// Whether the group is in a joint configuration, partway through a change of voters.
     pub joint: bool,
-    /// The last entry of the leader's log.
+    /// The index of the last entry in the leader's log.
     pub last_log_index: Option<u64>,
-    /// Entries that each member lacks; `None` when none of its log is known yet.
+    /// The number of entries that each member lacks, or `None` if its progress is not known yet.
     pub lag: BTreeMap<u64, Option<u64>>,
-    /// The age of the newest message that each member is known to have acknowledged; `None` when
-    /// there is none yet.
+    /// The age of the latest message that each member has acknowledged, or `None` if it has not
+    /// acknowledged any yet.
     pub since_acked: BTreeMap<u64, Option<Duration>>,
 }
 
-/// Leadership that was handed over.
+/// The result of a successful leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Transferred {
-    /// Who led; the same as `to` when there was nothing to do.
+    /// The previous leader. Equal to `to` if the target was already the leader.
     pub from: u64,
-    /// Who leads.
+    /// The new leader.
     pub to: u64,
-    /// From the request at the former leader until it knew the new one.
+    /// The time from the start of the transfer until the previous leader learned of the new one.
     pub took: Duration,
 }
 
-/// Why a leader does not do what it is asked.
+/// The reason why a leader refused a membership change or a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupRefusal {
-    /// A group without a voter could never do anything again.
+    /// The node is the last voter, and a group without voters could never make progress again.
     #[error("node {node} is its last voter")]
     LastVoter {
-        /// The node.
+        /// The ID of the last voter.
         node: u64,
     },
-    /// Only a voter leads.
-    #[error("node {node} does not vote in it")]
+    /// The node is not a voter, so it cannot become the leader.
+    #[error("node {node} is not a voter of the group")]
     NotVoter {
-        /// The node.
+        /// The ID of the node that is not a voter.
         node: u64,
     },
-    /// It lacks too much of the log to take over, or is not heard of.
+    /// The node lags too far behind to become the leader, or is not responding.
     #[error("node {node} {}", behind(entries))]
     Lagging {
-        /// The node.
+        /// The ID of the lagging node.
         node: u64,
-        /// Entries that it lacks; `None` when it is not heard of.
+        /// The number of entries that the node lacks, or `None` if it is not responding.
         entries: Option<u64>,
     },
-    /// The node to which leadership was handed did not take it in time.
+    /// The target of a leadership transfer did not become the leader in time.
     #[error("node {to} did not take leadership within {waited:?}{}", led(leader))]
     NotTransferred {
-        /// The node.
+        /// The target's node ID.
         to: u64,
-        /// Who leads now, if that is known.
+        /// The current leader, if known.
         leader: Option<u64>,
-        /// How long it was waited for.
+        /// How long the previous leader waited for the transfer.
         waited: Duration,
     },
-    /// A record of a node that cannot be.
+    /// The node record is invalid.
     #[error("{reason}")]
     InvalidNode {
-        /// Why.
+        /// The reason why the record is invalid.
         reason: String,
     },
 }
 
 fn behind(entries: &Option<u64>) -> String {
     entries.map_or_else(
-        || "is not heard of".to_owned(),
+        || "is not responding".to_owned(),
         |entries| format!("lacks {entries} entries"),
     )
 }
@@ -192,7 +193,7 @@ fn led(leader: &Option<u64>) -> String {
 }
 
 impl GroupRefusal {
-    /// Whether the same may succeed later.
+    /// Returns whether the same request may succeed later.
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Lagging { .. } | Self::NotTransferred { .. } => true,

@@ -1,4 +1,4 @@
-//! What the Raft of this node sees of its group while it leads.
+//! The local Raft's view of its group while this node is the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::FollowerSample;
 use crate::forward::{MemberError, reaches};
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// What it sees, if it leads; otherwise whom it takes for the leader.
+    /// Returns the Raft metrics if this node is the leader, or else an error with the known leader.
     pub(super) fn leading(&self) -> Result<RaftMetrics<C>, MemberError> {
         let metrics = self.metrics().borrow_watched().clone();
         match self.leader_in(metrics.current_leader.as_ref(), metrics.state) {
@@ -24,8 +24,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// What steps are planned on. A member that this node has no link to, or that has acknowledged nothing for as
-    /// long as the longest election timeout, has no known lag: it may be dead.
+    /// Builds the view that membership steps are planned on.
+    ///
+    /// A member's lag is treated as unknown if this node has no link to it, or if it has
+    /// acknowledged nothing for the maximum election timeout, because the member may be dead.
     pub(super) fn view(&self, metrics: &RaftMetrics<C>) -> View {
         let effective = &metrics.membership_config;
         let configs = effective.membership().get_joint_config().iter();
@@ -46,7 +48,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// How the group stands, as this leader sees it.
+    /// Returns the group's membership and replication progress, as seen by this leader.
     pub(super) fn seen(&self, metrics: &RaftMetrics<C>) -> GroupProgress {
         let last = metrics.last_log_index;
         let membership = metrics.membership_config.membership();
@@ -71,7 +73,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// The voters and the learners, in the order of their ids.
+    /// Returns the voters and the learners, each sorted by node ID.
     pub(super) fn split(
         &self,
         membership: &Membership<C::NodeId, C::Node>,
@@ -86,7 +88,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         )
     }
 
-    /// What is known of each voter and learner while this node leads, itself included.
+    /// Returns the replication state of every voter and learner, including this node. Only
+    /// meaningful on the leader.
     pub(crate) fn members(&self, metrics: &RaftMetrics<C>) -> BTreeMap<u64, FollowerSample> {
         let members = metrics.membership_config.membership().nodes();
         let members = members.map(|(id, _)| {

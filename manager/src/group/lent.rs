@@ -1,8 +1,8 @@
-//! The log of a group as openraft has it, and with it the end of the group's state machine.
+//! Wraps the log that is given to openraft, in order to detect when the state machine has stopped.
 //!
-//! openraft's shutdown waits for its core only. What the core has queued for the state machine is applied
-//! after that, by a task that nobody can wait for. But that task reads the log, and its reader is dropped
-//! behind the state machine. It must not know what is done with the log.
+//! openraft's shutdown waits only for its core. Entries that the core has already queued are
+//! applied afterwards, by a task that cannot be awaited. That task owns a log reader, which it
+//! drops after the state machine, so tracking the reader reveals when the state machine is gone.
 
 use std::fmt::Debug;
 use std::io;
@@ -17,21 +17,22 @@ use openraft::{OptionalSend, RaftTypeConfig};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-/// The log.
+/// A log whose readers can be tracked.
 pub(super) struct LentLog<L> {
     log: L,
     machine: TaskTracker,
 }
 
-/// A reader of it.
+/// A reader of a [`LentLog`].
 pub(super) struct LentReader<R> {
     reader: R,
     _machine: Option<TaskTrackerToken>,
 }
 
 impl<L> LentLog<L> {
-    /// Until `machine` is closed, which is to be done before the Raft runs, the readers are those of the
-    /// state machine: it is empty when they are dropped. Later ones read for other nodes.
+    /// Wraps `log`. Readers created before `machine` is closed belong to the state machine, and the
+    /// tracker becomes empty when they are dropped. Close the tracker before the Raft runs, because
+    /// later readers serve replication to other nodes.
     pub(super) const fn new(log: L, machine: TaskTracker) -> Self {
         Self { log, machine }
     }

@@ -1,5 +1,7 @@
-//! This node's member of one group: its Raft, and what the manager keeps beside it. openraft may have other ids for
-//! the nodes than their certificates; everything else in the manager has those of the certificates.
+//! This node's member of one group: its Raft, and the state that the manager keeps alongside it.
+//!
+//! openraft may use different node IDs than the certificates do. The rest of the manager always
+//! uses the certificate IDs.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -23,69 +25,73 @@ use super::writes::Writes;
 use crate::ClusterNode;
 use crate::forward::{Guide, Origin};
 
-/// What is asked of it, and how it answers, the other files of this folder say.
+/// The local member of a group. The other files in this directory implement its operations.
 pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) raft: Raft<C, SM>,
-    /// Its metrics. Kept, because each new receiver writes to memory that all proposals share.
+    /// The Raft metrics. The receiver is cached, because creating one writes to memory that all
+    /// proposals share.
     pub(super) now: WatchReceiverOf<C, RaftMetrics<C>>,
     pub(super) server_now: WatchReceiverOf<C, RaftServerMetrics<C>>,
     pub(super) ids: NodeIds<C::NodeId>,
     pub(crate) origin: Arc<Origin>,
-    /// Whether a member keeps the `Node` by which the group knows it.
+    /// Whether membership changes keep the `Node` value that the group already stores for a member.
     pub(super) keep_nodes: bool,
-    /// Set if this node was in the group before, until the next start.
+    /// Set if this node has rejoined the group. Stays set until the group is next started.
     pub(crate) returned: Option<Arc<Returned<C>>>,
     pub(super) writes: Writes<C>,
-    /// Proposals of peers that are not answered yet.
+    /// Tracks proposals forwarded by peers that have not received a response yet.
     pub(super) forwarded: TaskTracker,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// The id that openraft has for a node; none for 0, which is no node.
+    /// Returns openraft's ID for `node`, or `None` for the invalid ID 0.
     pub(super) fn id_of(&self, node: u64) -> Option<C::NodeId> {
         let node = NodeId::new(node).ok()?;
         Some(self.ids.raft(node))
     }
 
-    /// The voters beside this node.
+    /// Returns the voters other than this node.
     pub(super) fn other_voters(&self) -> impl Iterator<Item = u64> {
         let voters = self.voter_ids().map(|node| self.ids.number(&node));
         voters.filter(|&node| node != self.origin.me())
     }
 
-    /// Who leads, as openraft names it.
+    /// Returns the leader that openraft reports.
     pub(crate) fn named_leader(&self) -> Option<u64> {
         let metrics = self.server_now.borrow_watched();
         self.leader_in(metrics.current_leader.as_ref(), metrics.state)
     }
 
-    /// The same, unless this Raft has ended and would not hear of another.
+    /// Returns the leader, or `None` if this Raft has stopped and would not learn of a new one.
     pub(super) fn live_leader(&self) -> Option<u64> {
         (!self.is_left_to_others()).then(|| self.named_leader())?
     }
 
-    /// Who leads, by other metrics. Openraft still names a node that took itself out of its group while it led, and has
-    /// started again since; it leads nothing.
+    /// Returns the leader according to the given metric values.
+    ///
+    /// If a leader removes itself from the group and then restarts, openraft still reports it as
+    /// the leader. That case returns `None`.
     pub(super) fn leader_in(&self, named: Option<&C::NodeId>, state: ServerState) -> Option<u64> {
         let leads = state == ServerState::Leader;
         let named = named.filter(|&node| leads || node != self.node_id());
         named.map(|node| self.ids.number(node))
     }
 
-    /// Waits until another one than `leader` is named, or none.
+    /// Waits until the reported leader differs from `leader`, which includes becoming unknown.
     pub(crate) async fn led_by_another(&self, leader: Option<u64>) {
         let mut metrics = self.server_metrics();
-        // Whom a Raft named before it ended is no news.
+        // Ignore the leader that a stopped Raft last reported.
         while self.named_leader() == leader || self.is_left_to_others() {
             if metrics.changed().await.is_err() {
-                // The Raft has stopped, which the next attempt finds.
+                // The Raft has stopped. The next attempt will detect that.
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    /// Waits, if another node leads now, until the proposals that peers have left here are answered: nobody else can
-    /// tell them their fate. While this node leads, new ones would keep coming.
+    /// Waits until all proposals forwarded by peers have a response, because no other node can
+    /// report their outcome. Waits only if another node is the leader: while this node leads, new
+    /// proposals would keep arriving.
     pub(super) async fn settle_forwarded(&self, deadline: Instant) {
         if self
             .named_leader()
@@ -96,16 +102,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Whether the Raft of this node has ended and its group has other voters, who may go on. Nothing that
-    /// this Raft is given any more is done, and it hears of no other leader.
+    /// Returns whether the local Raft has stopped while the group has other voters that may
+    /// continue. Such a Raft processes no more requests and never learns of a new leader.
     pub(super) fn is_left_to_others(&self) -> bool {
         let metrics = self.now.borrow_watched();
         let voters = || metrics.membership_config.voter_ids();
         metrics.running_state.is_err() && voters().any(|node| node != metrics.id)
     }
 
-    /// After so long without an acknowledgement a member may be dead: as long as it takes a follower at
-    /// most to campaign against a leader that is.
+    /// Returns how long a member may go without acknowledging before it is presumed dead. This is
+    /// the maximum election timeout, which followers apply to a silent leader.
     pub(super) fn silence(&self) -> Duration {
         Duration::from_millis(self.config().election_timeout_max)
     }

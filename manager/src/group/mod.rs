@@ -1,4 +1,5 @@
-//! One group on this node, with its types: proposals and reads from any node, and the Raft itself.
+//! The typed handle to a group on this node: proposals and reads from any node, and access to the
+//! Raft itself.
 
 mod act;
 mod action;
@@ -45,26 +46,27 @@ use service::GroupService;
 pub(crate) use service::policy_byte;
 use writes::Writes;
 
-/// What a group is started with.
+/// The settings and storage needed to start a group.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct GroupSpec<L, SM, S> {
-    /// Its name, for people.
+    /// The group's human-readable name.
     pub name: GroupName,
-    /// Its number on the wire: the same on every node, and never given to another group.
+    /// The group ID used on the wire. It must be the same on every node and must never be reused
+    /// for another group.
     pub id: GroupId,
-    /// openraft's settings, before [`RaftManagerConfig::stagger_elections`].
+    /// The openraft config, before [`RaftManagerConfig::stagger_elections`] is applied.
     pub raft: Arc<openraft::Config>,
-    /// The log.
+    /// The Raft log storage.
     pub log: L,
     /// The state machine.
     pub machine: SM,
-    /// How a snapshot becomes bytes.
+    /// Converts snapshots to and from bytes for transfer.
     pub snapshots: S,
 }
 
 impl<L, SM, S> GroupSpec<L, SM, S> {
-    /// All of it.
+    /// Creates a spec from all of its fields.
     pub const fn new(
         name: GroupName,
         id: GroupId,
@@ -84,9 +86,10 @@ impl<L, SM, S> GroupSpec<L, SM, S> {
     }
 }
 
-/// A group that runs on this node. Cloning gives another handle on the same one.
+/// A handle to a group that runs on this node. May be cloned to obtain another handle to the same
+/// group.
 ///
-/// Dropping handles stops nothing: the manager holds the group until it is removed.
+/// Dropping the handles does not stop the group: the manager keeps it running until it is removed.
 pub struct Group<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) inner: Arc<GroupInner<C, SM>>,
 }
@@ -94,9 +97,9 @@ pub struct Group<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
 pub(crate) struct GroupInner<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) client: GroupClient,
     pub(crate) raft: Arc<LocalRaft<C, SM>>,
-    /// Empty when the state machine has ended, which is later than the Raft.
+    /// Becomes empty when the state machine has stopped, which happens after the Raft stops.
     machine: TaskTracker,
-    /// Peers reach the group as long as it is here.
+    /// Keeps the group reachable by peers until it is dropped.
     registration: Mutex<Option<Registration>>,
 }
 
@@ -118,20 +121,21 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> fmt::Debug for Group<C, SM> {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
-    /// Its name.
+    /// Returns the group's name.
     pub fn name(&self) -> &GroupName {
         self.inner.client.name()
     }
 
-    /// Its number on the wire.
+    /// Returns the group ID used on the wire.
     pub fn id(&self) -> GroupId {
         self.inner.client.id()
     }
 
-    /// openraft's own handle, for what the manager does not offer.
+    /// Returns the underlying openraft handle, for features that the manager does not offer.
     ///
-    /// Its `client_write` does not look at the size of a command, as [`Group::propose`] does: an entry over
-    /// [`frame_bytes_max`](quicraft_transport::TransportConfig::frame_bytes_max) stops the group.
+    /// Unlike [`Group::propose`], its `client_write` does not check the size of a command. An entry
+    /// larger than [`frame_bytes_max`](quicraft_transport::TransportConfig::frame_bytes_max) stalls
+    /// the group.
     pub fn raft(&self) -> &Raft<C, SM> {
         &self.inner.raft
     }
@@ -143,8 +147,9 @@ where
     C::D: Clone,
     SM: RaftStateMachine<C>,
 {
-    /// Starts a group: peers reach it before it may campaign. A node that comes back to it does not
-    /// campaign before somebody [lets it](crate::cluster::Cluster::bring_back).
+    /// Starts a group, making it reachable by peers before it can start an election. A node that
+    /// rejoins the group starts no elections until [they are
+    /// enabled](crate::cluster::Cluster::bring_back).
     pub(crate) async fn start<L, S>(
         handle: &TransportHandle,
         config: Arc<RaftManagerConfig>,
@@ -213,24 +218,25 @@ where
         })
     }
 
-    /// Proposes a command from whatever node this is, and returns what applying it on the leader
-    /// gave.
+    /// Proposes a command from any node, and returns the result of applying it on the leader.
     ///
-    /// This node is asked first if it leads, then whoever it takes for the leader; hints are
-    /// followed at once, and elections are waited out, up to the deadline. A command whose fate is
-    /// unknown is not sent again, unless it is [`RequestOptions::idempotent`].
+    /// The command goes to the local Raft if this node is the leader, and otherwise to the last
+    /// known leader. Redirects are followed immediately, and the call waits for elections until the
+    /// deadline. A command whose outcome is unknown is not sent again, unless it is marked
+    /// [`RequestOptions::idempotent`].
     ///
-    /// Proposals that come while two batches are under way make the next one. They wait for it for
-    /// 1 ms at most, or 25 ms where every voter is within a round trip of 1 ms.
+    /// Proposals that arrive while two batches are in flight are collected into the next batch.
+    /// They wait for at most 1 ms, or 25 ms if the round trip to every voter is at most 1 ms.
     ///
     /// # Errors
     ///
-    /// [`RequestError`]; [`RequestError::Unknown`] is the only one after which the command may have
-    /// been run, beside [`RequestError::Failed`].
+    /// Returns a [`RequestError`]. The command may have been applied only if the error is
+    /// [`RequestError::Unknown`] or [`RequestError::Failed`].
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the command may have been run or not, and may still be.
+    /// If the future is dropped, the command may have been applied already, or may be applied
+    /// later.
     pub async fn propose(
         &self,
         command: C::D,
@@ -245,23 +251,23 @@ where
         client.propose(command, options, Some(here)).await
     }
 
-    /// Waits until a read of the state machine of this node sees everything that was acknowledged
-    /// before the call, and returns the log index that it has applied at least. It works on every
-    /// node that has the group, leader or not.
+    /// Waits until the local state machine reflects every write acknowledged before the call, and
+    /// returns a log index that it has applied. Works on every node that hosts the group, whether
+    /// or not it is the leader.
     ///
-    /// [`ReadPolicy::LeaseRead`] saves the leader a round trip. With it this is only true as long as the
-    /// clocks of the nodes run equally fast, and nobody is made to campaign ([`GroupAction::Elect`]) while
-    /// a leader is there.
+    /// [`ReadPolicy::LeaseRead`] saves the leader a round trip. With it, the guarantee holds only
+    /// if the nodes' clocks run at the same rate and no election is forced ([`GroupAction::Elect`])
+    /// while there is a leader.
     ///
     /// # Errors
     ///
-    /// [`RequestError`]; a read has no fate, so it may always be made again: after
-    /// [`RequestError::Stopped`] and [`RequestError::Failed`] on another node, because the group runs no
-    /// more on this one.
+    /// Returns a [`RequestError`]. A read has no side effects, so it is always safe to retry. After
+    /// [`RequestError::Stopped`] or [`RequestError::Failed`], retry on another node, because the
+    /// group no longer runs on this one.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn read(&self, policy: ReadPolicy, deadline: Instant) -> Result<u64, RequestError> {
         let GroupInner { client, raft, .. } = &*self.inner;
         client.origin.accepts()?;
@@ -273,24 +279,28 @@ where
         match linearizer.try_await_ready(raft, Some(wait)).await {
             Ok(Ok(_)) => Ok(point.index()),
             Ok(Err(behind)) => {
-                let last = format!("this node has applied {:?} of {point}", behind.applied());
+                let last = format!(
+                    "this node has applied {:?} but the read needs {point}",
+                    behind.applied()
+                );
                 Err(client.origin.no_leader(Some(asked), wait, last))
             }
             Err(error) => Err(self.ended(error)),
         }
     }
 
-    /// Looks at the state machine of this node, after [`Group::read`]: what `look` sees holds everything
-    /// that was acknowledged before the call. It runs between two entries, so it should be quick; the
-    /// machine must not be changed by it.
+    /// Calls [`Group::read`], then runs `look` on the local state machine and returns its result.
+    ///
+    /// `look` sees every write acknowledged before the call. It runs between the application of two
+    /// entries, so it should return quickly, and it must not modify the state machine.
     ///
     /// # Errors
     ///
-    /// As [`Group::read`].
+    /// Returns the same errors as [`Group::read`].
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe; `look` may still run.
+    /// This method is cancel safe, but `look` may still run after the future is dropped.
     pub async fn query<T, F>(
         &self,
         policy: ReadPolicy,
@@ -317,7 +327,7 @@ where
         }
     }
 
-    /// What the end of its Raft on this node is for a read.
+    /// Converts a fatal error of the local Raft into the error for a read.
     fn ended(&self, error: Fatal<C>) -> RequestError {
         let origin = &self.inner.client.origin;
         match error {

@@ -1,4 +1,4 @@
-//! What is done to groups of any type: the object-safe face of a group.
+//! The object-safe interface to a group, for operations that do not depend on its types.
 
 use std::any::Any;
 use std::time::Duration;
@@ -22,148 +22,161 @@ use crate::lock::lock;
 use crate::watch::{self, GroupSample};
 use crate::{ClusterNode, GroupName, NodeRecord, OperationError};
 
-/// How a group stands on this node.
+/// The status of a group on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupStatus {
-    /// Its name.
+    /// The group's name.
     pub name: GroupName,
-    /// Its number on the wire.
+    /// The group ID used on the wire.
     #[serde(with = "watch::number")]
     pub id: GroupId,
-    /// Why it does not run any more, if it has failed.
+    /// The error that stopped the group, if it has failed.
     pub failure: Option<String>,
-    /// The term, as openraft writes it.
+    /// The current term, as formatted by openraft.
     pub term: String,
-    /// Who leads, as this node knows it.
+    /// The leader's node ID, if this node knows it.
     pub leader: Option<u64>,
-    /// The voters, in the order of their ids.
+    /// The voters, sorted by node ID.
     pub voters: Vec<u64>,
-    /// The learners, in the order of their ids.
+    /// The learners, sorted by node ID.
     pub learners: Vec<u64>,
-    /// The last entry of the log.
+    /// The index of the last log entry.
     pub last_log_index: Option<u64>,
-    /// The last applied entry.
+    /// The index of the last applied entry.
     pub applied_index: Option<u64>,
-    /// The last entry that the newest snapshot holds.
+    /// The index of the last entry in the latest snapshot.
     pub snapshot_index: Option<u64>,
-    /// On the leader: the time since a majority acknowledged that it leads.
+    /// The time since a quorum last acknowledged this node as leader. Only set on the leader.
     pub since_quorum: Option<Duration>,
 }
 
-/// A group of any type config, as whatever is done to many groups sees it.
+/// A type-erased group, for code that operates on groups with different type configs.
 pub trait GroupOperations: Any + Send + Sync {
-    /// Its name.
+    /// Returns the group's name.
     fn name(&self) -> &GroupName;
-    /// Its number on the wire.
+    /// Returns the group ID used on the wire.
     fn id(&self) -> GroupId;
-    /// How it stands on this node.
+    /// Returns the status of the group on this node.
     fn status(&self) -> GroupStatus;
-    /// The same with what changes all the time, and what a leader knows of the others. It does not
-    /// wait.
+    /// Returns the status along with fast-changing values and, on the leader, the followers'
+    /// progress. Does not block.
     fn sample(&self) -> GroupSample;
-    /// Yields whenever its term, leader or members have changed, at once if they have since it
-    /// started, and ends with its Raft. Changes that nobody took in between are one.
+    /// Returns a stream that yields whenever the group's term, leader or membership changes.
+    ///
+    /// The stream yields immediately if any of them has changed since the group started, and ends
+    /// when the Raft stops. Changes that happen between two polls are merged into one item.
     fn moves(&self) -> BoxStream<'static, ()>;
-    /// Accepts no proposal and no read of this node's host any more. Those of peers are still served,
-    /// and the group can still be moved.
+    /// Stops accepting proposals and reads from the local application. Requests from peers,
+    /// membership changes and leadership transfers are still served.
     fn refuse_requests(&self);
-    /// Waits until the requests of this node's host are answered, and returns how many are not when
-    /// the time is up. To be called after [`GroupOperations::refuse_requests`].
-    /// Where another node leads now, it also waits for the proposals that peers had forwarded to this one.
+    /// Waits for the local application's in-flight requests to finish, and returns how many remain
+    /// at `deadline`. Call this after [`GroupOperations::refuse_requests`].
+    ///
+    /// If another node is now the leader, this also waits for proposals that peers forwarded to
+    /// this node.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     fn settle(&self, deadline: Instant) -> BoxFuture<'_, usize>;
-    /// Takes it from the reach of peers and of this node's host, then shuts its Raft down, and waits until
-    /// its state machine has applied what was queued for it. A second call waits for the same end. The
-    /// manager still has the group then; [`RaftManager::remove_group`](crate::RaftManager::remove_group)
-    /// does both.
+    /// Stops serving peers and the local application, shuts down the Raft, and waits until the
+    /// state machine has applied all queued entries.
+    ///
+    /// A second call waits for the same shutdown. The group stays registered with the manager. Use
+    /// [`RaftManager::remove_group`](crate::RaftManager::remove_group) to both stop and remove it.
     ///
     /// # Errors
     ///
-    /// [`OperationError::Timeout`]: it has not ended in time, and may still write to what it has stored.
+    /// Returns [`OperationError::Timeout`] if the group did not stop in time. It may then still
+    /// write to its storage.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the Raft goes on ending by itself.
+    /// If the future is dropped, the Raft continues to shut down in the background.
     fn shut_down(&self) -> BoxFuture<'_, Result<(), OperationError>>;
-    /// Takes one step of the group towards a goal, at its leader, wherever that is, and returns the
-    /// step. Ask again until it is [`GroupStep::Done`](crate::GroupStep::Done); whoever asks, and
-    /// whatever became of an earlier attempt, the group goes on from where it is.
+    /// Asks the group's leader, on whichever node it runs, to take one step towards `goal`, and
+    /// returns that step.
     ///
-    /// Two that change the same group at once do not undo each other: each step holds only against
-    /// the membership that it was planned on.
+    /// Call this repeatedly until the step is [`GroupStep::Done`](crate::GroupStep::Done). Each
+    /// call continues from the group's current membership, regardless of which node calls and of
+    /// how earlier attempts ended.
+    ///
+    /// Concurrent changes to the same group do not undo each other, because a step is applied only
+    /// if the membership is still the one that it was planned on.
     ///
     /// # Errors
     ///
-    /// [`OperationError`]; [`OperationError::is_retryable`] says whether to ask again.
+    /// Returns an [`OperationError`]. Use [`OperationError::is_retryable`] to decide whether to
+    /// retry.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the step may be taken or not; ask again.
+    /// If the future is dropped, the step may or may not be taken. It is safe to call again.
     fn change(
         &self,
         goal: GroupGoal,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Changed, OperationError>>;
-    /// How the group stands, as its leader sees it.
+    /// Returns the group's membership and replication progress, as seen by its leader.
     ///
     /// # Errors
     ///
-    /// [`OperationError`]; [`OperationError::is_retryable`] says whether to ask again.
+    /// Returns an [`OperationError`]. Use [`OperationError::is_retryable`] to decide whether to
+    /// retry.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     fn progress(&self, deadline: Instant) -> BoxFuture<'_, Result<GroupProgress, OperationError>>;
-    /// Hands leadership to a voter, wherever the leader is, and waits until it has it.
+    /// Transfers leadership to the voter `to` and waits until it is the leader. The current leader
+    /// may be on any node.
     ///
     /// # Errors
     ///
-    /// [`OperationError::Refused`] says that the node may not lead now, or who leads in its place;
-    /// [`OperationError::is_retryable`] says whether to ask again.
+    /// Returns [`OperationError::Refused`] if `to` cannot become the leader now, or if another node
+    /// became the leader instead. Use [`OperationError::is_retryable`] to decide whether to retry.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, leadership may move or not.
+    /// If the future is dropped, leadership may or may not be transferred.
     fn transfer(
         &self,
         to: u64,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Transferred, OperationError>>;
-    /// Does something on this node, and waits for what comes of it.
+    /// Runs `action` on this node and waits for its outcome.
     ///
     /// # Errors
     ///
-    /// [`OperationError::Timeout`], [`OperationError::Failed`].
+    /// Returns [`OperationError::Timeout`] or [`OperationError::Failed`].
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the action goes on.
+    /// If the future is dropped, the action continues.
     fn act(
         &self,
         action: GroupAction,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ActionOutcome, OperationError>>;
-    /// Founds the group with these voters, of which this node is one, and waits until the disk has them. A
-    /// group that was founded already is left as it is.
+    /// Bootstraps the group with `voters`, which must include this node, and waits until the
+    /// membership is on disk. Does nothing if the group is already bootstrapped.
     ///
     /// # Errors
     ///
-    /// [`OperationError::InvalidNode`], [`OperationError::Failed`].
+    /// Returns [`OperationError::InvalidNode`] or [`OperationError::Failed`].
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the group may be founded or not; call it again.
+    /// If the future is dropped, the group may or may not be bootstrapped. It is safe to call
+    /// again.
     fn found(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>>;
-    /// Campaigns for the group that this node founded until it has its first leader, for as long as an
-    /// election timeout; after that openraft campaigns by itself.
+    /// Starts elections in a group that this node has bootstrapped, until the group has its first
+    /// leader. Gives up after one election timeout, when openraft's own election timer takes over.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     fn elect_first(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -284,8 +297,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupInner<C, SM> {
         drop(lock(&self.registration).take());
         let limit = origin.config.shutdown_timeout;
         let raft = Raft::clone(&self.raft);
-        // In a task that nobody drops: openraft would lose the end of its core, and panic in every request
-        // that is still under way then.
+        // Shut down in a separate task, so that the shutdown cannot be cancelled. Otherwise
+        // openraft would lose the result of its core task and panic in every request still in
+        // flight.
         let ending = origin.handle.runtime().spawn(async move {
             let ended = raft.shutdown().await;
             ended.map_err(|error| error.to_string())

@@ -1,12 +1,13 @@
-//! Which step a group takes next towards a goal, decided from what its leader sees.
+//! Plans the next step of a membership change from the leader's view of the group.
 //!
-//! Pure: the effective membership and the lag come in, the step comes out. A step is only ever a change against the
-//! membership that was seen, and is taken under the condition that it is still that one; so two that change the
-//! same group never undo each other, they only have to ask again.
+//! This module is pure: it maps the effective membership and the lag to a step. A step is applied
+//! only if the membership is still the one that it was planned on. Concurrent changes to a group
+//! therefore never undo each other, and at worst have to retry.
 //!
-//! *Done* is confirmed by a read index, because a leader that was cut off sees a membership of long ago. A voter
-//! leaves only if those that are left can go on without it: the joint configuration needs a majority of them, and
-//! where too many are silent neither the change nor its undoing would ever be committed.
+//! *Done* is confirmed by a read index, because a partitioned leader may see an outdated
+//! membership. A voter is removed only if the remaining voters can continue without it. The joint
+//! configuration needs a majority of them, so if too many are unresponsive, neither the change nor
+//! its rollback could ever commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,29 +15,29 @@ use super::goal::{GroupRefusal, GroupStep};
 use crate::forward::MemberError;
 use crate::meta::GroupRole;
 
-/// What the leader of a group sees of it.
+/// The leader's view of its group.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
-    /// The leader itself.
+    /// The leader's own node ID.
     pub(crate) me: u64,
-    /// The sets of voters: one, or several while a change of voters is half done.
+    /// The voter sets: one normally, or several in a joint configuration.
     pub(crate) configs: Vec<BTreeSet<u64>>,
-    /// All members, voters or not.
+    /// All members, both voters and learners.
     pub(crate) members: BTreeSet<u64>,
-    /// Whether the membership is committed; one that is not may still be taken back.
+    /// Whether the membership is committed. An uncommitted membership may still be rolled back.
     pub(crate) committed: bool,
-    /// Entries that each member lacks, of those that were heard of lately.
+    /// The number of entries that each recently responsive member lacks.
     pub(crate) lag: BTreeMap<u64, u64>,
-    /// Entries that a node may lack to vote or to lead.
+    /// The maximum lag, in entries, at which a node may become a voter or the leader.
     pub(crate) lag_max: u64,
 }
 
-/// What one node is to be.
+/// The desired role of one node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Aim {
     pub(crate) node: u64,
     pub(crate) role: Option<GroupRole>,
-    /// Whether the group knows the node as its record says.
+    /// Whether the membership's entry for the node already matches its record.
     pub(crate) same: bool,
 }
 
@@ -45,7 +46,8 @@ impl View {
         self.configs.iter().any(|voters| voters.contains(&node))
     }
 
-    /// Entries that a node lacks if they are few enough for it to vote or to lead.
+    /// Returns the node's lag: as `Ok` if it is small enough to vote or lead, and as `Err` if it is
+    /// too large or unknown.
     pub(crate) fn close(&self, node: u64) -> Result<u64, Option<u64>> {
         match self.lag.get(&node) {
             Some(&lag) if lag <= self.lag_max => Ok(lag),
@@ -53,11 +55,12 @@ impl View {
         }
     }
 
-    /// The voter other than the leader that follows most closely, if any does closely enough.
+    /// Returns the voter with the least lag, other than the leader, if it is caught up enough to
+    /// lead.
     pub(crate) fn successor(&self) -> Result<u64, GroupRefusal> {
         let voters = self.configs.last().into_iter().flatten().copied();
         let others = voters.filter(|&node| node != self.me);
-        // One that is close comes before one that is not, which comes before one that is not heard of.
+        // Prefer caught-up voters, then lagging ones, then unresponsive ones.
         let first = others.min_by_key(|&node| match self.close(node) {
             Ok(lag) => (0, lag, node),
             Err(Some(lag)) => (1, lag, node),
@@ -67,7 +70,7 @@ impl View {
         self.may_lead(node).map(|()| node)
     }
 
-    /// Whether leadership may be handed to a node.
+    /// Checks that leadership may be transferred to `node`.
     pub(crate) fn may_lead(&self, node: u64) -> Result<(), GroupRefusal> {
         if !self.votes(node) {
             return Err(GroupRefusal::NotVoter { node });
@@ -77,7 +80,7 @@ impl View {
     }
 }
 
-/// The next step of a group in which one node is to be something.
+/// Returns the next step that moves the group towards `aim`.
 pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError> {
     if !view.committed {
         return Err(not_now("its membership is not committed yet"));
@@ -109,10 +112,10 @@ pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError>
     }
 }
 
-/// The step that takes a vote away, or what has to come before it.
+/// Returns `step`, which removes the vote of `node`, or the step that must come before it.
 ///
-/// Those that are left have to commit it: if too many of them are silent, or have first to catch up, it
-/// would stop the group, and nothing could take it back.
+/// The remaining voters have to commit the change. If too many of them are unresponsive or lagging,
+/// the change would stall the group and could not be rolled back.
 fn without(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberError> {
     let voters = view.configs.iter().flatten().copied();
     let left: BTreeSet<_> = voters.filter(|&voter| voter != node).collect();
@@ -197,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_in_the_middle_is_ended_and_an_uncommitted_one_waited_for() {
+    fn joint_config_is_completed_only_once_committed() {
         let mut joint = view(&[1, 2, 3], &[]);
         joint.configs.push(BTreeSet::from([1, 2]));
         assert_eq!(next_step(&joint, aim(2, VOTER)), Ok(GroupStep::Settle));
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_votes_at_the_limit_of_its_lag_and_not_one_past_it_nor_unheard() {
+    fn learner_is_promoted_only_with_known_lag_within_limit() {
         let mut view = view(&[1, 2, 3], &[4]);
         let step = |view: &View| next_step(view, aim(4, VOTER)).unwrap();
         view.lag.insert(4, LAG_MAX);
@@ -220,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_hands_over_to_the_closest_voter_before_it_loses_its_vote() {
+    fn leader_transfers_to_least_lagging_voter_before_losing_its_vote() {
         let mut view = view(&[1, 2, 3], &[4]);
         view.lag.insert(2, 7);
         view.lag.insert(3, 5);
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_voter_stays() {
+    fn last_voter_cannot_be_removed_or_demoted() {
         for role in [None, Some(LEARNER)] {
             let held = next_step(&view(&[1], &[2]), aim(1, role));
             let refused = MemberError::Refused(GroupRefusal::LastVoter { node: 1 });
@@ -244,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_voter_that_follows_may_lead() {
+    fn only_a_caught_up_voter_may_lead() {
         let mut view = view(&[1, 2, 3], &[4]);
         assert_eq!(view.may_lead(2), Ok(()));
         assert_eq!(view.may_lead(4), Err(GroupRefusal::NotVoter { node: 4 }));
@@ -260,10 +263,10 @@ mod tests {
         );
     }
 
-    /// Of three voters one is silent, or back with much to catch up. The other two are needed, the leader as
-    /// well; that one is not.
+    /// One of three voters is unresponsive or far behind. That voter can be removed, but the other
+    /// two, including the leader, are needed.
     #[test]
-    fn a_vote_that_is_needed_is_not_taken_away() {
+    fn voter_needed_for_quorum_is_not_removed() {
         let mut view = view(&[1, 2, 3], &[]);
         for lag in [None, Some(LAG_MAX + 1)] {
             view.lag.remove(&3);
@@ -280,7 +283,7 @@ mod tests {
         }
     }
 
-    /// A group whose memberships are taken as openraft takes them.
+    /// A model of a group that applies membership changes the way openraft does.
     #[derive(Clone, Debug)]
     struct Model {
         view: View,
@@ -288,8 +291,8 @@ mod tests {
     }
 
     impl Model {
-        /// Takes a step that was planned on `version`, if it is still that one. A change of voters
-        /// has two entries, and may stop after the first.
+        /// Applies a step if the membership is still at `version`. A change of voters takes two
+        /// entries, and stops after the first if `stops` is set.
         fn take(&mut self, version: u64, step: GroupStep, node: u64, stops: bool) {
             if version != self.version {
                 return;
@@ -339,7 +342,7 @@ mod tests {
         }
     }
 
-    /// One move of one of those that change the group.
+    /// One event in the model: a caller plans or applies a step, or a leader is elected.
     #[derive(Clone, Debug)]
     enum Move {
         Plan(usize),
@@ -361,11 +364,11 @@ mod tests {
     }
 
     proptest! {
-        /// Some voters are silent, and a majority answers. Whatever is asked of the group, a majority of
-        /// each of its sets of voters answers in the middle of the step as well, and a silent voter can
-        /// always go.
+        /// A minority of the voters is unresponsive. For any goal, every voter set keeps a
+        /// responsive majority, even in the middle of the step, and an unresponsive voter can
+        /// always be removed.
         #[test]
-        fn no_step_needs_a_voter_that_is_silent(
+        fn no_step_depends_on_an_unresponsive_voter(
             voters in prop::collection::btree_set(1..8_u64, 1..8),
             silent in 0..4_usize,
             node in 1..10_u64,
@@ -389,11 +392,11 @@ mod tests {
             }
         }
 
-        /// Three change a group of five voters at once, each in another node, with leaders that
-        /// come and go and changes that stop half-way. Voters that nobody changes keep their vote at
-        /// every moment, there is always a voter, and left alone each gets there.
+        /// Three callers concurrently change different nodes of a group with five voters, while
+        /// leaders change and steps stop halfway. Unaffected voters keep their vote throughout,
+        /// there is always a voter, and each caller reaches its goal once the interference ends.
         #[test]
-        fn all_that_change_a_group_at_once_get_there(
+        fn concurrent_changes_all_reach_their_goals(
             roles in (role(), role(), role()),
             moves in moves(),
         ) {
@@ -429,7 +432,8 @@ mod tests {
                     let step = step.map_err(|held| TestCaseError::fail(format!("{held:?}")))?;
                     model.take(model.version, step, aim.node, false);
                     steps += 1;
-                    // A settled change, leadership moved, a learner, a voter.
+                    // At most: finish a joint config, transfer leadership, add a learner, promote
+                    // it.
                     prop_assert!(steps <= 4, "{step:?}");
                 }
             }

@@ -1,8 +1,9 @@
-//! How much of its log a node keeps behind its newest snapshot.
+//! Decides how many log entries a node keeps that its latest snapshot already covers.
 //!
-//! openraft keeps a fixed number of entries. A node that is sent a large snapshot needs what is written
-//! meanwhile, and if that is gone it is sent the next snapshot, and so on for ever. So openraft is told to keep
-//! more, and what no such node needs is purged here, down to what the host has set.
+//! openraft keeps a fixed number of such entries. A follower that receives a large snapshot needs
+//! the entries written during the transfer. If those have been purged, it is sent another snapshot,
+//! and may never catch up. openraft is therefore configured to keep more entries, and this module
+//! purges those that no follower needs, down to the number that the application configured.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -14,18 +15,19 @@ use tokio::time::sleep;
 
 use super::LocalRaft;
 
-/// The time after which entries that were held for a node are looked at again.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// How often to check whether entries retained for a follower can be purged.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Lets openraft keep `most` entries, and returns how many the host wants.
+/// Configures openraft to keep at least `most` entries, and returns the number that the application
+/// had configured.
 pub(super) fn keep_more(config: &mut Config, most: u64) -> u64 {
     let wanted = config.max_in_snapshot_log_to_keep;
     config.max_in_snapshot_log_to_keep = wanted.max(most);
     wanted
 }
 
-/// Purges the log behind each snapshot down to so many entries, until the Raft ends. It does not keep the Raft from
-/// ending.
+/// Purges the log after each snapshot, keeping `wanted` of the entries that the snapshot covers.
+/// Runs until the Raft stops, and does not keep the Raft alive.
 pub(super) async fn purge_behind_snapshots<C, SM>(raft: Weak<LocalRaft<C, SM>>, wanted: u64)
 where
     C: RaftTypeConfig,
@@ -44,13 +46,13 @@ where
         drop(raft);
         tokio::select! {
             changed = snapshots.changed() => if changed.is_err() { return },
-            () = sleep(LOOK_AGAIN), if is_held => {}
+            () = sleep(RECHECK_INTERVAL), if is_held => {}
         }
     }
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// See [`purgeable`]; nothing without a snapshot.
+    /// Calls [`purgeable`] with the current metrics. Nothing is purgeable without a snapshot.
     fn purgeable(&self, wanted: u64) -> (Option<u64>, bool) {
         let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
@@ -67,11 +69,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 }
 
-/// The last entry to purge, if any is, and whether more could go once a node has caught up.
+/// Returns the index of the last entry to purge, if any, and whether more could be purged once a
+/// follower catches up.
 ///
-/// `first` is the first entry of the log, `wanted` the first that the host wants to keep, and `needed`, on the leader,
-/// the first that some node lacks which is there to take it. If it is not in the log any more, that node is sent a
-/// snapshot, and needs all that has been written since that one was built.
+/// `first` is the first index in the log, and `wanted` is the first index that the application
+/// wants to keep. On the leader, `needed` is the first index that a responsive follower lacks. If
+/// that entry is already purged, the follower is sent a snapshot, and then needs everything written
+/// since that snapshot was built.
 fn purgeable(first: u64, wanted: u64, needed: Option<u64>) -> (Option<u64>, bool) {
     let end = needed.map_or(wanted, |needed| needed.min(wanted));
     let upto = end.checked_sub(1).filter(|_| end > first);
@@ -83,13 +87,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_goes_as_far_as_the_host_wants_and_nobody_needs_it() {
+    fn purges_to_configured_limit_unless_a_follower_needs_the_entries() {
         assert_eq!(purgeable(10, 50, None), (Some(49), false));
         assert_eq!(purgeable(10, 50, Some(60)), (Some(49), false));
         assert_eq!(purgeable(10, 50, Some(50)), (Some(49), false));
-        // A node that follows by the log, a little behind.
+        // A follower that is slightly behind and catches up from the log.
         assert_eq!(purgeable(10, 50, Some(40)), (Some(39), true));
-        // One that is sent a snapshot, because it lacks what is purged.
+        // A follower that needs a snapshot, because it lacks purged entries.
         assert_eq!(purgeable(10, 50, Some(9)), (None, true));
         assert_eq!(purgeable(10, 50, Some(0)), (None, true));
         // Nothing to purge.
@@ -97,9 +101,9 @@ mod tests {
         assert_eq!(purgeable(0, 0, None), (None, false));
     }
 
-    /// Beyond the bound openraft purges by itself, whoever needs it.
+    /// Beyond this limit openraft purges entries itself, even if a follower needs them.
     #[test]
-    fn openraft_keeps_the_most_that_may_be_held() {
+    fn openraft_is_configured_with_the_larger_retention() {
         let mut config = Config {
             max_in_snapshot_log_to_keep: 1_000,
             ..Config::default()

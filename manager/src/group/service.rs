@@ -1,8 +1,9 @@
-//! Answers what peers ask of a group: Raft's own messages go to the transport's Raft service, the
-//! rest is answered here. It never forwards again, so no request can go in a circle of nodes.
+//! Serves the requests that peers send to a group. Raft RPCs go to the transport's Raft service,
+//! and the rest are handled here. A request is never forwarded again, so it cannot loop between
+//! nodes.
 //!
-//! Both are one service, told apart by the method, so a group that is not here refuses both with the same code, and
-//! removing it is one step.
+//! Both kinds share one service and are distinguished by method. A missing group therefore refuses
+//! both with the same code, and a group can be unregistered in one step.
 
 use std::sync::Arc;
 
@@ -28,12 +29,12 @@ use super::goal::GroupRefusal;
 use crate::ClusterNode;
 use crate::forward::{Answer, MemberError, answer_bytes_max, fits_log, method};
 
-/// One group of this node as its peers see it.
+/// The service through which peers reach one group on this node.
 pub(super) struct GroupService<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     raft: Arc<LocalRaft<C, SM>>,
     protocol: Box<dyn Service>,
-    /// The places for requests of peers, which have their own: those of this node's host cannot lock them out, nor
-    /// they the host's.
+    /// Permits for requests from peers. They are separate from the local application's permits, so
+    /// that neither side can starve the other.
     requests: Arc<Semaphore>,
 }
 
@@ -64,8 +65,8 @@ where
     C::Node: ClusterNode,
     SM: RaftStateMachine<C>,
 {
-    /// Answers what is asked of the leader of the group, in the bytes in which it travels. What is asked seldom is
-    /// boxed, so that each proposal need not have room for it.
+    /// Handles an encoded request for the group's leader and returns the encoded response. Futures
+    /// for rare requests are boxed, to keep the future of every proposal small.
     pub(super) async fn serve(
         self: Arc<Self>,
         method: u16,
@@ -75,7 +76,7 @@ where
         let answer = match method {
             method::PROPOSE | method::PROPOSE_NAMED => {
                 let (form, config) = (method::form(method), self.origin.handle.config());
-                // Who sent the command has looked at its size too, but by the settings of its own node.
+                // The sender checked the size too, but against its own limits.
                 fits_log(config, form, &body)
                     .map_err(|error| Refusal::new(RefusalCode::TooLarge, error.to_string()))?;
                 let command = decode_value(form, &body).map_err(undecodable)?;
@@ -106,7 +107,7 @@ where
     }
 }
 
-/// That a leader refuses is an answer, and ends the request.
+/// Converts a refusal by the leader into a regular response, so that the request is not retried.
 fn or_refusal<T>(result: Result<T, MemberError>) -> Answer<Result<T, GroupRefusal>> {
     match result {
         Err(MemberError::Refused(refusal)) => Answer::Done(Err(refusal)),
@@ -114,7 +115,7 @@ fn or_refusal<T>(result: Result<T, MemberError>) -> Answer<Result<T, GroupRefusa
     }
 }
 
-/// The body of a question for a read point.
+/// Encodes `policy` as the body of a read point request.
 pub(crate) const fn policy_byte(policy: &ReadPolicy) -> u8 {
     match policy {
         ReadPolicy::ReadIndex => 0,
@@ -128,7 +129,7 @@ fn policy_of(body: &[u8]) -> Result<ReadPolicy, Refusal> {
         [1] => Ok(ReadPolicy::LeaseRead),
         other => {
             let text = format!(
-                "a read policy of {} bytes, or of another number",
+                "invalid read policy of {} bytes: expected one byte, 0 or 1",
                 other.len()
             );
             Err(Refusal::new(RefusalCode::Undecodable, text))
@@ -161,7 +162,7 @@ where
         let admitted = Arc::clone(&self.requests).try_acquire_owned();
         let raft = Arc::clone(&self.raft);
         async move {
-            let text = "too many forwarded requests of the group";
+            let text = "too many forwarded requests for the group";
             let _turn = admitted.map_err(|_| Refusal::new(RefusalCode::Busy, text))?;
             raft.serve(context.method, body, context.deadline).await
         }

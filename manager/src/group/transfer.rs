@@ -1,4 +1,4 @@
-//! Hands leadership over and waits for what comes of it.
+//! Transfers leadership and waits for the outcome.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::plan::View;
 use crate::forward::{MemberError, reaches};
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Hands the leadership of this node to another voter.
+    /// Transfers leadership from this node to the voter `to`.
     pub(super) async fn transfer(
         &self,
         to: u64,
@@ -29,8 +29,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         Ok(self.hand_over(to, deadline).await?)
     }
 
-    /// Chooses who is to lead as soon as somebody may. A leader that was elected just now has heard of
-    /// nobody yet, so a voter that lags gets until it would be called silent.
+    /// Retries `choose` until it finds an eligible new leader. A newly elected leader has not heard
+    /// from any follower yet, so a lagging voter is given up to the maximum election timeout to
+    /// catch up.
     pub(super) async fn once_fit<T>(
         &self,
         deadline: Instant,
@@ -53,7 +54,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Hands leadership over, and waits until this node knows another leader.
+    /// Starts a leadership transfer and waits until this node learns of another leader.
     pub(super) async fn hand_over(
         &self,
         to: u64,
@@ -66,10 +67,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
             leader,
             waited: started.elapsed(),
         };
-        let Some(heir) = self.id_of(to) else {
+        let Some(target) = self.id_of(to) else {
             return Err(GroupRefusal::NotVoter { node: to });
         };
-        if self.trigger().transfer_leader(heir).await.is_err() {
+        if self.trigger().transfer_leader(target).await.is_err() {
             return Err(not(None));
         }
         let mut metrics = self.server_metrics();
@@ -93,8 +94,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 }
 
-/// Until when a leader may wait before it answers: seven eighths of the time that is left, so that
-/// its answer reaches whoever asked; the reason is worth more to them than the last moment.
+/// Returns the time by which a leader must respond: after seven eighths of the remaining time. This
+/// lets the response reach the caller, for whom the reason for a failure is more useful than a
+/// slightly longer wait.
 fn answer_by(deadline: Instant) -> Instant {
     let now = Instant::now();
     now + deadline.saturating_duration_since(now) / 8 * 7

@@ -1,4 +1,5 @@
-//! A node that comes back to a group that it left: its Raft hears, votes and campaigns as the rule says.
+//! Applies the rejoin rule to the Raft of a node that returns to a group, restricting when it
+//! follows, votes and starts elections.
 
 mod rule;
 
@@ -20,28 +21,30 @@ use quicraft_transport::{Refusal, RefusalCode};
 use crate::lock::lock;
 use rule::{Floor, Standing};
 
-/// What is known of an earlier time of this node in a group.
+/// Whether this node was previously a member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Left {
-    /// There was none.
+    /// The node has never left the group.
     Never,
-    /// It may have left the group before that was noted. If so, it has no log of it.
+    /// The node may have left the group before departures were recorded. If so, it has no log for
+    /// the group.
     Perhaps,
-    /// It left the group. With its [floor](Returned::note), or an empty text before that is known.
+    /// The node left the group. Holds its [encoded floor](Returned::note), or an empty string if
+    /// the floor is not known yet.
     Noted(String),
 }
 
 type StandingOf<C> = Standing<CommittedLeaderIdOf<C>, LogIdOf<C>>;
 
-/// A group to which this node has come back, until it holds the group whole again.
+/// Restricts a node that has rejoined a group, until it has caught up with the log.
 pub(crate) struct Returned<C: RaftTypeConfig> {
     standing: Mutex<StandingOf<C>>,
-    /// Whether it is certain that the node was in the group before.
+    /// Whether the node is known for certain to have been in the group before.
     pub(crate) certain: bool,
 }
 
 impl<C: RaftTypeConfig> Returned<C> {
-    /// Whether the node comes back, with what its disk has of the group.
+    /// Returns the rejoin state if `left` and the stored log indicate that the node is rejoining.
     pub(super) async fn of<L: RaftLogStorage<C>>(
         left: Left,
         log: &mut L,
@@ -64,7 +67,9 @@ impl<C: RaftTypeConfig> Returned<C> {
             None
         } else {
             let point = parsed::<C>(&kept).ok_or_else(|| {
-                io::Error::other(format!("the noted floor of the group is damaged: {kept}"))
+                io::Error::other(format!(
+                    "the stored rejoin point of the group is corrupt: {kept}"
+                ))
             })?;
             Some(floor(&point))
         };
@@ -74,17 +79,17 @@ impl<C: RaftTypeConfig> Returned<C> {
         })))
     }
 
-    /// Whether its floor has to be asked for.
+    /// Returns whether the floor still has to be requested from the leader.
     pub(crate) fn is_unknown(&self) -> bool {
         *self.standing() == Standing::Unknown
     }
 
-    /// Whether it may be a candidate.
+    /// Returns whether the node may start an election.
     pub(crate) fn campaigns(&self) -> bool {
         self.standing().campaigns()
     }
 
-    /// A read point as a floor is noted.
+    /// Encodes a read point as the hex string in which a floor is stored.
     pub(crate) fn note(point: &ReadLogId<C>) -> Result<String, String> {
         let mut bytes = BytesMut::new();
         RaftCodec::encode(point, &mut bytes).map_err(|error| error.to_string())?;
@@ -92,12 +97,13 @@ impl<C: RaftTypeConfig> Returned<C> {
         Ok(digits.concat())
     }
 
-    /// The group's leader has named its floor, which is noted.
+    /// Sets the floor that the group's leader provided. Call this after the floor has been stored.
     pub(crate) fn told(&self, point: &ReadLogId<C>) {
         *self.standing() = Standing::Below(floor(point));
     }
 
-    /// The disk has the log up to here. Returns whether the node is as any other member now.
+    /// Records that the log is durable up to `last`, and returns whether the node is now an
+    /// unrestricted member.
     pub(crate) fn has(&self, last: Option<&LogIdOf<C>>) -> bool {
         let mut standing = self.standing();
         let now = standing.clone().at(last);
@@ -105,7 +111,7 @@ impl<C: RaftTypeConfig> Returned<C> {
         standing.campaigns()
     }
 
-    /// It was not in the group before.
+    /// Lifts all restrictions, because the node turned out never to have been in the group.
     pub(crate) fn is_new(&self) {
         *self.standing() = Standing::Whole;
     }
@@ -128,7 +134,8 @@ fn parsed<C: RaftTypeConfig>(text: &str) -> Option<ReadLogId<C>> {
     RaftCodec::decode(&bytes.collect::<Option<Vec<_>>>()?).ok()
 }
 
-/// Peers that know the node from before take it for one that is not in the group any more, which is so.
+/// Refuses with `UnknownGroup` unless `allowed`. Peers with an outdated membership then treat the
+/// node as having left the group, which is true of the member that they knew.
 fn refused(allowed: bool, text: &str) -> Result<(), Refusal> {
     let refusal = || Refusal::new(RefusalCode::UnknownGroup, text);
     allowed.then_some(()).ok_or_else(refusal)
@@ -137,14 +144,17 @@ fn refused(allowed: bool, text: &str) -> Result<(), Refusal> {
 impl<C: RaftTypeConfig> RaftGuard<C> for Returned<C> {
     fn leader(&self, vote: &VoteOf<C>) -> Result<(), Refusal> {
         let follows = self.standing().follows(&vote.leader_id().to_committed());
-        refused(follows, "the node has left the group since that leader")
+        refused(
+            follows,
+            "the node left the group after that leader was elected",
+        )
     }
 
     fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal> {
         let votes = self.standing().votes_for(last_log_id);
         refused(
             votes,
-            "the node has left the group since the end of that log",
+            "the node left the group after the candidate's last log entry",
         )
     }
 }

@@ -1,38 +1,42 @@
-//! What a node may do in a group that it comes back to. Pure; it must not know how it learns anything.
+//! The rejoin rule: a pure definition of what a node may do in a group that it rejoins.
 //!
-//! A node that left a group has deleted its log and its vote. Memberships of the time before it left still
-//! count on both: they stand in the log that it gets anew, and with members that were cut off since.
-//! So it comes back as another node under an old number, and nothing may take it for the former one.
+//! A node that left a group has deleted its log and its vote, but older memberships still rely on
+//! both. Those memberships appear in the log that the node receives again, and are still in effect
+//! on members that have been partitioned since. The node is effectively a new member with an old
+//! ID, and must not be mistaken for the old member.
 //!
-//! Its *floor* is an entry that the group's leader had when the node was back, confirmed by a majority. The
-//! entry that removed the node is before it. Whoever has the floor in its log, or leads since then, knows
-//! that the former node is gone. So below its floor the node follows no earlier leader, votes only for
-//! candidates that have the floor, and is none itself. Nobody needs the vote that is refused: a
-//! membership that counts on the node as it is now is behind the floor, and so is a majority of its voters.
+//! The node's *floor* is an entry that the leader had, confirmed by a majority, when the node
+//! rejoined. The entry that removed the node precedes the floor, so any node that has the floor
+//! entry, or has become leader since, knows that the old member is gone. Until its log reaches the
+//! floor, the node follows no earlier leader, votes only for candidates that have the floor entry,
+//! and starts no elections.
+//!
+//! The refused votes are never needed. Any membership that includes the new member comes after the
+//! floor, and a majority of its voters have the floor entry.
 
-/// An entry that a node must have to be as any other member.
+/// The entry that a rejoined node must have before it acts as an ordinary member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Floor<T, L> {
-    /// The leadership that appended it.
+    /// The leader ID under which the entry was appended.
     pub(crate) leader: T,
-    /// Its log id.
+    /// The entry's log ID.
     pub(crate) entry: L,
 }
 
-/// How a node stands in a group.
+/// The rejoin state of a node in a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Standing<T, L> {
-    /// As any other member: it never left, or has its floor.
+    /// The node is an ordinary member: it never left, or its log has reached the floor.
     Whole,
-    /// It is back, and does not know its floor yet.
+    /// The node has rejoined and does not know its floor yet.
     Unknown,
-    /// It is back, and its log does not reach its floor yet.
+    /// The node has rejoined and its log has not reached the floor yet.
     Below(Floor<T, L>),
 }
 
 impl<T: Ord, L: Ord> Standing<T, L> {
-    /// As it starts, with the last entry of its log. `left` is what is kept of a group that it left: nothing
-    /// more than that, or its floor.
+    /// Returns the state at startup, given the `last` log entry. `left` is `None` if the node never
+    /// left the group, and otherwise holds the stored floor, if there is one.
     pub(crate) fn at_start(left: Option<Option<Floor<T, L>>>, last: Option<&L>) -> Self {
         match left {
             None => Self::Whole,
@@ -41,7 +45,7 @@ impl<T: Ord, L: Ord> Standing<T, L> {
         }
     }
 
-    /// The same once the log ends with `last`.
+    /// Returns the updated state for a log that ends with `last`.
     pub(crate) fn at(self, last: Option<&L>) -> Self {
         match self {
             Self::Below(floor) if last.is_some_and(|last| *last >= floor.entry) => Self::Whole,
@@ -49,7 +53,7 @@ impl<T: Ord, L: Ord> Standing<T, L> {
         }
     }
 
-    /// Whether it may follow a leader.
+    /// Returns whether the node may follow `leader`.
     pub(crate) fn follows(&self, leader: &T) -> bool {
         match self {
             Self::Whole => true,
@@ -58,7 +62,7 @@ impl<T: Ord, L: Ord> Standing<T, L> {
         }
     }
 
-    /// Whether it may vote for a candidate whose log ends with `last`.
+    /// Returns whether the node may vote for a candidate whose log ends with `last`.
     pub(crate) fn votes_for(&self, last: Option<&L>) -> bool {
         match self {
             Self::Whole => true,
@@ -67,7 +71,7 @@ impl<T: Ord, L: Ord> Standing<T, L> {
         }
     }
 
-    /// Whether it may be a candidate.
+    /// Returns whether the node may start an election.
     pub(crate) const fn campaigns(&self) -> bool {
         matches!(self, Self::Whole)
     }

@@ -1,4 +1,5 @@
-//! The callers of one batch: each gets the answer to its command, or hears at its deadline that there is none.
+//! Tracks the callers of one batch. Each receives the response to its command, or a timeout at its
+//! own deadline.
 
 use std::collections::VecDeque;
 
@@ -10,20 +11,21 @@ use crate::forward::MemberError;
 
 pub(super) type Answer<R> = Result<R, MemberError>;
 
-/// Where the answer to one command goes, and until when.
+/// The response channel and deadline of one command.
 pub(super) struct Caller<R> {
     pub(super) deadline: Instant,
     pub(super) answer: oneshot::Sender<Answer<R>>,
 }
 
 impl<R> Caller<R> {
-    fn tell(self, answer: Answer<R>) {
-        // It may have stopped waiting.
+    fn respond(self, answer: Answer<R>) {
+        // The caller may have stopped waiting.
         drop(self.answer.send(answer));
     }
 }
 
-/// In the order of their commands. One whose deadline has passed leaves a gap.
+/// The callers of a batch, in command order. A caller whose deadline has passed is replaced by
+/// `None`.
 pub(super) struct Callers<R>(VecDeque<Option<Caller<R>>>);
 
 impl<R> Callers<R> {
@@ -35,15 +37,15 @@ impl<R> Callers<R> {
         self.0.push_back(Some(caller));
     }
 
-    /// Tells all of them the same.
+    /// Fails every caller with `error`.
     pub(super) fn fail(self, error: &MemberError) {
         for caller in self.0.into_iter().flatten() {
-            caller.tell(Err(error.clone()));
+            caller.respond(Err(error.clone()));
         }
     }
 
-    /// Hands out the answers, which come in the order of the commands. It ends when nobody waits any more, or the
-    /// answers break off; the remaining callers are dropped then.
+    /// Delivers the responses, which arrive in command order. Returns when no caller is waiting or
+    /// the stream ends or fails. Any remaining callers are then dropped.
     pub(super) async fn answer<E>(
         mut self,
         mut answers: impl Stream<Item = Result<Answer<R>, E>> + Unpin,
@@ -56,14 +58,14 @@ impl<R> Callers<R> {
         }
     }
 
-    /// Cancel safe: no answer is lost.
+    /// Delivers responses until the stream ends. Cancel safe: no response is lost.
     async fn hand_out<E>(
         &mut self,
         answers: &mut (impl Stream<Item = Result<Answer<R>, E>> + Unpin),
     ) {
         while let Some(Ok(answer)) = answers.next().await {
             if let Some(caller) = self.0.pop_front().flatten() {
-                caller.tell(answer);
+                caller.respond(answer);
             }
         }
     }
@@ -71,7 +73,7 @@ impl<R> Callers<R> {
     fn expire(&mut self, now: Instant) {
         for place in &mut self.0 {
             if let Some(caller) = place.take_if(|caller| caller.deadline <= now) {
-                caller.tell(Err(MemberError::late()));
+                caller.respond(Err(MemberError::late()));
             }
         }
     }
@@ -89,8 +91,9 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// What callers with deadlines after so many ms hear, and when, if an answer comes every 10 ms.
-    async fn heard(
+    /// Returns each caller's result and its arrival time in ms, given `deadlines` in ms and one
+    /// response every 10 ms.
+    async fn outcomes(
         deadlines: &[u32],
         answers: Vec<Result<Answer<u8>, ()>>,
     ) -> Vec<(Option<Answer<u8>>, u128)> {
@@ -108,11 +111,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_caller_has_its_own_answer_or_its_own_deadline() {
+    async fn each_caller_gets_its_response_or_times_out_at_its_deadline() {
         let answers = (1..=4).map(|number| Ok(Ok(number))).collect();
         let late = || Some(Err(MemberError::late()));
         assert_eq!(
-            heard(&[10, 19, 100, 5], answers).await,
+            outcomes(&[10, 19, 100, 5], answers).await,
             [
                 (Some(Ok(1)), 10),
                 (late(), 19),
@@ -123,8 +126,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_that_break_off_leave_nobody_waiting() {
-        let heard = heard(&[100, 100, 100], vec![Ok(Ok(1)), Err(())]).await;
-        assert_eq!(heard, [(Some(Ok(1)), 10), (None, 20), (None, 20)]);
+    async fn failed_response_stream_releases_all_callers() {
+        let outcomes = outcomes(&[100, 100, 100], vec![Ok(Ok(1)), Err(())]).await;
+        assert_eq!(outcomes, [(Some(Ok(1)), 10), (None, 20), (None, 20)]);
     }
 }

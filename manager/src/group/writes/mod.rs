@@ -1,11 +1,12 @@
-//! Proposals on their way to the group's Raft. Those that come while others are under way go together, so that one
-//! append and one round trip serve all of them.
+//! Batches proposals for the group's Raft. Proposals that arrive while others are in flight are
+//! submitted together, so that they share one append and one round trip.
 //!
-//! Clients that were answered together ask again together, and are kept so: an append costs as much as dozens of
-//! entries, and a batch that was split once would stay split.
+//! Clients that receive their responses together tend to send their next requests together, and
+//! batching tries to keep them together. An append costs as much as dozens of entries, and a batch
+//! that is split once would stay split.
 //!
-//! A proposal among many touches little memory that other threads write. Its batch looks for it whether this node
-//! leads, and has one timer for all deadlines.
+//! A batched proposal touches little memory that other threads write to. The batch checks
+//! leadership once for all of its proposals, and uses one timer for all of their deadlines.
 
 mod callers;
 mod queue;
@@ -28,31 +29,36 @@ use super::LocalRaft;
 use super::answer::ended;
 use crate::forward::{MemberError, Written};
 
-/// The longest that a proposal waits for others: a follower far away costs it no second round trip.
+/// The maximum time that a proposal waits for a batch. It is short so that a distant follower does
+/// not cost the proposal a second round trip.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// The same where all voters are near, so that a batch takes its time for processors and disks, and a third one would
-/// only queue there. It keeps proposals from staying here when a group commits nothing.
+/// The maximum wait when all voters are nearby. Batches then spend their time on CPUs and disks,
+/// where a third batch would only queue. The limit keeps proposals from being stuck here when the
+/// group commits nothing.
 const NEAR_WAIT_MAX: Duration = Duration::from_millis(25);
 
-/// The shortest round trip to a voter that is near: a second one costs no more than [`WAIT_MAX`].
+/// The largest minimum round trip at which a voter counts as nearby. A second round trip then costs
+/// no more than [`WAIT_MAX`].
 const NEAR: Duration = WAIT_MAX;
 
-/// The next batch has left by then, also with timers that are late.
+/// An upper bound on the time until the next batch is submitted, allowing for late timers.
 const NEXT_BATCH_WITHIN: Duration = NEAR_WAIT_MAX.saturating_mul(2);
 
-/// The proposals of a group on this node.
+/// The queue of proposals for a group on this node.
 pub(super) type Writes<C> = WriteQueue<<C as RaftTypeConfig>::D, Written<C>>;
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Whether this node leads, or led when the last of many proposals came.
+    /// Returns whether this node is the leader or, under load, was the leader for the previous
+    /// batch.
     pub(super) fn seems_to_lead(&self) -> bool {
         self.writes.is_busy() || self.named_leader() == Some(self.origin.me())
     }
 
-    /// Proposes a command of so many bytes to the Raft of this node. It ends by the deadline.
+    /// Proposes a command of size `bytes` to the local Raft, and returns by `deadline`.
     ///
-    /// When it is dropped, the command may have been run or not, and may still be.
+    /// If the future is dropped, the command may have been applied already, or may be applied
+    /// later.
     pub(super) async fn propose(
         self: &Arc<Self>,
         command: C::D,
@@ -77,7 +83,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
             let answer = timeout_at(deadline, queued.answer).await;
             answer.map_err(|_| MemberError::late())?
         };
-        answer.unwrap_or_else(|_| Err(self.cut()))
+        answer.unwrap_or_else(|_| Err(self.stopped_error()))
     }
 
     async fn write_alone(
@@ -85,7 +91,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         command: C::D,
         deadline: Instant,
     ) -> Result<Written<C>, MemberError> {
-        // It was not given the command, so even one that may be run only once may go to another node.
+        // The Raft has not seen the command, so even a non-idempotent one can be sent to another
+        // node.
         if self.is_left_to_others() {
             return Err(MemberError::NotLeader(None));
         }
@@ -95,10 +102,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         Ok((written.log_id, written.data))
     }
 
-    /// Proposes what waits, until nothing does.
+    /// Submits queued proposals in batches until the queue is empty.
     async fn serve_queue(self: Arc<Self>) {
         loop {
-            // Whoever waits is served when the time is up.
+            // If no permit becomes available in time, the batch is submitted without one.
             let mut turn = self.writes.turn_within(WAIT_MAX).await;
             if turn.is_none() && self.are_voters_near() {
                 turn = self.writes.turn_within(NEAR_WAIT_MAX - WAIT_MAX).await;
@@ -115,14 +122,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 continue;
             }
             let mut written = Box::pin(Arc::clone(&self).write_batch(commands, callers, turn));
-            // It begins here, so that batches reach the Raft in their order.
+            // Poll the write once here, so that batches reach the Raft in order.
             if written.as_mut().now_or_never().is_none() {
                 drop(self.origin.handle.runtime().spawn(written));
             }
         }
     }
 
-    /// Writes a batch and tells each caller what has become of its command.
+    /// Writes a batch and sends each caller the outcome of its command.
     async fn write_batch(
         self: Arc<Self>,
         commands: Vec<C::D>,
@@ -134,11 +141,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
             Ok(written) => Ok((written.log_id, written.response)),
             Err(error) => Err(self.not_written(RaftError::APIError(error))),
         });
-        // Without results there is no Raft, which the callers find when their answers are dropped.
+        // An error means that the Raft has stopped. Callers detect that when their response
+        // channels are dropped.
         callers.answer(pin!(answers)).await;
     }
 
-    /// Whether no voter is far. One without a link takes no part in a commit.
+    /// Returns whether all voters are nearby. Voters without a link are ignored, because they take
+    /// no part in commits.
     fn are_voters_near(&self) -> bool {
         let handle = &self.origin.handle;
         let voters = self.other_voters().flat_map(NodeId::new);
@@ -146,14 +155,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         peers.all(|peer| is_near(peer.min_rtt(), peer.rtt()))
     }
 
-    /// Why a proposal has no answer: the metrics of a Raft that has ended say what ended it.
-    fn cut(&self) -> MemberError {
+    /// Returns the error for a proposal whose response channel was dropped, using the stop reason
+    /// in the Raft metrics.
+    fn stopped_error(&self) -> MemberError {
         let state = self.metrics().borrow_watched().running_state.clone();
         ended(&state.err().unwrap_or(Fatal::Stopped), MemberError::Unknown)
     }
 }
 
-/// The shortest round trip stays when a route becomes longer, so the present one counts too.
+/// Returns whether a voter is nearby. The current round trip is checked too, because the minimum
+/// does not grow when a route becomes longer.
 fn is_near(min_rtt: Option<Duration>, rtt: Option<Duration>) -> bool {
     min_rtt.is_none_or(|min| min <= NEAR) && rtt.is_none_or(|now| now <= NEAR_WAIT_MAX)
 }
@@ -163,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_is_near_at_the_limits_and_not_past_them() {
+    fn voter_is_near_only_within_both_rtt_limits() {
         let past = Duration::from_nanos(1);
         assert!(is_near(None, None));
         assert!(is_near(Some(NEAR), Some(NEAR_WAIT_MAX)));

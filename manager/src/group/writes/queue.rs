@@ -1,4 +1,4 @@
-//! The proposals that wait for a batch, and the turns of the batches that are under way.
+//! The queue of proposals that wait for a batch, and the permits that limit in-flight batches.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -12,22 +12,23 @@ use super::callers::{Answer, Caller, Callers};
 use crate::batch::that_fit;
 use crate::lock::lock;
 
-/// Batches that may be under way before a proposal waits for one to end. With one alone the leader would be idle
-/// while its followers write.
-const UNDER_WAY_MAX: usize = 2;
+/// The number of batches that may be in flight before proposals have to wait. With only one, the
+/// leader would be idle while its followers write.
+const IN_FLIGHT_MAX: usize = 2;
 
-/// How often tasks that are ready may run before a batch is taken, as long as they add to it.
+/// The maximum number of times to yield to other tasks while they keep adding to a batch.
 const YIELDS_MAX: usize = 4;
 
-/// Bytes of commands that go together, if there is more than one. It bounds the append behind which a vote waits.
+/// The maximum total size in bytes of a batch with more than one command. It bounds how long an
+/// append can delay a vote.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// A place among the batches that are under way.
+/// A permit for one in-flight batch.
 pub(super) type Turn = OwnedSemaphorePermit;
 
-/// What has become of a command.
+/// The result of submitting a command to the queue.
 pub(super) enum Admitted<D, R> {
-    /// No others wait or are expected: its caller writes it.
+    /// No other commands are waiting or expected, so the caller writes this one directly.
     Alone(D, Turn),
     Queued(Queued<R>),
 }
@@ -35,9 +36,9 @@ pub(super) enum Admitted<D, R> {
 /// A command that waits for a batch.
 pub(super) struct Queued<R> {
     pub(super) answer: oneshot::Receiver<Answer<R>>,
-    /// Whether its caller has to start the task that takes what waits.
+    /// Whether the caller must start the task that drains the queue.
     pub(super) is_unserved: bool,
-    /// Whether the next batch has room for it.
+    /// Whether the command fits in the next batch.
     pub(super) is_in_next_batch: bool,
 }
 
@@ -48,26 +49,28 @@ struct Waiting<D, R> {
 }
 
 struct State<D, R> {
-    /// As many as there are places for requests of this host and of peers (`RaftManagerConfig::requests_max`).
+    /// Bounded by the request permits of the application and of peers
+    /// (`RaftManagerConfig::requests_max`).
     waiting: Vec<Waiting<D, R>>,
-    /// Of all that wait.
+    /// The total size of the waiting commands.
     bytes: usize,
-    /// Whether a task takes what waits.
+    /// Whether a task is draining the queue.
     is_served: bool,
 }
 
-/// Commands `D` whose answers are `R`.
+/// A queue of commands of type `D` with responses of type `R`.
 pub(in crate::group) struct WriteQueue<D, R> {
     turns: Arc<Semaphore>,
     state: Mutex<State<D, R>>,
-    /// Whether the last batch had several proposals, so that the next one is unlikely to stay alone.
+    /// Whether the last batch had several proposals, in which case the next proposal is unlikely to
+    /// be alone.
     is_busy: AtomicBool,
 }
 
 impl<D, R> WriteQueue<D, R> {
     pub(in crate::group) fn new() -> Self {
         Self {
-            turns: Arc::new(Semaphore::new(UNDER_WAY_MAX)),
+            turns: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             state: Mutex::new(State {
                 waiting: Vec::new(),
                 bytes: 0,
@@ -85,7 +88,8 @@ impl<D, R> WriteQueue<D, R> {
         self.is_busy.store(is_busy, Ordering::Relaxed);
     }
 
-    /// Lets a command of so many bytes go alone, or queues it.
+    /// Queues a command of size `bytes`, or returns it to be written directly if there is no
+    /// contention.
     pub(super) fn admit(&self, command: D, bytes: usize, deadline: Instant) -> Admitted<D, R> {
         if !self.is_busy()
             && !lock(&self.state).is_served
@@ -108,13 +112,13 @@ impl<D, R> WriteQueue<D, R> {
         })
     }
 
-    /// A turn for a batch; none when the time is up.
+    /// Acquires a permit for a batch, or returns `None` after `limit`.
     pub(super) async fn turn_within(&self, limit: Duration) -> Option<Turn> {
         let turn = Arc::clone(&self.turns).acquire_owned();
         timeout(limit, turn).await.ok()?.ok()
     }
 
-    /// Lets those join that are about to propose.
+    /// Yields so that tasks that are about to propose can join the batch.
     pub(super) async fn gather(&self) {
         let waiting = || lock(&self.state).waiting.len();
         for _ in 0..YIELDS_MAX {
@@ -126,7 +130,8 @@ impl<D, R> WriteQueue<D, R> {
         }
     }
 
-    /// The next batch; without one, the next proposal that has to wait is served by another task.
+    /// Removes and returns the next batch. After this returns `None`, the next queued proposal
+    /// starts a new task to drain the queue.
     pub(super) fn take(&self) -> Option<(Vec<D>, Callers<R>)> {
         let mut state = lock(&self.state);
         let State { waiting, bytes, .. } = &mut *state;
@@ -153,20 +158,20 @@ mod tests {
 
     type Queue = WriteQueue<usize, ()>;
 
-    /// Queues a command that is its own size.
+    /// Queues a command whose value is its own size.
     fn queue(queue: &Queue, bytes: usize) -> Queued<()> {
         queue.set_busy(true);
         match queue.admit(bytes, bytes, Instant::now()) {
             Admitted::Queued(queued) => queued,
-            Admitted::Alone(..) => panic!("it goes alone"),
+            Admitted::Alone(..) => panic!("the command was not queued"),
         }
     }
 
     #[test]
-    fn commands_go_alone_as_long_as_there_are_turns_and_overtake_none_that_waits() {
+    fn commands_bypass_the_queue_only_if_it_is_idle_and_permits_remain() {
         let writes = Queue::new();
         let admit = || writes.admit(1, 1, Instant::now());
-        let alone: Vec<_> = (0..UNDER_WAY_MAX).map(|_| admit()).collect();
+        let alone: Vec<_> = (0..IN_FLIGHT_MAX).map(|_| admit()).collect();
         assert!(alone.iter().all(|it| matches!(it, Admitted::Alone(..))));
         assert!(matches!(admit(), Admitted::Queued(it) if it.is_unserved));
         drop(alone);
@@ -174,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_knows_whether_the_next_batch_has_room_for_it() {
+    fn admit_reports_whether_the_command_fits_the_next_batch() {
         let writes = Queue::new();
         let fit = [BATCH_BYTES - 1, 1, 1].map(|bytes| queue(&writes, bytes).is_in_next_batch);
         assert_eq!(fit, [true, true, false]);
@@ -186,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_gathered_while_it_grows_and_no_longer_than_the_limit() {
+    fn gather_yields_while_the_batch_grows_up_to_the_limit() {
         for (adding, yields) in [
             (0, 1),
             (YIELDS_MAX - 1, YIELDS_MAX),
@@ -200,7 +205,7 @@ mod tests {
                     queue(&writes, 1);
                 }
             }
-            assert_eq!(yielded, yields, "{adding} add to it");
+            assert_eq!(yielded, yields, "{adding} commands added while gathering");
         }
     }
 }

@@ -1,13 +1,15 @@
-//! The rule, explored: three nodes in one group, and every order of what can happen to them.
+//! Model-checks the rejoin rule over every ordering of events in a group of three nodes.
 //!
-//! A world is three logs with their terms and votes, and what was ever committed. A step is an election with
-//! any of the others, one entry that reaches one follower, a write, a change of one member, a restart, or a
-//! node that comes back without its log after the group let it go. A leader that was cut off leads on, and
-//! a member that was cut off keeps its old membership, because nobody has to reach anybody.
+//! A world consists of three logs with their terms and votes, plus everything that was ever
+//! committed. A step is one of: an election with any subset of the other nodes, one entry reaching
+//! one follower, a write, a change of one member, a restart, or a removed node rejoining without
+//! its log. No message has to be delivered, so a partitioned leader keeps leading and a partitioned
+//! member keeps its old membership.
 //!
-//! In no world may a leader lack what was committed, and in each somebody can be elected once all reach each
-//! other. Bounds: three terms, four changes of members, one write, one restart, and each node comes back once at most.
-//! Messages arrive at once or not at all; those that are late belong to a former connection.
+//! In every world, a leader must have all committed entries, and some node must be electable once
+//! all nodes can reach each other. The bounds are three terms, four membership changes, one write,
+//! one restart, and at most one rejoin per node. Messages arrive immediately or never, because a
+//! late message would belong to an earlier connection.
 
 mod world;
 
@@ -17,26 +19,26 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use world::Step::{Add, Append, Back, Elect, Remove, Restart, Tell, Write};
 use world::{ALL, Parts, Step, World};
 
-/// Explores every order of up to `depth` steps, and returns how many worlds there are, or the shortest way to
-/// a broken promise.
+/// Explores every sequence of up to `depth` steps. Returns the number of distinct worlds, or the
+/// shortest trace that violates an invariant.
 fn explore(parts: Parts, memberships: &[u8], depth: usize) -> Result<usize, String> {
     let first = World::new(memberships);
-    // Two fingerprints of 64 bits are the same in one of a million explorations.
+    // Two 64-bit fingerprints collide in about one in a million explorations.
     let mut seen = HashSet::from([fingerprint(&first)]);
     let mut steps = vec![(0, None)];
     let mut open = VecDeque::from([(0, 0, first)]);
-    let told = |steps: &[(usize, Option<Step>)], mut at: usize, last: String| {
-        let mut way = vec![last];
+    let report = |steps: &[(usize, Option<Step>)], mut at: usize, last: String| {
+        let mut trace = vec![last];
         while let (before, Some(step)) = &steps[at] {
-            way.push(format!("{step:?}"));
+            trace.push(format!("{step:?}"));
             at = *before;
         }
-        way.reverse();
-        Err(way.join(", "))
+        trace.reverse();
+        Err(trace.join(", "))
     };
     while let Some((number, taken, world)) = open.pop_front() {
         if !world.can_elect(parts) {
-            return told(&steps, number, "nobody can be elected".to_owned());
+            return report(&steps, number, "nobody can be elected".to_owned());
         }
         if taken == depth {
             continue;
@@ -48,7 +50,7 @@ fn explore(parts: Parts, memberships: &[u8], depth: usize) -> Result<usize, Stri
                     steps.push((number, Some(step)));
                 }
                 Ok(_) => {}
-                Err(broken) => return told(&steps, number, format!("{step:?}: {broken}")),
+                Err(broken) => return report(&steps, number, format!("{step:?}: {broken}")),
             }
         }
     }
@@ -61,7 +63,7 @@ fn fingerprint(world: &World) -> u64 {
     hasher.finish()
 }
 
-/// Takes these steps as far as they can be taken, and returns whether all were.
+/// Applies `steps` until one is not enabled, and returns whether all were applied.
 fn walk(parts: Parts, memberships: &[u8], steps: &[Step]) -> Result<bool, &'static str> {
     let mut world = World::new(memberships);
     for step in steps {
@@ -73,25 +75,26 @@ fn walk(parts: Parts, memberships: &[u8], steps: &[Step]) -> Result<bool, &'stat
     Ok(true)
 }
 
-/// Alone at first, and then three.
+/// A group that started with one voter and grew to three.
 const GREW: &[u8] = &[0b001, 0b111];
 const BEGAN: &[u8] = &[0b111];
 const LACKS: &str = "a leader lacks what was acknowledged";
 
 #[test]
-fn no_order_of_steps_loses_what_was_acknowledged_or_stops_the_group() {
+fn no_trace_loses_acknowledged_entries_or_stalls_the_group() {
     for memberships in [GREW, BEGAN] {
-        let worlds = explore(ALL, memberships, 8).unwrap_or_else(|way| panic!("{way}"));
+        let worlds = explore(ALL, memberships, 8).unwrap_or_else(|trace| panic!("{trace}"));
         assert!(worlds > 20_000, "only {worlds} worlds");
     }
 }
 
-/// The same as far as a machine has memory for it: `cargo test -p quicraft-manager --lib -- --ignored explored`.
+/// Explores as deeply as memory allows. Run with `cargo test -p quicraft-manager --lib -- --ignored
+/// explored`.
 #[test]
 #[ignore = "two minutes, unoptimised"]
-fn no_longer_order_does() {
+fn no_deep_trace_loses_acknowledged_entries_or_stalls_the_group() {
     for memberships in [GREW, BEGAN] {
-        let worlds = explore(ALL, memberships, 12).unwrap_or_else(|way| panic!("{way}"));
+        let worlds = explore(ALL, memberships, 12).unwrap_or_else(|trace| panic!("{trace}"));
         println!("{memberships:?}: {worlds} worlds");
     }
 }
@@ -109,23 +112,23 @@ fn each_part_of_the_rule_is_needed() {
         let mut parts = ALL;
         without(&mut parts);
         let found = explore(parts, GREW, 11);
-        assert!(found.is_err(), "part {number} is not missed");
+        assert!(found.is_err(), "part {number} is not needed");
     }
 }
 
-/// Each step of a way is taken as long as it can be. With the whole rule nobody gets to the end, and without a
-/// part of it the end breaks a promise.
-fn assert_held_back(without: fn(&mut Parts), memberships: &[u8], way: &[Step], broken: &str) {
+/// Asserts that `trace` violates the invariant `broken` when part of the rule is disabled, and that
+/// the complete rule blocks the trace before its end.
+fn assert_held_back(without: fn(&mut Parts), memberships: &[u8], trace: &[Step], broken: &str) {
     let mut parts = ALL;
     without(&mut parts);
-    assert_eq!(walk(parts, memberships, way), Err(broken));
-    assert_eq!(walk(ALL, memberships, way), Ok(false));
+    assert_eq!(walk(parts, memberships, trace), Err(broken));
+    assert_eq!(walk(ALL, memberships, trace), Ok(false));
 }
 
 #[test]
-fn it_does_not_elect_itself_where_it_was_the_only_voter() {
+fn rejoined_former_sole_voter_does_not_elect_itself() {
     let alone = |parts: &mut Parts| parts.campaigns = false;
-    let way = [
+    let trace = [
         Elect(1, 0b100),
         Append(1, 2),
         Remove(1, 0),
@@ -137,13 +140,13 @@ fn it_does_not_elect_itself_where_it_was_the_only_voter() {
         Append(1, 0),
         Elect(0, 0),
     ];
-    assert_held_back(alone, GREW, &way, LACKS);
+    assert_held_back(alone, GREW, &trace, LACKS);
 }
 
 #[test]
-fn two_that_are_back_do_not_elect_each_other() {
+fn two_rejoined_nodes_do_not_elect_each_other() {
     let both = |parts: &mut Parts| (parts.campaigns, parts.votes) = (false, false);
-    let way = [
+    let trace = [
         Remove(0, 1),
         Append(0, 2),
         Remove(0, 2),
@@ -157,13 +160,13 @@ fn two_that_are_back_do_not_elect_each_other() {
         Append(0, 2),
         Elect(1, 0b100),
     ];
-    assert_held_back(both, BEGAN, &way, LACKS);
+    assert_held_back(both, BEGAN, &trace, LACKS);
 }
 
 #[test]
-fn a_member_that_was_cut_off_does_not_get_its_vote() {
+fn rejoined_node_does_not_vote_for_a_partitioned_member() {
     let votes = |parts: &mut Parts| parts.votes = false;
-    let way = [
+    let trace = [
         Remove(0, 1),
         Append(0, 2),
         Remove(0, 2),
@@ -171,13 +174,13 @@ fn a_member_that_was_cut_off_does_not_get_its_vote() {
         Tell(0, 2, 0),
         Elect(1, 0b100),
     ];
-    assert_held_back(votes, BEGAN, &way, LACKS);
+    assert_held_back(votes, BEGAN, &trace, LACKS);
 }
 
 #[test]
-fn a_leader_that_was_cut_off_does_not_get_its_acknowledgement() {
+fn rejoined_node_does_not_acknowledge_a_partitioned_leader() {
     let follows = |parts: &mut Parts| parts.follows = false;
-    let way = [
+    let trace = [
         Elect(1, 0b100),
         Append(1, 2),
         Remove(1, 0),
@@ -190,13 +193,13 @@ fn a_leader_that_was_cut_off_does_not_get_its_acknowledgement() {
         Append(0, 2),
     ];
     let broken = "two leaders acknowledge different entries";
-    assert_held_back(follows, BEGAN, &way, broken);
+    assert_held_back(follows, BEGAN, &trace, broken);
 }
 
 #[test]
-fn a_restart_on_its_way_changes_nothing() {
+fn rejoin_rule_survives_a_restart_during_catch_up() {
     let forgets = |parts: &mut Parts| parts.kept = false;
-    let way = [
+    let trace = [
         Elect(1, 0b100),
         Append(1, 2),
         Remove(1, 0),
@@ -209,5 +212,5 @@ fn a_restart_on_its_way_changes_nothing() {
         Restart(0),
         Elect(0, 0),
     ];
-    assert_held_back(forgets, GREW, &way, LACKS);
+    assert_held_back(forgets, GREW, &trace, LACKS);
 }

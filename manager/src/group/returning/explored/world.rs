@@ -1,5 +1,4 @@
-//! Three nodes in one group as the exploration moves them, and the promises that every step keeps. It must not
-//! know which steps are taken.
+//! The model of three nodes in one group, and the invariants that every step must preserve.
 
 use super::super::rule::{Floor, Standing};
 
@@ -8,18 +7,18 @@ const TERMS: u8 = 3;
 const ENTRIES: usize = 9;
 const CHANGES: u8 = 4;
 
-/// Term and index, as openraft compares logs.
+/// A term and an index, ordered the way openraft compares logs.
 type Point = (u8, u8);
 
-/// Which parts of the rule hold.
+/// Selects which parts of the rejoin rule are enabled.
 #[derive(Clone, Copy)]
 pub(super) struct Parts {
     pub(super) follows: bool,
     pub(super) votes: bool,
     pub(super) campaigns: bool,
-    /// What is kept of the return outlives a restart.
+    /// The record of the rejoin survives a restart.
     pub(super) kept: bool,
-    /// A node below its floor votes for whoever has it.
+    /// A node below its floor votes for candidates that have the floor entry.
     pub(super) for_others: bool,
 }
 
@@ -82,7 +81,7 @@ impl Log {
             .unwrap_or_default()
     }
 
-    /// How many entries two logs have in common.
+    /// Returns the length of the common prefix of two logs.
     fn common(&self, other: &Self) -> usize {
         let both = self.of().iter().zip(other.of());
         both.take_while(|(a, b)| a == b).count()
@@ -103,7 +102,7 @@ struct Node {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct World {
     nodes: [Node; NODES],
-    /// What was acknowledged to anybody.
+    /// Every entry that was ever acknowledged.
     committed: Log,
     wrote: bool,
     restarted: bool,
@@ -112,17 +111,17 @@ pub(super) struct World {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// A node is elected by itself and these.
+    /// A node is elected by its own vote and those of the nodes in the bit set.
     Elect(usize, u8),
-    /// The next entry of a leader reaches a follower, which acknowledges it.
+    /// The leader's next entry reaches a follower, which acknowledges it.
     Append(usize, usize),
     Write(usize),
-    /// A leader changes what a node is: out of the group, a learner, a voter.
+    /// A leader removes a node. `Add` makes a node a learner, or promotes a learner to a voter.
     Remove(usize, usize),
     Add(usize, usize),
-    /// A node is back without its log.
+    /// A node rejoins without its log.
     Back(usize),
-    /// A leader that another voter confirms tells a node its floor.
+    /// A leader, confirmed by another voter, sends a node its floor.
     Tell(usize, usize, usize),
     Restart(usize),
 }
@@ -131,13 +130,13 @@ const fn bit(node: usize) -> u8 {
     1 << node
 }
 
-/// Whether these are a majority of the voters.
+/// Returns whether `nodes` form a majority of the voters.
 const fn decide(members: Members, nodes: u8) -> bool {
     (members.voters & nodes).count_ones() * 2 > members.voters.count_ones()
 }
 
 impl World {
-    /// Node 0 has led since the group began with these memberships, and all have the same.
+    /// Creates a world in which node 0 has led through `memberships` and all logs are identical.
     pub(super) fn new(memberships: &[u8]) -> Self {
         let mut log = Log::default();
         for &voters in memberships {
@@ -189,7 +188,8 @@ impl World {
         steps
     }
 
-    /// The world after a step. `None` if it cannot be taken, an error if a promise is broken.
+    /// Returns the world after `step`, `None` if the step is not enabled, or an error if it
+    /// violates an invariant.
     pub(super) fn after(&self, parts: Parts, step: Step) -> Result<Option<Self>, &'static str> {
         let mut next = self.clone();
         let taken = match step {
@@ -215,7 +215,8 @@ impl World {
         Ok(taken.then_some(next))
     }
 
-    /// A node campaigns, and is elected by itself and exactly these.
+    /// Runs an election, and returns whether `node` wins with its own vote and exactly those in
+    /// `with`.
     fn wins(&mut self, parts: Parts, node: usize, with: u8) -> bool {
         let candidate = &self.nodes[node];
         let (log, term) = (candidate.log, candidate.term + 1);
@@ -238,11 +239,11 @@ impl World {
         }
         let leader = &mut self.nodes[node];
         (leader.term, leader.leads) = (term, true);
-        // Of a campaign that is lost only terms would be left.
+        // Lost elections are skipped, because they would only change terms.
         votes == with | bit(node) && decide(members, votes)
     }
 
-    /// A leader appends an entry, and commits it where it decides alone.
+    /// Appends an entry on the leader, and commits it if the leader is a quorum by itself.
     fn add_entry(&mut self, leader: usize, members: Option<Members>) -> Result<bool, &'static str> {
         let it = &mut self.nodes[leader];
         if it.log.len == ENTRIES {
@@ -256,7 +257,8 @@ impl World {
         Ok(true)
     }
 
-    /// These have the log of the leader up to here.
+    /// Commits the leader's first `len` entries if the nodes in `acked`, which have them, are a
+    /// quorum.
     fn commit(&mut self, leader: usize, acked: u8, len: usize) -> Result<(), &'static str> {
         let it = &mut self.nodes[leader];
         let own = len > 0 && it.log.entries[len - 1].term == it.term;
@@ -300,7 +302,8 @@ impl World {
         Ok(true)
     }
 
-    /// One member at a time, and not before the last change and an entry of the leader's own are committed.
+    /// Changes one member. Requires that the previous change and an entry of the leader's own term
+    /// are committed.
     fn change(&mut self, leader: usize, node: usize, adds: bool) -> Result<bool, &'static str> {
         let it = &self.nodes[leader];
         let mut members = it.log.members(it.log.len);
@@ -331,7 +334,7 @@ impl World {
         self.add_entry(leader, Some(members))
     }
 
-    /// A node is told that it is out by a leader that a majority confirms, deletes its log and is back.
+    /// Makes `node` delete its log and rejoin, if an up-to-date leader has committed its removal.
     fn back(&mut self, node: usize) -> bool {
         let out = self.nodes.iter().any(|it| {
             let members = it.log.members(it.log.len);
@@ -402,10 +405,10 @@ impl World {
         true
     }
 
-    /// Whether somebody can be elected when all reach each other.
+    /// Returns whether some node can be elected when all nodes can reach each other.
     pub(super) fn can_elect(&self, parts: Parts) -> bool {
         let mut all = self.clone();
-        // Whoever saw the highest term has told it to all.
+        // The highest term has spread to every node.
         let highest = all.nodes.iter().map(|it| it.term).max().unwrap_or_default();
         for node in &mut all.nodes {
             (node.term, node.leads) = (highest, false);
