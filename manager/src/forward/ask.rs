@@ -1,4 +1,5 @@
-//! The shell around a route: asks this node or another one, waits, and gives up at the deadline.
+//! Drives a route: sends a request to this node or a peer, waits and retries, and gives up at the
+//! deadline.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use super::route::{Route, Step};
 use super::{Answer, GroupClient, MemberError, method};
 use crate::RequestError;
 
-/// Asks the Raft of this node without a detour by way of bytes.
+/// Sends a request directly to the local Raft, without encoding it.
 pub(crate) trait AskHere<T>: Sync {
     fn ask(&self) -> impl Future<Output = Result<T, MemberError>> + Send;
 }
@@ -30,7 +31,7 @@ where
     }
 }
 
-/// The type of [`Question::here`] where there is none.
+/// The type of [`Question::here`] when there is no direct path to a local Raft.
 pub(super) enum Nowhere {}
 
 impl<T> AskHere<T> for Nowhere {
@@ -39,26 +40,26 @@ impl<T> AskHere<T> for Nowhere {
     }
 }
 
-/// What is asked of a leader.
+/// A request for a group's leader.
 pub(super) struct Question<'b, H> {
     pub(super) method: u16,
-    /// Whether asking twice does no harm.
+    /// Whether the request is safe to send twice.
     pub(super) repeatable: bool,
     pub(super) deadline: Instant,
     pub(super) here: Option<H>,
-    /// In the form in which the asked node reads the host's types.
+    /// Encodes the body in the form in which the target node reads application types.
     pub(super) body: &'b (dyn Fn(ValueForm) -> Result<Bytes, MemberError> + Send + Sync),
 }
 
-/// How long a leader that was replaced may take to show that it is there, beside three round trips.
+/// How long a replaced leader may take to respond to a probe, in addition to three round trips.
 const SIGN_OF_LIFE: Duration = Duration::from_millis(50);
 
-/// How much longer one that is there may take to say what has become of a command. It learns that from the first
-/// commit of its successor, which waits for disks.
+/// The extra time that a replaced but responsive leader gets to report a command's outcome. It
+/// learns the outcome from its successor's first commit, which waits for disk writes.
 const LAST_WORD: Duration = Duration::from_secs(1);
 
 impl GroupClient {
-    /// The node that answered, and its answer.
+    /// Sends a request to the leader, and returns the responding node's ID and its response.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
@@ -72,7 +73,7 @@ impl GroupClient {
         answered
     }
 
-    /// The same for a request that is admitted and measured.
+    /// Runs the retry loop of `ask` for a request that already has a permit and is being measured.
     pub(super) async fn answered<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
@@ -81,7 +82,7 @@ impl GroupClient {
         let started = Instant::now();
         let mut route = Route::new(origin.backoff());
         let (mut last, mut lost) = (None, None);
-        // A removed node still drives the rest of its own removal, so only proposals end for that.
+        // A removed node still drives the rest of its own removal, so removal stops only proposals.
         let is_stopped =
             || origin.is_closed() || question.method == method::PROPOSE && guide.is_removed();
         while Instant::now() < question.deadline && !is_stopped() {
@@ -114,7 +115,7 @@ impl GroupClient {
             }
         }
         match lost {
-            // An attempt may have done it, although no later one was answered.
+            // An earlier attempt may have applied the command, even though no later one succeeded.
             Some(unknown) if question.method == method::PROPOSE => Err(unknown),
             _ if is_stopped() => Err(origin.stopped()),
             _ => {
@@ -124,10 +125,12 @@ impl GroupClient {
         }
     }
 
-    /// One attempt at `node`, made while this node took `leader` for the leader.
+    /// Makes one attempt at `node`. `leader` is the node believed to be the leader when the attempt
+    /// starts.
     ///
-    /// A request is not left with a leader that was replaced: it may be gone, and its link is taken for lost only
-    /// a second after another was elected. What may be asked twice goes on at once.
+    /// The attempt is abandoned if the leader is replaced. The old leader may be dead, and its link
+    /// is declared lost only a second after the election. A repeatable request moves on
+    /// immediately.
     async fn attempt<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
@@ -136,19 +139,19 @@ impl GroupClient {
     ) -> Result<T, MemberError> {
         let handle = &self.origin.handle;
         let id = NodeId::new(node);
-        let id = id.map_err(|_| MemberError::Unreachable("0 is no node".to_owned()))?;
+        let id = id.map_err(|_| MemberError::Unreachable("0 is not a valid node ID".to_owned()))?;
         let peer = (id != handle.node_id()).then(|| handle.peer(id));
         let peer = peer.as_ref();
-        // A question that may itself change the leader waits for the answer of the one that it asked. And the Raft
-        // of this node answers as soon as it hears of another leader.
+        // A request that may itself change the leader keeps waiting for the node that it was sent
+        // to. The local Raft responds anyway as soon as it learns of a new leader.
         let may_leave = matches!(question.method, method::PROPOSE | method::READ_POINT)
             && (peer.is_some() || question.repeatable);
         let before = peer.and_then(links_without_one);
-        // Pinned here, or `select!` would copy it twice.
+        // Pinned here, because `select!` would otherwise copy the future twice.
         let answered = pin!(async {
             match (&question.here, peer) {
                 (Some(here), None) => here.ask().await,
-                // Boxed, because every proposal would have its size.
+                // Boxed to keep the future of every proposal small.
                 _ => Box::pin(self.ask_in_bytes(question, peer)).await,
             }
         });
@@ -162,13 +165,13 @@ impl GroupClient {
         tokio::select! {
             biased;
             answer = answered => answer,
-            // A call to a peer ends then by itself.
+            // A call to a peer enforces the deadline itself.
             () = sleep_until(question.deadline), if peer.is_none() => {
                 Err(MemberError::late())
             }
             now = replaced, if may_leave => {
                 let text = format!("no answer before node {now} led");
-                // As long as there was no link, it was not sent, and may go to another node.
+                // If there was never a link, the request was not sent and can go to another node.
                 if before.is_some() && before == peer.and_then(links_without_one) {
                     Err(MemberError::Unreachable(text))
                 } else {
@@ -178,10 +181,10 @@ impl GroupClient {
         }
     }
 
-    /// Leaves a leader that was replaced the time to answer: a moment, and more if it is still there.
+    /// Gives a replaced leader time to respond: briefly, or longer if it responds to a probe.
     async fn last_word(&self, peer: &Peer) {
         let until = Instant::now() + SIGN_OF_LIFE + 3 * peer.rtt().unwrap_or_default();
-        // Every release answers this at once, or refuses it.
+        // Every version responds to this request or refuses it immediately.
         let probe = Request::new(self.origin.id, method::PROGRESS, Bytes::new());
         match peer.call(CallLane::Call, probe, until).await {
             Ok(_) | Err(CallError::Refused { .. }) => sleep_until(until + LAST_WORD).await,
@@ -189,7 +192,7 @@ impl GroupClient {
         }
     }
 
-    /// Asks a peer, or this node as one.
+    /// Sends the encoded request to `peer`, or to this node's own service if `peer` is `None`.
     async fn ask_in_bytes<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
@@ -210,7 +213,8 @@ impl GroupClient {
         };
         let answer = Answer::decode(&reply, method::form(method));
         match answer.map_err(|error| MemberError::Unknown(error.in_full()))? {
-            // The group goes on without a member that has failed.
+            // The group continues without the failed member, so another member may serve the
+            // request.
             Answer::Failed(why) if question.repeatable && !(peer.is_none() && self.is_hosted) => {
                 Err(MemberError::Unknown(why))
             }
@@ -218,8 +222,8 @@ impl GroupClient {
         }
     }
 
-    /// Waits until this node takes another one than `asked` for the leader, whom it takes for it now
-    /// aside, and returns who that is.
+    /// Waits until the known leader changes from `leader` to a node other than `asked`, and returns
+    /// that node.
     async fn another_leads(&self, asked: u64, mut leader: Option<u64>) -> u64 {
         loop {
             self.guide.another_than(leader).await;
@@ -231,29 +235,29 @@ impl GroupClient {
     }
 }
 
-/// How many links there ever were to a peer, if there is none now.
+/// Returns the total number of links ever established to `peer`, or `None` if it has one now.
 fn links_without_one(peer: &Peer) -> Option<u64> {
     let status = (!peer.is_linked()).then(|| peer.status())?;
     (status.links == 0).then_some(status.links_total)
 }
 
-/// What the transport's errors mean for a request that may be run only once.
+/// Classifies a transport error by whether the request may have been executed.
 fn not_answered(error: CallError) -> MemberError {
     let text = error.to_string();
     match error {
         CallError::Unreachable { .. } => MemberError::Unreachable(text),
         CallError::TooLarge { size, limit, .. } => MemberError::TooLarge { size, limit },
         CallError::Refused { refusal, .. } => refused(refusal.code, text),
-        // It was sent; and a later kind of error says nothing about what was done.
+        // The request was sent, or this is a newer error variant that does not reveal the outcome.
         _ => MemberError::Unknown(text),
     }
 }
 
-/// The same for a refusal.
+/// Classifies a refusal by whether the request may have been executed.
 const fn refused(code: RefusalCode, text: String) -> MemberError {
     match code {
         RefusalCode::UnknownGroup => MemberError::NotHosted(text),
-        // Refused before the group saw it.
+        // The request was refused before it reached the group.
         RefusalCode::Busy
         | RefusalCode::UnknownMethod
         | RefusalCode::Undecodable
@@ -262,10 +266,12 @@ const fn refused(code: RefusalCode, text: String) -> MemberError {
         | RefusalCode::OriginMismatch
         | RefusalCode::NotResumable
         | RefusalCode::OtherOpenraft => MemberError::NotNow(text),
-        // A request over the limits of this node is not sent, so this is about the answer, or the
-        // peer has smaller limits. Both would be so again: also what may be repeated ends here.
+        // A request over this node's limits is never sent, so either the response was too large or
+        // the peer has lower limits. A retry would fail too, so even a repeatable request ends
+        // here.
         RefusalCode::TooLarge => MemberError::Unanswerable(text),
-        // The group may have seen it; and a code of a later version says nothing about what was done.
+        // The group may have seen the request. An unknown code from a later version does not reveal
+        // the outcome either.
         _ => MemberError::Unknown(text),
     }
 }

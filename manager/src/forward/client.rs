@@ -1,4 +1,5 @@
-//! One handle on a group of any type, wherever it runs: asks its leader, and has a short way where that is this node.
+//! An untyped client that sends requests to a group's leader, with a shortcut if the leader is this
+//! node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,16 +16,17 @@ use crate::{
     Transferred,
 };
 
-/// A group of any type, for an operator on any node, which need not host it. Cloning gives another handle on the
-/// same one; all of them share one bound of
-/// [`RaftManagerConfig::requests_max`](crate::RaftManagerConfig::requests_max), and one memory of who leads.
+/// An untyped handle for administering a group from any node, including nodes that do not host it.
 ///
-/// Dropping it stops nothing.
+/// May be cloned to obtain another handle to the same group. All clones share one
+/// [`RaftManagerConfig::requests_max`](crate::RaftManagerConfig::requests_max) limit and one cached
+/// leader. Dropping a handle does not stop anything.
 #[derive(Clone)]
 pub struct GroupClient {
     pub(crate) origin: Arc<Origin>,
     pub(super) guide: Arc<dyn Guide>,
-    /// Whether the Raft of this node is the guide: once it has failed, no other member can stand in for it.
+    /// Whether the guide is the local Raft. If that Raft fails, the request is not retried on
+    /// another member.
     pub(super) is_hosted: bool,
 }
 
@@ -50,25 +52,27 @@ impl GroupClient {
         }
     }
 
-    /// Its name.
+    /// Returns the group's name.
     pub fn name(&self) -> &GroupName {
         &self.origin.name
     }
 
-    /// Its number on the wire.
+    /// Returns the group ID used on the wire.
     pub fn id(&self) -> GroupId {
         self.origin.id
     }
 
-    /// As [`GroupOperations::change`](crate::GroupOperations::change).
+    /// Asks the group's leader to take one step towards `goal`. See
+    /// [`GroupOperations::change`](crate::GroupOperations::change).
     ///
     /// # Errors
     ///
-    /// [`OperationError`]; [`OperationError::is_retryable`] says whether to ask again.
+    /// Returns an [`OperationError`]. Use [`OperationError::is_retryable`] to decide whether to
+    /// retry.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the step may be taken or not; ask again.
+    /// If the future is dropped, the step may or may not be taken. It is safe to call again.
     pub async fn change(
         &self,
         goal: GroupGoal,
@@ -81,28 +85,32 @@ impl GroupClient {
         self.accepted(self.request(method::CHANGE, &goal, deadline).await?)
     }
 
-    /// As [`GroupOperations::progress`](crate::GroupOperations::progress).
+    /// Returns the group's membership and replication progress, as seen by its leader. See
+    /// [`GroupOperations::progress`](crate::GroupOperations::progress).
     ///
     /// # Errors
     ///
-    /// [`OperationError`]; [`OperationError::is_retryable`] says whether to ask again.
+    /// Returns an [`OperationError`]. Use [`OperationError::is_retryable`] to decide whether to
+    /// retry.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn progress(&self, deadline: Instant) -> Result<GroupProgress, OperationError> {
         Ok(self.request(method::PROGRESS, &(), deadline).await?.1)
     }
 
-    /// As [`GroupOperations::transfer`](crate::GroupOperations::transfer).
+    /// Transfers leadership to the voter `to`. See
+    /// [`GroupOperations::transfer`](crate::GroupOperations::transfer).
     ///
     /// # Errors
     ///
-    /// [`OperationError`]; [`OperationError::is_retryable`] says whether to ask again.
+    /// Returns an [`OperationError`]. Use [`OperationError::is_retryable`] to decide whether to
+    /// retry.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, leadership may move or not.
+    /// If the future is dropped, leadership may or may not be transferred.
     pub async fn transfer(
         &self,
         to: u64,
@@ -111,7 +119,7 @@ impl GroupClient {
         self.accepted(self.request(method::TRANSFER, &to, deadline).await?)
     }
 
-    /// The leader, and its answer.
+    /// Sends a request to the leader, and returns the leader's ID and its response.
     async fn request<T: DeserializeOwned>(
         &self,
         method: u16,
@@ -120,7 +128,7 @@ impl GroupClient {
     ) -> Result<(u64, T), RequestError> {
         let question = Question {
             method,
-            // Each asks for a state of things, which is reached as well by asking twice.
+            // Each of these requests names a desired state, so sending it twice is harmless.
             repeatable: true,
             deadline,
             here: None::<Nowhere>,

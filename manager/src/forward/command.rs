@@ -1,4 +1,5 @@
-//! A command as it travels, and how large it may be, so that followers take its entry.
+//! Encodes commands for forwarding, and limits their size so that followers accept the resulting
+//! log entries.
 
 use bytes::{Bytes, BytesMut};
 use quicraft_transport::openraft_010::{CodecError, ValueForm, encode_value, written_form};
@@ -8,26 +9,28 @@ use serde::de::DeserializeOwned;
 
 use super::MemberError;
 
-/// Bytes that an entry may have beside its command. A log id of openraft and the kind of the entry are 97 at most
-/// with the names of their fields, and 28 without; a host's own types may need some more.
-const fn beside_command(form: ValueForm) -> usize {
+/// Returns the bytes reserved in an entry for everything but the command. openraft's log ID and the
+/// entry kind need at most 97 bytes with field names and 28 without. The application's own types
+/// may need a few more.
+const fn entry_overhead(form: ValueForm) -> usize {
     match form {
         ValueForm::Named => 128,
         ValueForm::Positional => 64,
     }
 }
 
-/// Bytes of the largest command in this form whose entry a node with these settings takes.
+/// Returns the maximum size in bytes of a command in `form` whose entry a node with `config`
+/// accepts.
 const fn command_bytes_max(config: &TransportConfig, form: ValueForm) -> usize {
-    config.entry_bytes_max.saturating_sub(beside_command(form))
+    config.entry_bytes_max.saturating_sub(entry_overhead(form))
 }
 
-/// Bytes of the largest answer to a command that a node with these settings sends.
+/// Returns the maximum size in bytes of a command's response that a node with `config` sends.
 pub(crate) const fn answer_bytes_max(config: &TransportConfig) -> usize {
     config.frame_bytes_max.saturating_sub(2)
 }
 
-/// Refuses a command whose entry does not fit the log of a node with these settings.
+/// Checks that the entry for `command` is within the entry size limit of `config`.
 pub(crate) fn fits_log(
     config: &TransportConfig,
     form: ValueForm,
@@ -48,8 +51,10 @@ pub(crate) fn fits_log(
     }
 }
 
-/// A command for a leader that reads [`ValueForm::Named`], or why no leader is given it. In the log it would
-/// stop the group: no follower takes it, nor anything behind it, and its leader goes on leading.
+/// Encodes a command for a leader that reads [`ValueForm::Named`].
+///
+/// Fails if followers would reject the entry. Such an entry would stall the group: no follower
+/// would accept it or any later entry, while the leader would stay in office.
 pub(super) fn encode_command<T: Serialize + DeserializeOwned>(
     handle: &TransportHandle,
     command: &T,
@@ -58,7 +63,8 @@ pub(super) fn encode_command<T: Serialize + DeserializeOwned>(
     let named_max = command_bytes_max(handle.config(), ValueForm::Named);
     encode_value(command, ValueForm::Named, named_max, &mut bytes).map_err(unsendable)?;
     if ValueForm::of_cluster(handle) == ValueForm::Positional {
-        // A follower of the release before would stop at it, or apply another one.
+        // A follower that only reads the positional form would fail on this command, or decode a
+        // different one.
         encode_value(command, ValueForm::Positional, 0, &mut BytesMut::new())
             .map_err(unsendable)?;
     }
@@ -66,8 +72,8 @@ pub(super) fn encode_command<T: Serialize + DeserializeOwned>(
     Ok(bytes)
 }
 
-/// The command in the form that the asked node reads; `encoded` is what [`encode_command`] made of it, if that
-/// was kept.
+/// Encodes `command` in the `form` that the target node reads. `encoded` is the cached result of
+/// [`encode_command`], if any.
 pub(super) fn command_body<T: Serialize + DeserializeOwned>(
     handle: &TransportHandle,
     command: &T,
@@ -101,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_has_room_beside_its_command() {
+    fn entry_overhead_fits_the_reserved_bytes() {
         let leader = LeaderId {
             term: u64::MAX,
             node_id: u64::MAX,
@@ -113,14 +119,14 @@ mod tests {
                 log_id: LogId::new(leader, u64::MAX),
                 payload: EntryPayload::<String, u64, ()>::Normal(command),
             };
-            let beside = size(&entry, form) - command_size;
-            assert!(beside <= beside_command(form), "{beside}");
+            let overhead = size(&entry, form) - command_size;
+            assert!(overhead <= entry_overhead(form), "{overhead}");
         }
     }
 
-    /// At the limit and one past it, in both forms.
+    /// Tests at the limit and one byte over it, in both forms.
     #[test]
-    fn a_command_has_what_its_entry_leaves() {
+    fn command_limit_is_the_entry_limit_minus_overhead() {
         let mut config = TransportConfig::default();
         config.entry_bytes_max = 1_000;
         let too_large = |size, limit| Err(MemberError::TooLarge { size, limit });

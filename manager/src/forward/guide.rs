@@ -1,4 +1,4 @@
-//! What this node itself knows of a group, and how it asks itself.
+//! This node's knowledge of a group's leader and members, and the path for requests to itself.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -12,22 +12,23 @@ use tokio::time::Instant;
 use super::GroupClient;
 use crate::lock::lock;
 
-/// The Raft of this node in a group, or its [`Members`].
+/// A source of routing information for a group: either the local Raft or a [`Members`] list.
 pub(crate) trait Guide: Send + Sync {
-    /// Whom it takes for the leader.
+    /// Returns the node believed to be the leader.
     fn leader(&self) -> Option<u64>;
-    /// The members that are asked in turn while no leader is known.
+    /// Returns the members to try in turn while no leader is known.
     fn others(&self) -> Vec<u64>;
-    /// Ends when it takes another node than this one for the leader; never, if it cannot learn that
-    /// by itself.
+    /// Waits until the believed leader differs from `leader`. Never completes if the implementation
+    /// cannot observe leader changes.
     fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()>;
-    /// Notes that a node has served as the leader, or that it has not.
+    /// Records whether a node served a request as the leader.
     fn note(&self, _node: u64, _served: bool) {}
-    /// Whether this node knows that it was removed from its cluster, so that no peer answers it.
+    /// Returns whether this node knows that it was removed from its cluster, in which case no peer
+    /// responds to it.
     fn is_removed(&self) -> bool {
         false
     }
-    /// Asks this node, in the bytes in which a peer would be asked.
+    /// Sends an encoded request to this node, as if it were a peer.
     fn answer(
         self: Arc<Self>,
         method: u16,
@@ -36,15 +37,16 @@ pub(crate) trait Guide: Send + Sync {
     ) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 }
 
-/// The members of a group that this node need not host: whoever served last is taken for the leader.
+/// The members of a group that this node may not host. The node that last served a request is
+/// assumed to be the leader.
 pub(crate) struct Members {
-    /// Names those that there are now.
+    /// Returns the current members.
     named: Box<dyn Fn() -> Vec<u64> + Send + Sync>,
-    /// Finds the group where this node hosts it after all.
+    /// Returns the local group, if this node does host it.
     hosted: Box<dyn Fn() -> Option<GroupClient> + Send + Sync>,
-    /// Tells whether this node was removed from its cluster.
+    /// Returns whether this node was removed from its cluster.
     removed: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Whoever served last, until it does not.
+    /// The node that last served a request. Cleared when that node fails to serve one.
     served: Mutex<Option<u64>>,
 }
 
@@ -73,7 +75,7 @@ impl Guide for Members {
     }
 
     fn another_than(&self, _leader: Option<u64>) -> BoxFuture<'_, ()> {
-        // Nobody tells this node; the wait ends by itself.
+        // This node is not notified of leader changes, so the caller's timeout ends the wait.
         pending().boxed()
     }
 
@@ -98,7 +100,7 @@ impl Guide for Members {
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         match (self.hosted)() {
             Some(group) => group.guide.answer(method, body, deadline),
-            // It may be opened here before the next attempt.
+            // The group may be opened on this node before the next attempt.
             None => {
                 let text = "it does not host the group";
                 ready(Err(Refusal::new(RefusalCode::UnknownGroup, text))).boxed()
@@ -112,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_served_last_is_asked_until_it_does_not_serve() {
+    fn last_serving_node_is_the_leader_until_it_fails_to_serve() {
         let guide = Members::new(|| vec![1, 4, 2], || None, || false);
         assert_eq!((guide.leader(), guide.others()), (None, vec![1, 4, 2]));
         guide.note(2, true);

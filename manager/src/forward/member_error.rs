@@ -1,46 +1,48 @@
-//! Why a member of a group has not done what it was asked for: the one inner form of what a host is told as
-//! [`RequestError`](crate::RequestError) or [`OperationError`](crate::OperationError).
+//! The internal error for a request to one group member. The application sees it as a
+//! [`RequestError`](crate::RequestError) or an [`OperationError`](crate::OperationError).
 
 use crate::group::GroupRefusal;
 
-/// What an attempt at one node met. `Origin::error` adds the group and the node.
+/// The reason why an attempt on one node failed. `Origin::error` adds the group and the node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MemberError {
-    /// Not done: it does not lead, and may know who does.
+    /// Not executed: the node is not the leader. Holds the leader, if the node knows it.
     #[error("it does not lead")]
     NotLeader(Option<u64>),
-    /// Not done: it has no such group.
+    /// Not executed: the node does not host the group.
     #[error("{0}")]
     NotHosted(String),
-    /// Not done: it leads and cannot serve now: its lease has run out, it is busy or it stops.
+    /// Not executed: the leader cannot serve now, because its lease has expired, it is busy or it
+    /// is stopping.
     #[error("{0}")]
     NotNow(String),
-    /// Not done: it was not reached.
+    /// Not executed: the node could not be reached.
     #[error("{0}")]
     Unreachable(String),
-    /// Not done: the leader refuses.
+    /// Not executed: the leader refused the request.
     #[error(transparent)]
     Refused(#[from] GroupRefusal),
-    /// Not sent: it has no encoding.
+    /// Not sent: the request cannot be encoded.
     #[error("{0}")]
     Unsendable(String),
-    /// Not sent: it is larger than an entry of the log or a call may be.
+    /// Not sent: the request exceeds the size limit of a log entry or a call.
     #[error("a command of {size} bytes is over the limit of {limit}")]
     TooLarge { size: usize, limit: usize },
-    /// It may be done or not.
+    /// The outcome is unknown.
     #[error("{0}")]
     Unknown(String),
-    /// It may be done or not, and no further attempt would be answered either.
+    /// The outcome is unknown, and a retry would not get a response either.
     #[error("{0}")]
     Unanswerable(String),
-    /// It may be done or not: the group has failed on that node.
+    /// The outcome is unknown, because the group has failed on that node.
     #[error("{0}")]
     Failed(String),
 }
 
 impl MemberError {
-    /// The Raft of this node may have the request, and the caller waits no longer.
+    /// Returns the error for a deadline that passed after the local Raft may have received the
+    /// request.
     pub(crate) fn late() -> Self {
-        Self::Unknown("no answer before the deadline".to_owned())
+        Self::Unknown("no response before the deadline".to_owned())
     }
 }

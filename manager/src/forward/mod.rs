@@ -1,9 +1,11 @@
-//! The way of a request to the leader of a group, whether this node hosts the group or not: pure decisions, what
-//! travels, and the client that asks.
+//! Forwards requests to a group's leader, whether or not this node hosts the group. Contains the
+//! routing logic, the wire format and the client.
 //!
-//! A request is forwarded once, by the node that it was made on. Whoever is asked answers or names another node, so
-//! there is no circle, no second deadline, and one place that knows whether a command was sent: what was refused or
-//! not sent is tried again, what was sent and not answered is `Unknown`, unless the caller said that twice is once.
+//! Only the node on which a request originates forwards it. The receiving node either serves the
+//! request or names another node. There are therefore no forwarding loops, there is only one
+//! deadline, and one place knows whether a command was sent. A request that was refused or not sent
+//! is retried. One that was sent but got no response fails with `Unknown`, unless the caller marked
+//! it idempotent.
 
 mod ask;
 mod client;

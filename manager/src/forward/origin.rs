@@ -1,4 +1,4 @@
-//! Where the requests for a group begin on this node, whether it hosts the group or not.
+//! Admission and error reporting for a group's requests that originate on this node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,13 +14,13 @@ use crate::config::RaftManagerConfig;
 use crate::watch::CommandMeter;
 use crate::{GroupName, NodeAt, OperationError, RequestError};
 
-/// Whether this node has a link to another one, or is that node.
+/// Returns whether `node` is this node or has a link to it.
 pub(crate) fn reaches(handle: &TransportHandle, node: u64) -> bool {
     let id = NodeId::new(node);
     id.is_ok_and(|id| id == handle.node_id() || handle.peer(id).is_linked())
 }
 
-/// A group as this node asks for it.
+/// The per-group state for requests that originate on this node, whether or not it hosts the group.
 pub(crate) struct Origin {
     pub(crate) name: GroupName,
     pub(crate) id: GroupId,
@@ -28,7 +28,8 @@ pub(crate) struct Origin {
     pub(crate) config: Arc<RaftManagerConfig>,
     pub(crate) meter: CommandMeter,
     requests: Semaphore,
-    /// Whether proposals and reads of the host are refused; what moves the group goes on.
+    /// Whether the application's proposals and reads are refused. Membership changes and leadership
+    /// transfers are still allowed.
     refusing: AtomicBool,
 }
 
@@ -54,7 +55,7 @@ impl Origin {
         self.handle.node_id().get()
     }
 
-    /// A place among the requests that may be under way.
+    /// Acquires a permit for one in-flight request.
     pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, RequestError> {
         self.requests.try_acquire().map_err(|error| match error {
             TryAcquireError::Closed => self.stopped(),
@@ -65,12 +66,12 @@ impl Origin {
         })
     }
 
-    /// Lets no proposal and no read of the host begin any more.
+    /// Refuses all further proposals and reads from the application.
     pub(crate) fn refuse(&self) {
         self.refusing.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the host may begin a proposal or a read.
+    /// Checks that the application may start a proposal or a read.
     pub(crate) fn accepts(&self) -> Result<(), RequestError> {
         if self.refusing.load(Ordering::Relaxed) {
             return Err(self.stopped());
@@ -78,7 +79,7 @@ impl Origin {
         Ok(())
     }
 
-    /// Waits until nothing is under way, and returns how many requests are when the time is up.
+    /// Waits until no request is in flight, and returns how many remain at `deadline`.
     pub(crate) async fn settle(&self, deadline: Instant) -> usize {
         let all = self.config.requests_max;
         let idle = self
@@ -90,12 +91,12 @@ impl Origin {
         }
     }
 
-    /// Lets no request begin any more.
+    /// Refuses all further requests.
     pub(crate) fn close(&self) {
         self.requests.close();
     }
 
-    /// Whether none may.
+    /// Returns whether all further requests are refused.
     pub(crate) fn is_closed(&self) -> bool {
         self.requests.is_closed()
     }
@@ -104,18 +105,18 @@ impl Origin {
         Backoff::new(self.config.retry_min, self.config.retry_max)
     }
 
-    /// A node as errors name it.
+    /// Returns the description of `node` that errors use.
     pub(crate) fn node_at(&self, node: u64) -> NodeAt {
         NodeAt::of(&self.handle, node)
     }
 
-    /// The group ends on this node.
+    /// Returns the error for a group that is stopping on this node.
     pub(crate) fn stopped(&self) -> RequestError {
         let group = self.name.clone();
         RequestError::Stopped { group }
     }
 
-    /// No node has served in time.
+    /// Returns the error for a request that no node served in time.
     pub(crate) fn no_leader(
         &self,
         leader: Option<u64>,
@@ -130,7 +131,7 @@ impl Origin {
         }
     }
 
-    /// What the host is told of a request that ended so at a node.
+    /// Converts the `error` of an attempt on the node `asked` into the error for the application.
     pub(crate) fn error(&self, asked: u64, error: MemberError) -> RequestError {
         let (group, asked) = (self.name.clone(), self.node_at(asked));
         match error {
@@ -149,7 +150,7 @@ impl Origin {
         }
     }
 
-    /// The group has failed on this node.
+    /// Returns the error for a group that has failed on this node.
     pub(crate) fn failed(&self, reason: impl ToString) -> OperationError {
         OperationError::Failed {
             group: self.name.clone(),

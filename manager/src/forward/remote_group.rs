@@ -1,4 +1,4 @@
-//! The typed face of a [`GroupClient`], without the state machine: proposals to a group, wherever it runs.
+//! A typed wrapper around [`GroupClient`] for proposing to a group without a local state machine.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -12,10 +12,11 @@ use super::ask::Nowhere;
 use super::{GroupClient, MemberError, ProposeHere, Proposed, RequestOptions, Written};
 use crate::RequestError;
 
-/// A group that this node does not host, with its types. Cloning gives another handle on the same
-/// one. Where this node hosts it after all, it is asked like any other member.
+/// A typed handle to a group that this node does not need to host. If this node does host the
+/// group, it is treated like any other member.
 ///
-/// Dropping it stops nothing.
+/// May be cloned to obtain another handle to the same group. Dropping a handle does not stop
+/// anything.
 pub struct RemoteGroup<C> {
     client: GroupClient,
     types: PhantomData<fn() -> C>,
@@ -41,24 +42,25 @@ impl<C> RemoteGroup<C> {
         }
     }
 
-    /// The same group without its types.
+    /// Returns the untyped handle to the same group.
     pub const fn far(&self) -> &GroupClient {
         &self.client
     }
 }
 
 impl<C: RaftTypeConfig> RemoteGroup<C> {
-    /// Proposes a command, and returns what applying it on the leader gave; as
+    /// Proposes a command and returns the result of applying it on the leader, like
     /// [`Group::propose`](crate::Group::propose).
     ///
     /// # Errors
     ///
-    /// [`RequestError`]; [`RequestError::Unknown`] is the only one after which the command may have
-    /// been run, beside [`RequestError::Failed`].
+    /// Returns a [`RequestError`]. The command may have been applied only if the error is
+    /// [`RequestError::Unknown`] or [`RequestError::Failed`].
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the command may have been run or not, and may still be.
+    /// If the future is dropped, the command may have been applied already, or may be applied
+    /// later.
     pub async fn propose(
         &self,
         command: C::D,
@@ -69,7 +71,8 @@ impl<C: RaftTypeConfig> RemoteGroup<C> {
         self.client.propose(command, options, nowhere).await
     }
 
-    /// An entry that the group's leader has, which a majority confirms, and all that is committed before.
+    /// Returns a read point: an entry of the leader, confirmed by a majority, that covers
+    /// everything committed so far.
     pub(crate) async fn read_point(&self, deadline: Instant) -> Result<ReadLogId<C>, RequestError> {
         let nowhere = None::<Nowhere>;
         let point = self

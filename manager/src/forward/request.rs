@@ -1,4 +1,4 @@
-//! Proposals and read points, as questions to whoever leads: what a client does that knows the types of a group.
+//! Sends proposals and read point requests to the leader, for clients that know a group's types.
 
 use bytes::Bytes;
 use openraft::raft::linearizable_read::ReadLogId;
@@ -12,21 +12,24 @@ use super::{GroupClient, MemberError, method};
 use crate::RequestError;
 use crate::group::policy_byte;
 
-/// How a proposal is made.
+/// Options for a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use]
 pub struct RequestOptions {
-    /// When the caller stops waiting.
+    /// The time at which the caller stops waiting.
     pub deadline: Instant,
-    /// The command may be run twice without harm, because the state machine notices the second one:
-    /// then a proposal of unknown fate is made again, and reported as unknown only if no attempt
-    /// before the deadline is answered, or the answer is too large to be sent. Default `false`.
+    /// Whether the command is safe to apply twice, for example because the state machine detects
+    /// duplicates. Defaults to `false`.
+    ///
+    /// If set, a proposal with an unknown outcome is retried. The outcome is then reported as
+    /// unknown only if no attempt gets a response before the deadline, or if the response is too
+    /// large to send.
     pub idempotent: bool,
 }
 
 impl RequestOptions {
-    /// A proposal that is made once, until `deadline`.
+    /// Creates options for a non-idempotent proposal that waits until `deadline`.
     pub const fn until(deadline: Instant) -> Self {
         Self {
             deadline,
@@ -34,38 +37,38 @@ impl RequestOptions {
         }
     }
 
-    /// The same for a command that may be run twice without harm.
+    /// Marks the command as safe to apply twice, so that it is retried if its outcome is unknown.
     pub const fn idempotent(mut self) -> Self {
         self.idempotent = true;
         self
     }
 }
 
-/// A command that was applied.
+/// The result of a command that was applied.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Proposed<C: RaftTypeConfig> {
-    /// Its place in the log.
+    /// The ID of the command's log entry.
     pub log_id: LogIdOf<C>,
-    /// What applying it gave.
+    /// The state machine's response to the command.
     pub response: C::R,
-    /// The leader that applied it.
+    /// The node ID of the leader that applied the command.
     pub leader: u64,
 }
 
-/// The place of a command in the log, and what applying it gave.
+/// A command's log ID and the state machine's response.
 pub(crate) type Written<C> = (LogIdOf<C>, <C as RaftTypeConfig>::R);
 
-/// The Raft of this node, as a proposal meets it.
+/// The direct path for proposals to the local Raft.
 pub(crate) struct ProposeHere<F> {
-    /// Whether it is asked before anybody looks for the leader.
+    /// Whether to try the local Raft before looking for the leader.
     pub(crate) seems_to_lead: bool,
-    /// Proposes a command of so many bytes, and ends by the deadline.
+    /// Proposes a command, given its encoded size in bytes. Completes by the deadline.
     pub(crate) propose: F,
 }
 
 impl GroupClient {
-    /// Proposes a command at whoever leads.
+    /// Proposes a command to the current leader.
     pub(crate) async fn propose<C: RaftTypeConfig, A>(
         &self,
         command: C::D,
@@ -86,7 +89,7 @@ impl GroupClient {
         })
     }
 
-    /// The leader that has applied a command, and what it says.
+    /// Proposes a command, and returns the ID of the leader that applied it along with the result.
     async fn written<C: RaftTypeConfig, A>(
         &self,
         command: &C::D,
@@ -101,10 +104,11 @@ impl GroupClient {
         let encoded = encoded.map_err(|error| origin.error(me, error))?;
         let size = encoded.len();
         let leader = here.filter(|here| here.seems_to_lead);
-        // The Raft of this node does not need them, and has many proposals to keep.
+        // The local Raft does not need the encoded bytes, so free them: it may hold many proposals.
         let encoded = leader.is_none().then(|| encoded.freeze());
-        let _place = origin.admit()?;
-        // One that may be run twice does not stay with a leader that is replaced, so it needs a route from the start.
+        let _permit = origin.admit()?;
+        // An idempotent proposal moves on when the leader is replaced, so it needs a route from the
+        // start.
         if let Some(leader) = leader.filter(|_| !options.idempotent) {
             match (leader.propose)(command, size).await {
                 Ok(written) => return Ok((me, written)),
@@ -119,11 +123,12 @@ impl GroupClient {
             here: here.map(|here| || (here.propose)(command, size)),
             body: &|form| command_body(&origin.handle, command, encoded.as_ref(), form),
         };
-        // Boxed, because every proposal on a leader would have its size.
+        // Boxed to keep the future small for proposals made on the leader.
         Box::pin(self.answered(&question)).await
     }
 
-    /// The node that answered, and an entry that it has, which a majority confirms, and all that is committed before.
+    /// Returns the responding node's ID and a read point: an entry of that node, confirmed by a
+    /// majority, that covers everything committed so far.
     pub(crate) async fn read_point<C: RaftTypeConfig>(
         &self,
         policy: ReadPolicy,

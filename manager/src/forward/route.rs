@@ -1,6 +1,6 @@
-//! Where a request for a group goes next: here, to another node, or nowhere for a moment.
+//! Decides whether a request goes to this node next, goes to another node, or waits.
 //!
-//! Pure: what is known and what went wrong come in, the next step comes out.
+//! This module is pure: it maps the known leader and earlier failures to the next step.
 
 use std::time::Duration;
 
@@ -8,32 +8,33 @@ use quicraft_transport::connection_state::Backoff;
 
 use super::MemberError;
 
-/// Hints that are followed one after the other without a wait. Two nodes that each believe in the
-/// other would otherwise send a request round and round. 3: the former leader, its successor, and
-/// the one to whom leadership was just handed.
+/// The number of consecutive leader hints to follow without waiting. Without a limit, two nodes
+/// that name each other would bounce a request forever. Three covers the former leader, its
+/// successor, and the target of a recent leadership transfer.
 const HINTS_MAX: u32 = 3;
 
-/// What to do next.
+/// The next step for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Ask a node, which may be this one.
+    /// Send the request to a node, which may be this one.
     Ask(u64),
-    /// Ask nobody for so long, or until another leader is known.
+    /// Wait for the given time, or until a different leader is known.
     Wait(Duration),
 }
 
-/// The way of one request.
+/// The routing state of one request.
 #[derive(Debug)]
 pub(crate) struct Route {
-    /// Whose turn it is among those that are asked while no leader is known, and how many they are.
+    /// The round-robin position among the members that are tried while no leader is known. `others`
+    /// is their count.
     turn: usize,
     others: usize,
     hint: Option<u64>,
     hints: u32,
-    /// Nodes in a row that do not have the group.
+    /// The number of consecutive nodes that did not host the group.
     strangers: usize,
     wait: bool,
-    /// The next attempt may be made at once if a leader is known.
+    /// Whether the next attempt may skip the wait if a leader is known.
     again: bool,
     backoff: Backoff,
 }
@@ -52,8 +53,8 @@ impl Route {
         }
     }
 
-    /// The next step. `leader` is whom this node takes for the leader; `others` are asked in turn
-    /// while nobody knows it; `random` is uniform in 0..1.
+    /// Returns the next step. `leader` is the node believed to be the leader, `others` are tried in
+    /// turn while no leader is known, and `random` is uniform in 0..1.
     pub(crate) fn next(
         &mut self,
         leader: Option<u64>,
@@ -71,7 +72,7 @@ impl Route {
         }
     }
 
-    /// Notes that `node` has not answered the request, and why.
+    /// Records that `node` did not serve the request, and why.
     pub(crate) fn missed(&mut self, node: u64, why: &MemberError) {
         match why {
             MemberError::NotLeader(Some(leader)) if *leader != node && self.hints < HINTS_MAX => {
@@ -79,9 +80,9 @@ impl Route {
                 self.strangers = 0;
                 self.hint = Some(*leader);
             }
-            // The next in turn is asked at once, until all were asked.
+            // Try the next member immediately, until all have been tried.
             MemberError::NotHosted(_) if self.strangers + 1 < self.others => self.strangers += 1,
-            // No election has to be waited for, only a link or a busy moment.
+            // The cause is a lost link or a busy node, so there is no election to wait for.
             MemberError::Unknown(_) if self.hints < HINTS_MAX => {
                 self.hints += 1;
                 self.wait = true;
@@ -111,10 +112,10 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A route, and those that it asks in turn.
-    struct Way(Route, Vec<u64>);
+    /// A route and the members that it tries in turn.
+    struct TestRoute(Route, Vec<u64>);
 
-    impl Way {
+    impl TestRoute {
         fn next(&mut self, leader: Option<u64>, random: f64) -> Step {
             self.0.next(leader, || self.1.clone(), random)
         }
@@ -124,9 +125,9 @@ mod tests {
         }
     }
 
-    fn route(others: &[u64]) -> Way {
+    fn route(others: &[u64]) -> TestRoute {
         let backoff = Backoff::new(20 * MS, 500 * MS);
-        Way(Route::new(backoff), others.to_vec())
+        TestRoute(Route::new(backoff), others.to_vec())
     }
 
     fn lost() -> MemberError {
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_goes_before_what_this_node_believes() {
+    fn hint_overrides_the_believed_leader() {
         let mut route = route(&[]);
         route.missed(2, MemberError::NotLeader(Some(3)));
         assert_eq!(route.next(Some(2), 0.5), Step::Ask(3));
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_hint_is_followed_and_one_more_is_not() {
+    fn hints_are_followed_up_to_the_limit() {
         let mut route = route(&[]);
         for hint in 0..HINTS_MAX {
             let (asked, leader) = if hint % 2 == 0 { (2, 3) } else { (3, 2) };
@@ -161,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_names_itself_and_does_not_lead_is_not_asked_again_at_once() {
+    fn non_leader_that_names_itself_causes_a_wait() {
         let mut route = route(&[]);
         route.missed(2, MemberError::NotLeader(Some(2)));
         assert!(matches!(route.next(Some(2), 0.5), Step::Wait(_)));
     }
 
     #[test]
-    fn all_others_are_asked_once_before_a_wait_where_nobody_has_the_group() {
+    fn all_members_are_tried_before_waiting_if_none_hosts_the_group() {
         let mut route = route(&[2, 3, 4]);
         for other in [2, 3, 4] {
             assert_eq!(route.next(None, 0.5), Step::Ask(other));
@@ -179,12 +180,12 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_and_others_it_waits() {
+    fn waits_without_a_leader_or_other_members() {
         assert!(matches!(route(&[]).next(None, 0.5), Step::Wait(_)));
     }
 
     #[test]
-    fn those_that_are_asked_in_turn_are_not_listed_while_a_leader_is_known() {
+    fn members_are_not_listed_while_a_leader_is_known() {
         let mut route = Route::new(Backoff::new(20 * MS, 500 * MS));
         assert_eq!(
             route.next(Some(2), || panic!("a leader is known"), 0.5),
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_lost_is_asked_again_at_once_while_a_leader_is_known() {
+    fn lost_request_is_retried_immediately_if_a_leader_is_known() {
         let mut known = route(&[2, 3]);
         for _ in 0..HINTS_MAX {
             known.missed(2, lost());
@@ -218,10 +219,10 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever others answer, no request goes round without a pause: between two waits it asks
-        /// at most each hint and each other node once, and the node that it began with.
+        /// No sequence of responses makes a request loop without pausing. Between two waits it
+        /// tries at most the initial node, each hint and each other member once.
         #[test]
-        fn no_request_circles_without_a_wait(
+        fn no_request_loops_without_waiting(
             leader in proptest::option::of(1..5_u64),
             others in proptest::collection::vec(2..6_u64, 0..5),
             answers in proptest::collection::vec((why(), 0.0..1.0_f64), 1..200),

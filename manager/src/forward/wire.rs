@@ -1,8 +1,8 @@
-//! What a forwarded request and its answer look like.
+//! The wire format of forwarded requests and their responses.
 //!
-//! A request is the command alone; group, sender and deadline stand in the frame. An answer is one byte, the kind,
-//! and the codec's encoding of what that kind carries. A command and what applying it gave are of the host's types,
-//! and have a form of their own.
+//! A request body holds only the command, because the group, sender and deadline are in the frame.
+//! A response is one tag byte followed by the encoded payload of that variant. Commands and their
+//! results are application types, and are encoded in their own value form.
 
 use bytes::{Bytes, BytesMut};
 use quicraft_transport::openraft_010::{
@@ -13,24 +13,24 @@ use serde::{Deserialize, Serialize};
 
 use super::MemberError;
 
-/// The methods of a group beside Raft's own, which are below 256.
+/// The manager's method numbers for a group. Raft's own methods are below 256.
 pub(crate) mod method {
     use quicraft_transport::openraft_010::ValueForm;
 
-    /// A command for the leader; the answer is what applying it gave.
+    /// Proposes a command to the leader. The response is the result of applying it.
     pub(crate) const PROPOSE: u16 = 0x100;
-    /// A question for the leader: up to where must a state machine have applied for a read now?
+    /// Asks the leader which entry a state machine must have applied to serve a read now.
     pub(crate) const READ_POINT: u16 = 0x101;
-    /// A goal for one node of the group; the answer is the step that was taken, or why none is.
+    /// Sends a goal for one node of the group. The response is the step taken, or a refusal.
     pub(crate) const CHANGE: u16 = 0x102;
-    /// A question for the leader: how does the group stand?
+    /// Asks the leader for the group's membership and replication progress.
     pub(crate) const PROGRESS: u16 = 0x103;
-    /// The node that is to lead; the answer is that it does, or why it does not.
+    /// Names the desired leader. The response confirms the transfer, or is a refusal.
     pub(crate) const TRANSFER: u16 = 0x104;
-    /// [`PROPOSE`] with a command and an answer whose fields have names.
+    /// Like [`PROPOSE`], but the command and the response are encoded with field names.
     pub(crate) const PROPOSE_NAMED: u16 = 0x105;
 
-    /// The same question to a peer that reads the host's types in this form.
+    /// Returns the variant of `method` for a peer that reads application types in `form`.
     pub(crate) const fn in_form(method: u16, form: ValueForm) -> u16 {
         match (method, form) {
             (PROPOSE, ValueForm::Named) => PROPOSE_NAMED,
@@ -38,7 +38,7 @@ pub(crate) mod method {
         }
     }
 
-    /// The form of what it carries of the host's types.
+    /// Returns the form in which `method` encodes application types.
     pub(crate) const fn form(method: u16) -> ValueForm {
         match method {
             PROPOSE_NAMED => ValueForm::Named,
@@ -47,10 +47,11 @@ pub(crate) mod method {
     }
 }
 
-/// What a node answers that was asked as the leader of a group: its result, or those of its errors that travel.
+/// The response to a request for a group's leader: a result, or one of the errors that are sent
+/// over the wire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer<T> {
-    /// It is done.
+    /// The request succeeded.
     Done(T),
     /// See [`MemberError::NotLeader`].
     NotLeader(Option<u64>),
@@ -94,7 +95,8 @@ impl<T: Serialize + DeserializeOwned> Answer<T> {
         encoded(self)
     }
 
-    /// The same with a result of the host's types, in `bytes_max` if it can be.
+    /// Encodes a response whose result is an application type, staying within `bytes_max` if
+    /// possible.
     pub(crate) fn encode_in(&self, form: ValueForm, bytes_max: usize) -> Result<Bytes, CodecError> {
         let Self::Done(result) = self else {
             return self.encode();
@@ -106,7 +108,7 @@ impl<T: Serialize + DeserializeOwned> Answer<T> {
 }
 
 impl<T: DeserializeOwned> Answer<T> {
-    /// The answer in `bytes`, whose result is in this form.
+    /// Decodes a response whose result is encoded in `form`.
     pub(crate) fn decode(bytes: &[u8], form: ValueForm) -> Result<Self, CodecError> {
         match bytes {
             [DONE, result @ ..] => decode_value(form, result).map(Self::Done),
@@ -115,7 +117,7 @@ impl<T: DeserializeOwned> Answer<T> {
     }
 }
 
-/// A value of the manager's own, as it travels.
+/// Encodes one of the manager's own types for the wire.
 pub(crate) fn encoded(value: &impl Serialize) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::new();
     RaftCodec::encode(value, &mut bytes)?;
@@ -126,9 +128,9 @@ pub(crate) fn encoded(value: &impl Serialize) -> Result<Bytes, CodecError> {
 mod tests {
     use super::*;
 
-    /// M2: a tag and a value.
+    /// M2: a response is a tag followed by a value.
     #[test]
-    fn answers_are_read_as_they_were_written() {
+    fn responses_round_trip() {
         let answers = [
             Answer::Done((7_u64, "applied".to_owned())),
             Answer::NotLeader(None),
@@ -148,14 +150,14 @@ mod tests {
                 assert_eq!(Answer::decode(&bytes, form).unwrap(), answer);
                 assert!(
                     Answer::<(u64, String)>::decode(&bytes[..bytes.len() - 1], form).is_err(),
-                    "{answer:?} cut by a byte"
+                    "{answer:?} truncated by one byte"
                 );
             }
         }
     }
 
     #[test]
-    fn what_is_no_answer_is_refused_by_name() {
+    fn invalid_response_is_rejected_and_its_tag_is_named() {
         let nothing = Answer::<u64>::decode(&[], ValueForm::Named);
         assert!(nothing.is_err());
         let other = Answer::<u64>::decode(&[5, 0], ValueForm::Named).unwrap_err();
