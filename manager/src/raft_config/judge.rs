@@ -1,4 +1,4 @@
-//! Whether Raft's timeouts suit the round trips that are measured. It must not know who measures.
+//! Checks whether Raft's timeouts are long enough for a measured round-trip time.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,80 +8,82 @@ use serde::{Deserialize, Serialize};
 
 use super::{ELECTION_HEARTBEATS, ELECTION_SPREAD, HEARTBEAT_ROUND_TRIPS, millis};
 
-/// The shortest election timeout in round trips. It is also the time limit of a vote, which takes one
-/// round trip and a write on the other node's disk; a lost packet costs about two more.
+/// The minimum election timeout, in round trips. It is also the timeout of a vote request, which
+/// takes one round trip and a disk write on the peer. A lost packet costs about two more round
+/// trips.
 const ELECTION_ROUND_TRIPS: u32 = 4;
 
-/// Advice has room for round trips that are a quarter longer than the measured one, so that it is
-/// not outdated when it was followed.
+/// Advice allows for round trips a quarter longer than the measured one, so that it is still valid
+/// after it has been applied.
 const ADVICE_ROOM: u32 = 4;
 
-/// What [`judge`] found.
+/// The result of [`judge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TimingJudgement {
-    /// The timeouts suit the round trip.
+    /// The timeouts are long enough for the round-trip time.
     Safe,
-    /// A healthy peer can look dead: elections without need, and appends that are given up.
+    /// A healthy peer can appear dead, which causes needless elections and abandoned appends.
     Unsafe {
-        /// Which timeout is too short.
+        /// The timeout that is too short.
         why: UnsafeTiming,
-        /// What to set instead.
+        /// The recommended settings.
         advice: Advice,
     },
 }
 
-/// Which timeout is too short for a round trip.
+/// A timeout that is too short for a round-trip time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum UnsafeTiming {
-    /// The heartbeat interval, which is also the time limit of a heartbeat.
+    /// The heartbeat interval, which is also the timeout of a heartbeat, is too short.
     Heartbeat {
-        /// What is set.
+        /// The configured interval.
         interval: Duration,
-        /// Two round trips.
+        /// The minimum safe value: two round trips.
         needed: Duration,
     },
-    /// The shortest election timeout, which is also the time limit of a vote.
+    /// The minimum election timeout, which is also the timeout of a vote request, is too short.
     Election {
-        /// What is set.
+        /// The configured timeout.
         timeout_min: Duration,
-        /// Four round trips.
+        /// The minimum safe value: four round trips.
         needed: Duration,
     },
 }
 
-/// Values of openraft's `Config` that are safe, in whole milliseconds. None is shorter than what is
-/// set.
+/// Recommended values for openraft's `Config`, in whole milliseconds. No value is shorter than the
+/// configured one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Advice {
-    /// `heartbeat_interval`.
+    /// The recommended `heartbeat_interval`.
     pub heartbeat: Duration,
-    /// `election_timeout_min`.
+    /// The recommended `election_timeout_min`.
     pub election_min: Duration,
-    /// `election_timeout_max`.
+    /// The recommended `election_timeout_max`.
     pub election_max: Duration,
 }
 
-/// A line of the status, and an event: the round trip to a peer makes the timeouts unsafe.
+/// A warning that the timeouts are too short for the round-trip time to a peer. Reported in the
+/// status and as an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TimingWarning {
-    /// The peer.
+    /// The peer's node ID.
     pub peer: u64,
-    /// The round trip that was measured.
+    /// The measured round-trip time.
     pub round_trip: Duration,
-    /// The heartbeat interval that is set.
+    /// The configured heartbeat interval.
     pub heartbeat: Duration,
-    /// Which timeout is too short.
+    /// The timeout that is too short.
     pub why: UnsafeTiming,
-    /// What to set instead.
+    /// The recommended settings.
     pub advice: Advice,
 }
 
 impl TimingWarning {
-    /// The warning of `peer`, if the round trip to it is unsafe with these settings.
+    /// Returns a warning for `peer` if the timeouts in `config` are too short for `round_trip`.
     pub fn of(peer: u64, config: &Config, round_trip: Duration) -> Option<Self> {
         match judge(config, round_trip) {
             TimingJudgement::Safe => None,
@@ -139,11 +141,13 @@ impl fmt::Display for Advice {
     }
 }
 
-/// Judges openraft's settings by a measured round trip: a heartbeat interval has to be two of them
-/// or more, the shortest election timeout four or more. At the limit they are safe.
+/// Checks openraft's timeouts against a measured round-trip time.
 ///
-/// A peer's round trip is `TransportHandle::peer(..).rtt()`. Jitter is not in it: judge a smoothed
-/// value, and warn when it stays unsafe.
+/// The heartbeat interval must be at least two round trips, and the minimum election timeout at
+/// least four. Values exactly at these limits are safe.
+///
+/// `TransportHandle::peer(..).rtt()` returns a peer's round-trip time. It does not include jitter,
+/// so check a smoothed value and warn only if it stays unsafe.
 pub fn judge(config: &Config, round_trip: Duration) -> TimingJudgement {
     let interval = Duration::from_millis(config.heartbeat_interval);
     let timeout_min = Duration::from_millis(config.election_timeout_min);

@@ -1,14 +1,14 @@
-//! openraft's settings for networks near and far, and the judgement whether given ones are safe.
+//! openraft presets for local and wide-area networks, and a check of whether timeouts are safe.
 //!
-//! Pure: durations in, settings out. It must not know links, groups or who measures a round trip.
+//! openraft's setting names can mislead: a follower starts an election after `election_timeout_max`
+//! (the leader's lease) **plus** a random time between `election_timeout_min` and
+//! `election_timeout_max`. With [`lan`], a dead leader is therefore replaced after 1.8 to 2.4 s,
+//! not after 0.6 to 1.2 s.
 //!
-//! Where openraft's words mislead: a follower campaigns after `election_timeout_max` (the leader's
-//! lease) **and** a random time between `election_timeout_min` and `election_timeout_max`. So with
-//! [`lan`] a dead leader is replaced after 1.8 to 2.4 s, not after 0.6 to 1.2 s.
-//!
-//! A restarted leader does not lead on in its old term (`enable_leader_restore: Some(false)`). openraft sends
-//! entries before its own disk has them; a leader that lost some in a crash would give their log ids to other
-//! entries, and followers, who compare log ids only, would keep the old ones.
+//! The presets set `enable_leader_restore: Some(false)`, so a restarted leader does not resume its
+//! old term. openraft sends entries before they are on the leader's own disk. A leader that lost
+//! some in a crash would reuse their log IDs for different entries, and followers, which compare
+//! only log IDs, would keep the old ones.
 
 mod judge;
 mod stagger;
@@ -22,62 +22,72 @@ use openraft::Config;
 pub use judge::{Advice, TimingJudgement, TimingWarning, UnsafeTiming, judge};
 pub use stagger::staggered;
 
-/// The heartbeat of [`lan`]. A group then costs each follower 7 small messages a second, which share
-/// frames; half of it would double what a thousand idle groups cost, to save half a second per
-/// failure. 75 ms of round trip are safe with it.
+/// The heartbeat interval of [`lan`], safe for round trips of up to 75 ms. Each group costs a
+/// follower 7 small messages per second, which share frames. Halving the interval would double the
+/// cost of idle groups, to save half a second per failure.
 const LAN_HEARTBEAT: Duration = Duration::from_millis(150);
 
-/// The times of [`datacenter`]: the heartbeat, and the shortest and longest election timeout. Heartbeats have frames and a
-/// place of their own in every link, so they are not late behind other traffic, and the lease may be less than four of them.
+/// The heartbeat interval and the minimum and maximum election timeout of [`datacenter`].
+/// Heartbeats have their own frames and reserved capacity on every link, so other traffic does not
+/// delay them and the lease can be shorter than four intervals.
 const DATACENTER: [Duration; 3] = [
     Duration::from_millis(75),
     Duration::from_millis(160),
     Duration::from_millis(280),
 ];
 
-/// The shortest heartbeat of [`wan`]: between data centres a failover of 4 s is usual, and paths
-/// change by tens of milliseconds.
+/// The minimum heartbeat interval of [`wan`]. Between data centres a failover of 4 s is normal, and
+/// path latency varies by tens of milliseconds.
 const WAN_HEARTBEAT_MIN: Duration = Duration::from_millis(250);
 
-/// Heartbeats are at least so many round trips apart. openraft gives a heartbeat up after its
-/// interval: with two round trips, an answer may still take twice as long as usual.
+/// The minimum heartbeat interval, in round trips. openraft abandons a heartbeat after one
+/// interval, so two round trips let a response take twice as long as usual.
 const HEARTBEAT_ROUND_TRIPS: u32 = 2;
 
-/// The shortest election timeout in heartbeats. Three heartbeats in a row may be lost or late.
+/// The minimum election timeout, in heartbeats. It tolerates three consecutive lost or late
+/// heartbeats.
 const ELECTION_HEARTBEATS: u32 = 4;
 
-/// The longest election timeout in shortest ones: the range in which voters draw is as wide as the
-/// shortest, so that two seldom draw the same.
+/// The ratio of the maximum to the minimum election timeout. The random range is then as wide as
+/// the minimum, so two voters rarely choose the same timeout.
 const ELECTION_SPREAD: u32 = 2;
 
-/// How long a snapshot may stand still, nearby. openraft's 200 ms are shorter than an fsync of a
-/// busy disk.
+/// How long a snapshot transfer may stall on a local network. openraft's default of 200 ms is
+/// shorter than an fsync on a busy disk.
 const LAN_SNAPSHOT: Duration = Duration::from_secs(5);
 
-/// The same between data centres: longer than a path needs to come back after a change of routes.
+/// How long a snapshot transfer may stall between data centres. It is longer than a path takes to
+/// recover from a route change.
 const WAN_SNAPSHOT: Duration = Duration::from_secs(10);
 
-/// Entries of one append between data centres. The transport bounds bytes by itself and splits what
-/// is larger than a frame; fewer, larger messages catch a follower up with fewer answers.
+/// The maximum number of entries per append between data centres. The transport limits bytes itself
+/// and splits appends that exceed a frame. Fewer, larger appends let a follower catch up with fewer
+/// responses.
 const WAN_PAYLOAD_ENTRIES: u64 = 1_024;
 
-/// Settings for nodes within 75 ms of each other: heartbeat 150 ms, election 600 to 1,200 ms, a
-/// snapshot may stand still for 5 s.
+/// Returns settings for nodes with round trips of up to 75 ms: a 150 ms heartbeat, an election
+/// timeout of 600 to 1,200 ms, and a 5 s timeout for stalled snapshots.
 ///
-/// All presets turn pre-vote on, so that a node that was cut off does not unseat a leader when it
-/// comes back; set `enable_leader_restore: Some(false)`, because a leader that restarts may have lost
-/// entries that its followers hold, and must not give their log ids to others; and suppress
-/// heartbeats to followers that acknowledged an append within the last half interval.
-/// Everything else is openraft's default, and the host's to change.
+/// All presets:
+///
+/// - Enable pre-vote, so that a partitioned node does not depose the leader when it reconnects.
+/// - Set `enable_leader_restore: Some(false)`, because a restarted leader may have lost entries
+///   that its followers hold, and must not reuse their log IDs.
+/// - Skip heartbeats to followers that acknowledged an append within the last half interval.
+///
+/// All other settings keep openraft's defaults, and the application may change them.
 pub fn lan() -> Config {
     preset(LAN_HEARTBEAT, LAN_SNAPSHOT)
 }
 
-/// Settings for nodes of one data centre, within 35 ms of each other, whose groups should write again half a second
-/// after their leader has died: heartbeat 75 ms, election 160 to 280 ms. See [`lan`] for the rest.
+/// Returns settings for nodes in one data centre, with round trips of up to 35 ms: a 75 ms
+/// heartbeat and an election timeout of 160 to 280 ms.
 ///
-/// All nodes of a group have to have the same election timeouts as long as anybody reads by
-/// [lease](openraft::ReadPolicy::LeaseRead).
+/// Groups accept writes again about half a second after their leader dies. See [`lan`] for the
+/// other settings.
+///
+/// All nodes of a group must have the same election timeouts while [lease
+/// reads](openraft::ReadPolicy::LeaseRead) are in use.
 pub fn datacenter() -> Config {
     let [heartbeat, min, max] = DATACENTER.map(millis);
     Config {
@@ -87,11 +97,13 @@ pub fn datacenter() -> Config {
     }
 }
 
-/// Settings for nodes whose largest round trip is `round_trip_max`: heartbeats two round trips apart
-/// and at least 250 ms, the shortest election timeout 4 heartbeats, the longest 8, a snapshot may
-/// stand still for 10 s, and up to 1,024 entries go into one append. See [`lan`] for the rest.
+/// Returns settings for a wide-area network whose largest round-trip time is `round_trip_max`.
 ///
-/// The transport's own times follow from the result:
+/// The heartbeat interval is two round trips, and at least 250 ms. The election timeout is 4 to 8
+/// heartbeats, a snapshot may stall for 10 s, and an append holds up to 1,024 entries. See [`lan`]
+/// for the other settings.
+///
+/// Derive the transport's timeouts from the result with
 /// `TransportConfig::with_timing(RaftTiming::derive(&config))`.
 pub fn wan(round_trip_max: Duration) -> Config {
     let heartbeat = round_trip_max
@@ -108,8 +120,8 @@ fn preset(heartbeat: Duration, snapshot: Duration) -> Config {
     let election_min = heartbeat.saturating_mul(u64::from(ELECTION_HEARTBEATS));
     Config {
         heartbeat_interval: heartbeat,
-        // Half: an idle group keeps its full rate, and the longest gap under writes, 1.7 intervals,
-        // stays far below an election timeout.
+        // With half the interval, an idle group keeps its full heartbeat rate, and the longest gap
+        // under writes (1.7 intervals) stays far below the election timeout.
         heartbeat_min_interval: Some(heartbeat / 2),
         election_timeout_min: election_min,
         election_timeout_max: election_min.saturating_mul(u64::from(ELECTION_SPREAD)),
@@ -120,8 +132,8 @@ fn preset(heartbeat: Duration, snapshot: Duration) -> Config {
     }
 }
 
-/// Whole milliseconds, rounded up, as openraft counts. At most an hour, so that no sum of openraft's
-/// overflows; no network is that slow.
+/// Converts `time` to openraft's whole milliseconds, rounding up. The result is capped at one hour
+/// so that openraft's sums cannot overflow.
 fn millis(time: Duration) -> u64 {
     const HOUR: u64 = 3_600_000;
     let whole = time.as_micros().div_ceil(1_000);

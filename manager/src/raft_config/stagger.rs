@@ -1,37 +1,38 @@
-//! Election timeouts that differ between groups and between the voters of a group. It must not know
-//! what a group holds.
+//! Staggers election timeouts between groups and between the voters of a group.
 //!
-//! All nodes of a group have one election maximum, because openraft uses it as the lease. It differs between
-//! groups, and only the minimum differs between nodes.
+//! All nodes of a group share one maximum election timeout, because openraft uses it as the lease.
+//! The maximum differs between groups, and only the minimum differs between nodes.
 
 use openraft::Config;
 
-/// The part of the range of election timeouts by which groups are moved. It counts twice, in the
-/// lease and in the timeout after it: with the presets a quarter makes the failover of the last group
-/// a sixth longer, which is less than what chance adds.
+/// Groups are shifted by up to `1 / GROUPS_SHARE` of the election timeout range. The shift counts
+/// twice: in the lease and in the timeout that follows. With the presets, a quarter lengthens the
+/// slowest group's failover by a sixth, which is less than the random variation.
 const GROUPS_SHARE: u64 = 4;
 
-/// Voters of a group are spread over so many places, by their ids, again and again.
+/// The number of slots over which the voters of a group are spread, cyclically by node ID.
 const PLACES: u64 = 4;
 
-/// Each place is so much of the range later than the one before: the last one begins at 3/8 of it.
+/// Each slot starts `1 / PLACE_SHARE` of the range after the previous one, so the last starts at
+/// 3/8 of the range.
 const PLACE_SHARE: u64 = 8;
 
-/// The same settings for one of many groups: when a node dies that led many, their elections are
-/// spread over time, and over the nodes that are left.
+/// Returns `config` with election timeouts staggered for one of many groups. When a node that led
+/// many groups dies, their elections are then spread over time and over the remaining nodes.
 ///
-/// `position` is the group's, and has to be **the same on every node**: its number on the wire is
-/// the best choice. Its golden-ratio fraction moves the whole range of election timeouts by up to a
-/// quarter of its width, so that any run of consecutive numbers is spread evenly, the first by nothing.
-/// `node` is this node's id: of the voters of a group another one is first in each of four
-/// consecutive groups, by up to 3/8 of the range.
+/// `position` identifies the group and must be **the same on every node**. The group ID is the best
+/// choice. Its golden-ratio fraction shifts the whole election timeout range by up to a quarter of
+/// the range's width, so that consecutive positions are spread evenly. Position 0 is not shifted.
 ///
-/// All nodes of a group get the same `election_timeout_max`, because it is also the leader's lease:
-/// a follower with a shorter one could elect another leader while the old one still serves lease
-/// reads. So use it on all nodes or on none, and change it as any election timeout, by a restart of
-/// all nodes with reads by index meanwhile.
+/// `node` is this node's ID. It raises the minimum timeout by up to 3/8 of the range, so that a
+/// different voter tends to start the election in each of four consecutive groups.
 ///
-/// Settings that openraft would refuse stay refused; a range of less than 8 ms is not spread.
+/// All nodes of a group get the same `election_timeout_max`, because it is also the leader's lease.
+/// A follower with a shorter one could elect a new leader while the old one still serves lease
+/// reads. Use this function on all nodes or on none. To switch, proceed as for any change of
+/// election timeouts: restart all nodes, and use only read-index reads in the meantime.
+///
+/// A config that openraft would reject remains invalid. A range of less than 8 ms is not spread.
 pub fn staggered(config: &Config, position: u64, node: u64) -> Config {
     let min = config.election_timeout_min;
     let width = config.election_timeout_max.saturating_sub(min);
@@ -45,12 +46,12 @@ pub fn staggered(config: &Config, position: u64, node: u64) -> Config {
     staggered
 }
 
-/// The golden-ratio fraction of `position`, as a part of `whole`: of any n consecutive positions, the
-/// largest gap between neighbours is less than three times the mean.
+/// Scales `whole` by the golden-ratio fraction of `position`. For any run of consecutive positions,
+/// the largest gap between neighbouring results is less than three times the mean gap.
 fn part(whole: u64, position: u64) -> u64 {
     const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
     let fraction = position.wrapping_mul(GOLDEN);
     let product = u128::from(whole) * u128::from(fraction);
-    // The upper half of a product of two u64.
+    // The upper half of a product of two `u64` values always fits in a `u64`.
     u64::try_from(product >> 64).unwrap_or(whole)
 }

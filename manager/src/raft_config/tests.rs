@@ -1,4 +1,4 @@
-//! The values that the documentation names, each limit, and what advice is worth.
+//! Tests the documented preset values, each timing limit, and that the advice is safe to follow.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ fn unsafe_by(config: &Config, round_trip: Duration) -> Option<(UnsafeTiming, Adv
 }
 
 #[test]
-fn the_presets_are_those_of_the_documentation() {
+fn presets_match_the_documentation() {
     let near = lan().validate().unwrap();
     assert_eq!(times(&near), [150, 600, 1_200]);
     assert_eq!(near.install_snapshot_timeout, 5_000);
@@ -56,7 +56,7 @@ fn heartbeats_between_data_centres_are_never_closer_than_250_ms() {
 }
 
 #[test]
-fn at_the_limit_a_round_trip_is_safe_and_past_it_the_heartbeat_is_named() {
+fn heartbeat_is_reported_only_when_rtt_exceeds_the_limit() {
     assert_eq!(judge(&lan(), 75 * MS), TimingJudgement::Safe);
     let past = 75 * MS + Duration::from_nanos(1);
     let (why, advice) = unsafe_by(&lan(), past).unwrap();
@@ -69,7 +69,7 @@ fn at_the_limit_a_round_trip_is_safe_and_past_it_the_heartbeat_is_named() {
 }
 
 #[test]
-fn a_short_election_timeout_is_named_beside_a_good_heartbeat() {
+fn short_election_timeout_is_reported_despite_a_safe_heartbeat() {
     let config = Config {
         heartbeat_interval: 100,
         election_timeout_min: 150,
@@ -105,10 +105,10 @@ fn a_warning_says_what_to_set() {
     );
 }
 
-/// The numbers of 64 groups in a row are spread evenly: no two groups of them begin their range in
-/// the same 64th part, give or take what the golden ratio leaves.
+/// 64 consecutive group IDs are spread evenly over the range, within the tolerance of the
+/// golden-ratio sequence.
 #[test]
-fn groups_in_a_row_are_spread_evenly() {
+fn consecutive_groups_are_spread_evenly() {
     for first in [0, 1, 17, u64::MAX - 40] {
         let positions = (0..64_u64).map(|group| first.wrapping_add(group));
         let config = wan(200 * MS);
@@ -124,7 +124,7 @@ fn groups_in_a_row_are_spread_evenly() {
     }
 }
 
-/// Of four consecutive groups each of four consecutive nodes is first in one.
+/// Each of four consecutive nodes has the shortest timeout in one of four consecutive groups.
 #[test]
 fn each_node_is_the_first_to_campaign_in_its_share_of_groups() {
     for node in 1..5_u64 {
@@ -137,7 +137,7 @@ fn each_node_is_the_first_to_campaign_in_its_share_of_groups() {
 }
 
 #[test]
-fn position_0_at_place_0_keeps_the_settings() {
+fn position_0_in_slot_0_keeps_the_settings() {
     assert_eq!(times(&staggered(&lan(), 0, 4)), times(&lan()));
 }
 
@@ -149,7 +149,7 @@ proptest! {
         prop_assert_eq!(judge(&config, round_trip), TimingJudgement::Safe);
     }
 
-    /// Whoever follows the advice is safe, also when the round trip grows by a quarter.
+    /// The advised settings are safe, even if the round-trip time grows by a quarter.
     #[test]
     fn advice_that_is_followed_is_safe(
         heartbeat in 1..2_000_u64, more in 1..2_000_u64, spread in 1..2_000_u64,
@@ -175,7 +175,7 @@ proptest! {
 
     /// The lease is the same on all nodes of a group, and every node's settings stay valid.
     #[test]
-    fn a_group_has_one_lease(
+    fn all_nodes_of_a_group_have_the_same_lease(
         position: u64, nodes in proptest::collection::vec(any::<u64>(), 2..8),
         micros in 0..1_000_000_u64,
     ) {
