@@ -1,9 +1,9 @@
-//! Bare quinn endpoints on a switch, without anything of Quicraft.
+//! Plain quinn endpoints on the switch, without any Quicraft code.
 //!
-//! What this room is for: test the switch with the real quinn and TLS, and be the ceiling that the
-//! transport is compared with. It must not know the transport nor issue certificates: the server
-//! proves itself with a raw public key (RFC 7250), which needs none. The key is written here, so
-//! its handshake has the same length in every run; it protects nothing.
+//! They test the switch with real quinn and TLS, and are the baseline that the transport is
+//! compared with. The server authenticates with a raw public key (RFC 7250), so no certificates are
+//! needed. The key is hard-coded so that the handshake has the same length in every run. It
+//! provides no security.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,16 +23,16 @@ use crate::switch::Switch;
 
 const ALPN: &[u8] = b"bare-quinn";
 
-/// PKCS#8 of an Ed25519 key up to the 32 bytes of the key itself (RFC 8410, section 7).
+/// The PKCS#8 bytes that precede the 32 bytes of an Ed25519 key (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// An endpoint at `address` that accepts and dials, with `transport` for both.
+/// Creates an endpoint at `address` that uses `transport` both to accept and to dial.
 ///
 /// # Panics
 ///
-/// If the address is taken, or the fixed key is refused by rustls.
+/// If the address is in use, or rustls rejects the fixed key.
 pub fn endpoint(
     switch: &Switch,
     address: SocketAddr,
@@ -53,8 +53,8 @@ fn endpoint_on(
     address: SocketAddr,
     server: quinn::ServerConfig,
 ) -> io::Result<quinn::Endpoint> {
-    // Connection ids and the greasing of transport parameters come from this seed, so that
-    // datagrams have the same lengths in every run. Other randomness of TLS has fixed lengths.
+    // This seed determines connection IDs and the greasing of transport parameters, so datagrams
+    // have the same lengths in every run. All other random values in TLS have a fixed length.
     let mut seed = [0; 32];
     seed[..2].copy_from_slice(&address.port().to_be_bytes());
     if let IpAddr::V4(host) = address.ip() {
@@ -70,7 +70,8 @@ fn endpoint_on(
     )
 }
 
-/// Dials `to` and waits until both ends have the connection: theirs and ours, in this order.
+/// Dials `to` and waits until the handshake completes. Returns the accepted connection, then the
+/// dialed one.
 ///
 /// # Panics
 ///
@@ -103,7 +104,7 @@ fn key() -> Arc<CertifiedKey> {
     der.extend([7; 32]);
     let key = rustls::crypto::ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(der))
         .expect("the fixed key is well-formed");
-    let public = key.public_key().expect("ring tells the public key");
+    let public = key.public_key().expect("ring exposes the public key");
     let public = CertificateDer::from(public.as_ref().to_vec());
     Arc::new(CertifiedKey::new(vec![public], key))
 }
@@ -115,7 +116,7 @@ fn server_config() -> quinn::ServerConfig {
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key())));
     tls.alpn_protocols = vec![ALPN.to_vec()];
-    // No session is resumed: tickets would only be datagrams that no test asked for.
+    // Sessions are never resumed, so tickets would only add datagrams that tests do not expect.
     tls.send_tls13_tickets = 0;
     let quic = QuicServerConfig::try_from(tls).expect("ring has the suite of Initial packets");
     quinn::ServerConfig::with_crypto(Arc::new(quic))
@@ -133,7 +134,7 @@ fn client_config() -> quinn::ClientConfig {
     quinn::ClientConfig::new(Arc::new(quic))
 }
 
-/// Accepts the fixed key and no other.
+/// A verifier that accepts only the fixed key.
 #[derive(Debug)]
 struct OnlyTheFixedKey(Arc<CryptoProvider>);
 

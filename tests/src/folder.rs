@@ -1,4 +1,4 @@
-//! Copies of the folder of a node that died, or was cloned, while it wrote.
+//! Copies a node's directory while the node may still be writing, to simulate a crash or a clone.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -6,17 +6,18 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-/// How often a folder is copied at most until no file went away meanwhile.
+/// The maximum number of attempts to copy a directory without a file disappearing meanwhile.
 const TRIES: usize = 10;
 
-/// A copy of a folder without folders in it, as it is now.
+/// Copies the current contents of a directory that has no subdirectories.
 ///
-/// A thread may still be at a write that the node had begun: then a file gets its last name while
-/// the others are copied, and a copy that has it under neither name is no state of that disk.
+/// A thread may still be finishing one of the node's writes, and rename a file while the others are
+/// being copied. A copy that has the file under neither name does not match any state of the disk,
+/// so the copy is retried.
 ///
 /// # Panics
 ///
-/// If the folder cannot be read, or files go away from it all the time.
+/// If the directory cannot be read, or a file disappears during every attempt.
 pub fn copied(folder: &TempDir) -> TempDir {
     for _ in 0..TRIES {
         match copy_once(folder.path()) {
@@ -26,7 +27,7 @@ pub fn copied(folder: &TempDir) -> TempDir {
         }
     }
     panic!(
-        "files go away from {} all the time",
+        "a file disappeared during every attempt to copy {}",
         folder.path().display()
     );
 }
@@ -47,8 +48,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_replaced_meanwhile_is_in_the_copy() {
-        let folder = TempDir::new().expect("a folder");
+    fn copy_includes_a_file_that_is_replaced_concurrently() {
+        let folder = TempDir::new().expect("a temporary directory");
         let (partial, whole) = (folder.path().join("partial"), folder.path().join("whole"));
         fs::write(&whole, "old").expect("written");
         for other in 0..20 {

@@ -1,9 +1,7 @@
-//! Clients that begin a handshake and go silent, without a socket and without tasks.
+//! Clients that start a handshake and then go silent. They need no socket and no tasks.
 //!
-//! What this room is for: attack a node with first packets that are valid in every byte: TLS hellos
-//! with keys of their own, in Initial packets with connection ids of their own. The caller carries
-//! the datagrams, over the switch or over the kernel's sockets. It must not know what the node does
-//! with them, nor the transport above TLS.
+//! Tests use them to flood a node with fully valid first packets: each has its own TLS key and its
+//! own connection IDs. The caller delivers the datagrams, over the switch or over real sockets.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -15,11 +13,11 @@ use quicraft_certs::CredentialStore;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn_proto::{Connection, ConnectionHandle, DatagramEvent, Endpoint, EndpointEvent};
 
-/// Makes such clients, all of one address.
+/// A generator of half-open clients that share one address.
 pub struct HalfOpen {
     endpoint: Endpoint,
     config: quinn::ClientConfig,
-    /// Those that will answer a Retry.
+    /// The clients that will respond to a Retry packet.
     waiting: HashMap<ConnectionHandle, Connection>,
 }
 
@@ -32,16 +30,17 @@ impl std::fmt::Debug for HalfOpen {
 }
 
 impl HalfOpen {
-    /// Clients with these credentials. None of them comes so far that they are looked at.
+    /// Creates a generator with these credentials. No handshake gets far enough for them to be
+    /// checked.
     ///
     /// # Panics
     ///
-    /// If TLS does not take the credentials.
+    /// If no TLS configuration can be built from the credentials.
     pub fn new(credentials: &Arc<CredentialStore>) -> Self {
         let tls = quicraft_certs::client_config(credentials);
-        let tls = tls.unwrap_or_else(|error| panic!("no TLS: {error}"));
+        let tls = tls.unwrap_or_else(|error| panic!("cannot configure TLS: {error}"));
         let quic = QuicClientConfig::try_from(tls);
-        let quic = quic.unwrap_or_else(|error| panic!("no TLS for QUIC: {error}"));
+        let quic = quic.unwrap_or_else(|error| panic!("cannot configure QUIC: {error}"));
         Self {
             endpoint: Endpoint::new(Arc::default(), None, false, None),
             config: quinn::ClientConfig::new(Arc::new(quic)),
@@ -49,22 +48,22 @@ impl HalfOpen {
         }
     }
 
-    /// The first packet of a client that says nothing more.
+    /// Returns the first packet of a client that sends nothing further.
     pub fn silent(&mut self, to: SocketAddr) -> Vec<u8> {
         let (handle, _, initial) = self.begin(to);
         self.forget(handle);
         initial
     }
 
-    /// The first packet of a client that answers a Retry, and then says nothing more.
+    /// Returns the first packet of a client that responds to a Retry and then goes silent.
     pub fn validated(&mut self, to: SocketAddr) -> Vec<u8> {
         let (handle, connection, initial) = self.begin(to);
         self.waiting.insert(handle, connection);
         initial
     }
 
-    /// What a client answers to a datagram of the node: to a Retry its first packet with the token, to
-    /// anything else nothing.
+    /// Returns a client's response to a datagram from the node: an Initial packet with the token
+    /// for a Retry, and `None` for anything else.
     pub fn answer(&mut self, from: SocketAddr, datagram: &[u8]) -> Option<Vec<u8>> {
         if !is_retry(datagram) {
             return None;
@@ -83,7 +82,7 @@ impl HalfOpen {
         initial
     }
 
-    /// How many clients have neither seen a Retry nor were given up.
+    /// Returns the number of clients that are still waiting for a Retry.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
@@ -95,7 +94,7 @@ impl HalfOpen {
             .connect(Instant::now(), config, to, "half-open.example");
         let (handle, mut connection) = begun.unwrap_or_else(|error| panic!("cannot dial: {error}"));
         let Some(initial) = first_packet(&mut connection) else {
-            panic!("a client that dials has a first packet");
+            panic!("the client produced no first packet");
         };
         (handle, connection, initial)
     }
@@ -111,7 +110,7 @@ fn first_packet(connection: &mut Connection) -> Option<Vec<u8>> {
     sent.map(|_| packet)
 }
 
-/// A long header of type 3 (RFC 9000, section 17.2.5).
+/// Returns whether the datagram has a long header of type 3 (RFC 9000, section 17.2.5).
 fn is_retry(datagram: &[u8]) -> bool {
     datagram.first().is_some_and(|first| first & 0xf0 == 0xf0)
 }

@@ -1,22 +1,23 @@
-//! The test harness of Quicraft.
+//! Quicraft's test harness.
 //!
-//! - [`switch`]: an in-memory UDP network on which the real quinn and TLS run, so that a test says
-//!   what the network does (delay, loss, bandwidth, partitions) and a seed replays it. Under
-//!   tokio's paused clock a minute of it passes in milliseconds.
-//! - [`bare_quinn`]: quinn endpoints on it without anything of Quicraft, to test the switch itself
-//!   and to be the ceiling of what the transport can reach.
-//! - [`half_open`]: clients that begin a handshake and go silent, for floods of them.
-//! - [`raft`]: whole openraft nodes in memory, on whatever network a test gives them, with one
-//!   that has no network at all as the ceiling.
+//! - [`switch`]: an in-memory UDP network on which real quinn and TLS run. A test sets the delay,
+//!   loss, bandwidth and partitions, and a seed makes the run reproducible. With tokio's clock
+//!   paused, a simulated minute takes milliseconds.
+//! - [`bare_quinn`]: plain quinn endpoints on the switch, which test the switch itself and give an
+//!   upper bound for the transport's performance.
+//! - [`half_open`]: clients that start a handshake and go silent, for flood tests.
+//! - [`raft`]: complete in-memory openraft nodes on any network, including a channel-based one that
+//!   serves as a baseline.
+//! - [`sim`]: clusters of such nodes on the switch, using the real transport.
+//! - [`raft09`]: openraft 0.9 groups on the nodes of such a cluster.
+//! - [`managed`]: clusters in which each node runs a manager that bootstraps, grows and repairs the
+//!   cluster.
+//! - [`folder`]: copies of the directory of a node that crashed while writing.
+//! - [`fuzz`]: fuzz targets for the code that parses bytes from peers.
 //!
-//! - [`sim`]: whole clusters of them on the switch, over the real transport.
-//! - [`raft09`]: groups of openraft 0.9 on the nodes of such a cluster.
-//! - [`managed`]: clusters whose nodes have a manager each, which founds, grows and heals them.
-//! - [`folder`]: copies of the folder of a node that died while it wrote.
-//! - [`fuzz`]: what reads bytes that a peer chose, as functions from bytes.
-//!
-//! All but `sim`, `raft09`, `managed` and `fuzz` know nothing of the transport that they test: `Transport::builder(..)` takes what
-//! [`switch::Switch::socket`] and [`switch::Switch::runtime`] return.
+//! Only `sim`, `raft09`, `managed` and `fuzz` depend on the transport under test. To run a
+//! transport on the switch, pass the results of [`switch::Switch::socket`] and
+//! [`switch::Switch::runtime`] to `Transport::builder(..)`.
 
 pub use quicraft_switch as switch;
 

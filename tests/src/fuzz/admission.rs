@@ -1,5 +1,5 @@
-//! Admission: any list of events on the record of one peer, with the promises of the design checked
-//! after each.
+//! Fuzzes admission: applies an arbitrary sequence of events to one peer's record and checks the
+//! invariants after each event.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use tokio::time::Instant;
 
 use super::input::Input;
 
-/// Boots that a peer has in one list of events, clones of it included.
+/// The number of distinct boot IDs that a peer uses in one sequence, including those of its clones.
 const BOOTS: u8 = 5;
-/// Handshakes that wait for their Confirm at a time.
+/// The maximum number of handshakes that wait for their `Confirm` at the same time.
 const WELCOMED_MAX: usize = 4;
 
-/// Feeds a list of events to a record and checks what it decides against what is true.
+/// Feeds a sequence of events to a peer record and checks its decisions against a model.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn admission(data: &[u8]) -> bool {
     let mut input = Input::new(data);
     let mut model = Model::new(&mut input);
@@ -33,20 +33,20 @@ pub fn admission(data: &[u8]) -> bool {
     model.next > 0
 }
 
-/// What is true of the peer, as far as promises speak of it.
+/// A model of the peer's actual state, covering what the invariants refer to.
 struct Model {
     record: PeerRecord,
     now: Instant,
-    /// One epoch for each boot, for its whole life.
+    /// The epoch of each boot ID, which never changes.
     epochs: [u64; BOOTS as usize],
     epoch_max: u64,
     next: u64,
-    /// Adopted connections and their boots.
+    /// Adopted connections and their boot IDs.
     alive: BTreeMap<ConnectionId, u128>,
     link: Option<ConnectionId>,
-    /// Candidates that were judged at Hello and have not confirmed.
+    /// Candidates that were admitted at `Hello` and have not yet sent `Confirm`.
     welcomed: Vec<Candidate>,
-    /// The connections that a probe asks.
+    /// The connections that are being probed.
     probed: Option<Vec<ConnectionId>>,
     answered_at: Option<Instant>,
 }
@@ -91,7 +91,7 @@ impl Model {
         self.epochs[place]
     }
 
-    /// A handshake comes to its Hello, or our own to its Welcome.
+    /// Simulates the `Hello` of an incoming handshake, or the `Welcome` of an outgoing one.
     fn hello(&mut self, input: &mut Input<'_>) {
         let boot = self.boot(input);
         let ours = input.chance();
@@ -123,7 +123,7 @@ impl Model {
         }
     }
 
-    /// An acceptor judges again at Confirm.
+    /// Simulates a `Confirm`, at which the acceptor validates the candidate again.
     fn confirm(&mut self, input: &mut Input<'_>) {
         if self.welcomed.is_empty() {
             return;
@@ -138,7 +138,7 @@ impl Model {
                 self.overflow();
             }
             Verdict::Refuse(_) => {}
-            // The newcomer comes back; nobody was asked.
+            // No probe is actually sent, and the new connection has to retry.
             Verdict::Probe { .. } => {
                 assert!(
                     self.record
@@ -150,7 +150,7 @@ impl Model {
         }
     }
 
-    /// Whether the record admits a candidate; a probe begins if it says so.
+    /// Returns whether the record admits `candidate`. Starts a probe if the record asks for one.
     fn judge(&mut self, candidate: &Candidate) -> bool {
         let before = self.record.clone();
         let verdict = self.record.judge(candidate, self.now);
@@ -158,34 +158,34 @@ impl Model {
         let restarted = incumbent.is_none_or(|boot| boot != candidate.boot);
         match verdict {
             Verdict::Admit => {
-                assert!(candidate.epoch >= self.epoch_max, "an epoch went back");
+                assert!(candidate.epoch >= self.epoch_max, "the epoch decreased");
                 assert!(
                     self.alive.is_empty() || !restarted,
-                    "an incumbent was passed over"
+                    "a restart was admitted without probing the existing connection"
                 );
-                assert_eq!(before, self.record, "a judgement changes nothing");
+                assert_eq!(before, self.record, "`judge` must not modify the record");
                 return true;
             }
             Verdict::Probe { incumbents } => {
-                assert!(self.probed.is_none(), "two probes at once");
+                assert!(self.probed.is_none(), "two concurrent probes");
                 assert!(restarted && !self.alive.is_empty());
                 assert!(incumbents.iter().eq(self.alive_in_order().iter()));
                 let rested = self
                     .answered_at
                     .is_none_or(|at| self.now - at >= PROBE_INTERVAL);
-                assert!(rested, "more than a probe a second");
+                assert!(rested, "more than one probe per second");
                 self.probed = Some(incumbents);
             }
             Verdict::Refuse(refusal) => {
-                assert_eq!(before, self.record, "a judgement changes nothing");
-                self.told(&refusal, candidate, restarted);
+                assert_eq!(before, self.record, "`judge` must not modify the record");
+                self.check_refusal(&refusal, candidate, restarted);
             }
         }
         false
     }
 
-    /// A refused newcomer learns a code, and a true restart is not refused.
-    fn told(&self, refusal: &AdmissionRefusal, candidate: &Candidate, restarted: bool) {
+    /// Checks that a refusal has the right code and does not reject a genuine restart.
+    fn check_refusal(&self, refusal: &AdmissionRefusal, candidate: &Candidate, restarted: bool) {
         if refusal.code.class() == CloseClass::RetryAfter {
             assert!(refusal.retry_after > Duration::ZERO && refusal.retry_after <= RETRY_AFTER);
         }
@@ -200,13 +200,13 @@ impl Model {
                 assert!(restarted && !self.alive.is_empty() && (same || answered));
             }
             CloseCode::Busy => assert!(self.probed.is_some() && !self.alive.is_empty()),
-            code => panic!("rules 4 to 7 have no {code}"),
+            code => panic!("rules 4 to 7 never refuse with {code}"),
         }
     }
 
     fn adopt(&mut self, candidate: &Candidate) {
         let drained = self.record.adopt(candidate);
-        assert_eq!(drained, self.link, "the former link drains");
+        assert_eq!(drained, self.link, "the previous link must drain");
         self.epoch_max = self.epoch_max.max(candidate.epoch);
         self.alive.insert(candidate.connection, candidate.boot);
         self.link = Some(candidate.connection);
@@ -216,7 +216,7 @@ impl Model {
                 self.record.judge(candidate, self.now),
                 Verdict::Refuse(refusal) if refusal.code == CloseCode::Superseded
             ),
-            "the same rank twice"
+            "the same rank was admitted twice"
         );
     }
 
@@ -232,20 +232,23 @@ impl Model {
         };
         if answered {
             let closed = self.record.probe_ended(ProbeOutcome::Answered, self.now);
-            assert!(closed.is_empty(), "an incumbent that answers was displaced");
+            assert!(closed.is_empty(), "a responsive connection was closed");
             self.answered_at = Some(self.now);
             return;
         }
         let closed = self.record.probe_ended(ProbeOutcome::Silent, self.now);
         for connection in closed {
-            assert!(asked.contains(&connection), "closed, and was never asked");
+            assert!(
+                asked.contains(&connection),
+                "closed a connection that was not probed"
+            );
             assert!(self.alive.remove(&connection).is_some());
             if self.link == Some(connection) {
                 self.link = None;
             }
         }
         let left = asked.iter().any(|asked| self.alive.contains_key(asked));
-        assert!(!left, "a silent incumbent was kept");
+        assert!(!left, "an unresponsive connection was kept");
     }
 
     fn lose(&mut self, input: &mut Input<'_>) {
@@ -273,7 +276,7 @@ impl Model {
         self.answered_at = None;
     }
 
-    /// The link and then the draining ones, as the record names them.
+    /// Returns the link followed by the draining connections, in the record's order.
     fn alive_in_order(&self) -> Vec<ConnectionId> {
         let link = self.record.link().into_iter();
         link.chain(self.record.draining()).collect()
@@ -283,11 +286,14 @@ impl Model {
         assert_eq!(self.record.link(), self.link);
         let mut known = self.alive_in_order();
         known.sort_unstable();
-        assert!(known.iter().eq(self.alive.keys()), "the living are known");
+        assert!(
+            known.iter().eq(self.alive.keys()),
+            "the record must list exactly the open connections"
+        );
         assert!(self.record.draining().count() <= DRAINING_MAX);
         let mut boots: Vec<_> = self.alive.values().collect();
         boots.dedup();
-        assert!(boots.len() <= 1, "two incarnations live");
+        assert!(boots.len() <= 1, "two incarnations are connected");
         assert_eq!(self.record.epoch_max(), self.epoch_max);
     }
 }

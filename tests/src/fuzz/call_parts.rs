@@ -1,5 +1,5 @@
-//! The small parts of calls that the transport reads itself: the head of a transfer, the text of a
-//! refusal and that beside a close code.
+//! Fuzzes the parts of calls that the transport parses itself: transfer headers, refusal texts and
+//! the reason that accompanies a close code.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use quicraft_transport::RefusalCode;
 use quicraft_transport::fuzzing;
 use quicraft_transport::limits::{FORGEABLE_RETRY, REFUSAL_TEXT_BYTES_MAX};
 
-/// The body with which a transfer begins.
+/// Parses `data` as the first body of a transfer.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn transfer_head(data: &[u8]) -> bool {
     let Some((length, head)) = fuzzing::transfer_head(Bytes::copy_from_slice(data)) else {
         assert!(data.len() < 8);
@@ -22,11 +22,11 @@ pub fn transfer_head(data: &[u8]) -> bool {
     true
 }
 
-/// A refusal: two bytes of its code, and its text.
+/// Parses `data` as a refusal: a two-byte code followed by text.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn refusal(data: &[u8]) -> bool {
     let Some((code, text)) = data.split_first_chunk::<2>() else {
         return false;
@@ -40,11 +40,11 @@ pub fn refusal(data: &[u8]) -> bool {
     true
 }
 
-/// The text beside a close code.
+/// Parses `data` as the reason that accompanies a close code.
 ///
 /// # Panics
 ///
-/// If it makes this end wait for longer than it would by itself.
+/// If the reason makes this node wait longer than it would have waited anyway.
 pub fn close_text(data: &[u8]) -> bool {
     let wait = fuzzing::asked_wait(data);
     assert!(wait <= FORGEABLE_RETRY);

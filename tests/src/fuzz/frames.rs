@@ -1,25 +1,27 @@
-//! The frame reader: any stream of bytes, cut anywhere.
+//! Fuzzes the frame reader with an arbitrary byte stream, split at arbitrary points.
 
 use bytes::{Bytes, BytesMut};
 use quicraft_transport::frame::{Frame, FrameAssembler, FrameError};
 
-/// The limit of bodies: small, so that the fuzzer reaches both sides of it.
+/// The body size limit. It is small so that the fuzzer produces bodies both under and over it.
 const BODY_BYTES_MAX: usize = 512;
 
-/// Reads the bytes behind the first as frames, whole and in pieces of the first byte's length. Both
-/// readings are the same, no body is over the limit, and frames encode to the bytes that they came
-/// from.
+/// Parses everything after the first byte as frames, once in one piece and once in chunks whose
+/// length is given by the first byte.
+///
+/// Checks that both give the same result, that no body exceeds the limit, and that the frames
+/// encode back to the original bytes.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn frame_reader(data: &[u8]) -> bool {
     let Some((cut, stream)) = data.split_first() else {
         return false;
     };
     let whole = read(stream, stream.len().max(1));
     let cut = read(stream, usize::from(*cut).max(1));
-    assert_eq!(whole, cut, "where a stream is cut makes no difference");
+    assert_eq!(whole, cut, "chunking must not affect the result");
     let (frames, end) = whole;
     let mut again = BytesMut::new();
     for frame in &frames {
@@ -28,17 +30,21 @@ pub fn frame_reader(data: &[u8]) -> bool {
         frame.header.encode(&mut again);
         again.extend_from_slice(&frame.body);
     }
-    assert!(stream.starts_with(&again), "a frame is its bytes");
+    assert!(stream.starts_with(&again), "frames must round-trip");
     if let Err(FrameError::TooLarge { size, limit, .. }) = &end {
         assert!(*size > BODY_BYTES_MAX && *limit == BODY_BYTES_MAX);
     }
     if end.is_ok() {
-        assert_eq!(again.len(), stream.len(), "nothing is lost at a good end");
+        assert_eq!(
+            again.len(),
+            stream.len(),
+            "a clean end must leave no unread bytes"
+        );
     }
     end.is_ok() && !frames.is_empty()
 }
 
-/// The frames of a stream, and what ended it.
+/// Returns the frames in `stream`, read in chunks of `piece` bytes, and how the stream ended.
 fn read(stream: &[u8], piece: usize) -> (Vec<Frame>, Result<(), FrameError>) {
     let mut assembler = FrameAssembler::new(BODY_BYTES_MAX);
     let mut frames = Vec::new();

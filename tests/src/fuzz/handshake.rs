@@ -1,4 +1,5 @@
-//! Hello, welcome and confirm: any bytes on the first stream, and what admission makes of them.
+//! Fuzzes `Hello`, `Welcome` and `Confirm`: arbitrary bytes on the first stream, through to
+//! admission.
 
 use quicraft_certs::{ClusterName, NodeId};
 use quicraft_transport::admission::{
@@ -9,16 +10,16 @@ use quicraft_transport::fuzzing::{HandshakeMessage, handshake_fields};
 use quicraft_transport::openraft_010::CODEC_ID;
 use tokio::time::Instant;
 
-/// The cluster, the node that reads, and the one that the certificate would name.
+/// The cluster name, the local node, and the node that the peer's certificate would name.
 const CLUSTER: &str = "sim.example";
 const ME: u64 = 1;
 const PEER: u64 = 2;
 
-/// Reads a hello, judges it, and adopts what it brings.
+/// Parses a `Hello`, validates it, and adopts the connection if it is admitted.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn hello(data: &[u8]) -> bool {
     let Some(fields) = fields(HandshakeMessage::Hello, data) else {
         return false;
@@ -28,23 +29,24 @@ pub fn hello(data: &[u8]) -> bool {
     };
     let again = hello.encode();
     let encoded = fields_of(HandshakeMessage::Hello, &again);
-    assert!(same(fields, encoded), "a hello is its bytes");
+    assert!(same(fields, encoded), "`Hello` must round-trip");
     assert_eq!(Hello::decode(encoded).as_ref(), Ok(&hello));
     let versions = (hello.version_min, hello.version_max);
     let admitted = admit(&hello.introduction, hello.to, None, versions);
     if admitted {
         assert_eq!(hello.to.get(), ME);
         let common = Versions::SPOKEN.common(versions.0, versions.1);
-        assert!(common.is_some(), "a version that both speak");
+        assert!(common.is_some(), "admitted without a common version");
     }
     admitted
 }
 
-/// Reads a welcome to our own hello, judges it, and adopts what it brings.
+/// Parses a `Welcome` in response to our `Hello`, validates it, and adopts the connection if it is
+/// admitted.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn welcome(data: &[u8]) -> bool {
     let Some(fields) = fields(HandshakeMessage::Welcome, data) else {
         return false;
@@ -54,7 +56,7 @@ pub fn welcome(data: &[u8]) -> bool {
     };
     let again = welcome.encode();
     let encoded = fields_of(HandshakeMessage::Welcome, &again);
-    assert!(same(fields, encoded), "a welcome is its bytes");
+    assert!(same(fields, encoded), "`Welcome` must round-trip");
     assert_eq!(Welcome::decode(encoded).as_ref(), Ok(&welcome));
     let versions = (welcome.version, welcome.version);
     let wanted = Some(id(PEER));
@@ -66,11 +68,11 @@ pub fn welcome(data: &[u8]) -> bool {
     admitted
 }
 
-/// Reads a confirm.
+/// Parses a `Confirm`.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn confirm(data: &[u8]) -> bool {
     let Some(fields) = fields(HandshakeMessage::Confirm, data) else {
         return false;
@@ -83,31 +85,34 @@ pub fn confirm(data: &[u8]) -> bool {
     true
 }
 
-/// The fields of the message that is due.
+/// Returns the fields of `data` if it is the expected message.
 fn fields(message: HandshakeMessage, data: &[u8]) -> Option<&[u8]> {
     let fields = handshake_fields(message, data).ok().flatten()?;
-    assert!(fields.len() <= 4_088, "the limit of a handshake message");
+    assert!(
+        fields.len() <= 4_088,
+        "the handshake message exceeds its size limit"
+    );
     Some(fields)
 }
 
-/// Whether a message is what was read of it, where the release that it leaves out is 0.
+/// Returns whether a re-encoded message matches the original. An omitted release counts as 0.
 fn same(fields: &[u8], encoded: &[u8]) -> bool {
-    let (said, left_out) = encoded.split_at(encoded.len().min(fields.len()));
-    fields.starts_with(said) && left_out.iter().all(|byte| *byte == 0)
+    let (present, left_out) = encoded.split_at(encoded.len().min(fields.len()));
+    fields.starts_with(present) && left_out.iter().all(|byte| *byte == 0)
 }
 
-/// The fields of a message of our own.
+/// Returns the fields of a message that we encoded.
 fn fields_of(message: HandshakeMessage, bytes: &[u8]) -> &[u8] {
     match handshake_fields(message, bytes) {
         Ok(Some(fields)) => fields,
-        other => panic!("our own message reads as {other:?}"),
+        other => panic!("our own message was parsed as {other:?}"),
     }
 }
 
-/// Whether rules 1 to 7 let the speaker in, with the certificate of node 2. What is let in is
-/// adopted, twice, as its second connection.
+/// Returns whether rules 1 to 7 admit a sender with node 2's certificate. If so, adopts the
+/// connection and checks that a second one would be admitted too.
 fn admit(
-    said: &Introduction,
+    introduction: &Introduction,
     addressed: NodeId,
     wanted: Option<NodeId>,
     versions: (u16, u16),
@@ -127,7 +132,7 @@ fn admit(
         addressed,
         wanted,
         versions,
-        introduction: said,
+        introduction,
     };
     let Ok(screened) = screen(&me, &facts, Standing::Member { pin: None }) else {
         return false;
@@ -135,26 +140,33 @@ fn admit(
     let (low, high) = versions;
     assert!((low..=high).contains(&screened.version));
     assert!(Versions::SPOKEN.contains(screened.version));
-    assert_eq!((screened.proven.node(), said.from), (id(PEER), id(PEER)));
-    assert_eq!(said.cluster.as_str(), CLUSTER);
-    assert!(matches!(said.cluster_uid, 0 | 7));
+    assert_eq!(
+        (screened.proven.node(), introduction.from),
+        (id(PEER), id(PEER))
+    );
+    assert_eq!(introduction.cluster.as_str(), CLUSTER);
+    assert!(matches!(introduction.cluster_uid, 0 | 7));
     let mut record = PeerRecord::new();
-    record.observe(said.boot, said.generation);
-    let first = candidate(said, 1, said.generation);
+    record.observe(introduction.boot, introduction.generation);
+    let first = candidate(introduction, 1, introduction.generation);
     let now = Instant::now();
-    assert_eq!(record.judge(&first, now), Verdict::Admit, "nobody is there");
+    assert_eq!(
+        record.judge(&first, now),
+        Verdict::Admit,
+        "the record is empty"
+    );
     record.adopt(&first);
-    // A redial of ours goes above whatever the peer has said, or the link could not be renewed.
-    let redial = candidate(said, 2, record.next_generation());
+    // Our redial must outrank any generation that the peer sent, or the link could not be renewed.
+    let redial = candidate(introduction, 2, record.next_generation());
     assert_eq!(record.judge(&redial, now), Verdict::Admit);
     true
 }
 
-fn candidate(said: &Introduction, connection: u64, generation: u64) -> Candidate {
+fn candidate(introduction: &Introduction, connection: u64, generation: u64) -> Candidate {
     Candidate {
         connection: ConnectionId::new(connection),
-        boot: said.boot,
-        epoch: said.epoch,
+        boot: introduction.boot,
+        epoch: introduction.epoch,
         rank: Rank {
             generation,
             dialer_is_smaller: true,

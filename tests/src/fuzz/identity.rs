@@ -1,4 +1,4 @@
-//! The identity in a certificate: any bytes in the place of a peer's chain.
+//! Fuzzes certificate parsing and verification with arbitrary bytes as the peer's chain.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use quicraft_certs::{
     PeerRole, Trust, TrustLimits, UnixTime, check, recheck,
 };
 
-/// The CA of the corpus, whose key was thrown away, and its CRL.
+/// The CA of the corpus and its CRL. The CA's key was discarded.
 const CA: &[u8] = include_bytes!("ca.crt");
 const CRL: &[u8] = include_bytes!("crl.pem");
 
-/// When the certificates of the corpus are judged, in seconds since 1970.
+/// The time at which the corpus is validated, in seconds since the Unix epoch.
 const NOW: u64 = 1_800_000_000;
 
 static TRUST: LazyLock<Trust> = LazyLock::new(|| {
@@ -21,16 +21,16 @@ static TRUST: LazyLock<Trust> = LazyLock::new(|| {
         .unwrap_or_else(|error| panic!("{error}"))
 });
 
-/// The time at which the certificates of the corpus are judged.
+/// Returns the time at which the certificates in the corpus are validated.
 pub fn now() -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(NOW))
 }
 
-/// Checks the bytes as a chain, one DER value after the other, in both roles.
+/// Validates `data` as a chain of concatenated DER values, both as dialer and as acceptor.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn identity(data: &[u8]) -> bool {
     let chain: Vec<_> = values(data).into_iter().map(CertificateDer::from).collect();
     let Some((leaf, intermediates)) = chain.split_first() else {
@@ -49,11 +49,15 @@ pub fn identity(data: &[u8]) -> bool {
         .zip(&verdicts)
     {
         let again = recheck(role, &chain, &TRUST, now());
-        assert_eq!(again.is_ok(), verdict.is_ok(), "no list is stale now");
+        assert_eq!(
+            again.is_ok(),
+            verdict.is_ok(),
+            "`recheck` must agree while no CRL is stale"
+        );
         if let Err(refusal) = verdict {
             assert!(
                 !refusal.to_string().chars().any(char::is_control),
-                "a log line is one line"
+                "a refusal must not contain control characters"
             );
         }
     }
@@ -62,21 +66,22 @@ pub fn identity(data: &[u8]) -> bool {
         (Ok(dialer), Ok(acceptor)) => {
             assert_eq!(dialer, acceptor);
             assert_eq!(dialer.cluster(), TRUST.cluster());
-            let read = read.unwrap_or_else(|error| panic!("proven, and not readable: {error}"));
+            let read =
+                read.unwrap_or_else(|error| panic!("verified but cannot be parsed: {error}"));
             assert_eq!(*read.identity(), dialer);
             assert!(read.not_before() <= NOW && NOW <= read.not_after());
             true
         }
         (Err(_), Err(_)) => false,
-        (dialer, acceptor) => panic!("one role only: {dialer:?}, {acceptor:?}"),
+        (dialer, acceptor) => panic!("accepted in only one role: {dialer:?}, {acceptor:?}"),
     }
 }
 
-/// Reads the bytes as the URI of an identity.
+/// Parses `data` as an identity URI.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn identity_uri(data: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(data) else {
         return false;
@@ -85,7 +90,7 @@ pub fn identity_uri(data: &[u8]) -> bool {
     let Ok(identity) = NodeIdentity::parse_uri(text) else {
         return false;
     };
-    assert_eq!(identity.uri(), text, "one identity has one text");
+    assert_eq!(identity.uri(), text, "an identity must have only one URI");
     canonical(&identity);
     true
 }
@@ -96,7 +101,8 @@ fn canonical(identity: &NodeIdentity) {
     assert_eq!(again.as_ref(), Ok(identity));
 }
 
-/// The DER values that follow each other in the bytes. What is cut, or no value, is the last one.
+/// Splits `data` into consecutive DER values. A truncated or invalid value becomes the last
+/// element.
 fn values(data: &[u8]) -> Vec<&[u8]> {
     let mut values = Vec::new();
     let mut rest = data;

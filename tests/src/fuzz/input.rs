@@ -1,7 +1,7 @@
-//! Reads choices from the bytes of a fuzzer: a list of events that is cut or changed anywhere is
-//! still a list of events.
+//! Reads choices from fuzzer input, so that any truncated or mutated input is still a valid
+//! sequence of events.
 
-/// The rest of an input.
+/// The unread part of an input.
 #[derive(Debug)]
 pub(super) struct Input<'a>(&'a [u8]);
 
@@ -14,14 +14,14 @@ impl<'a> Input<'a> {
         self.0.is_empty()
     }
 
-    /// The next byte; 0 behind the end.
+    /// Returns the next byte, or 0 once the input is exhausted.
     pub(super) fn byte(&mut self) -> u8 {
         let (first, rest) = self.0.split_first().unwrap_or((&0, &[]));
         self.0 = rest;
         *first
     }
 
-    /// The next byte as a choice among `count`.
+    /// Returns the next byte modulo `count`.
     pub(super) fn below(&mut self, count: u8) -> u8 {
         self.byte() % count
     }
@@ -30,7 +30,8 @@ impl<'a> Input<'a> {
         self.byte() & 1 == 1
     }
 
-    /// A count of a peer, mostly small, or at the end of its range: what only a hostile one sends.
+    /// Returns a counter as a peer might send it: usually small, but sometimes close to `u64::MAX`,
+    /// which only a hostile peer would send.
     pub(super) fn count(&mut self) -> u64 {
         match self.byte() {
             small @ 0..0xf0 => u64::from(small & 15),
@@ -38,7 +39,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// A count of dials, as far as a handshake message can say one.
+    /// Returns a dial generation in the range that a handshake message can carry.
     pub(super) fn generation(&mut self) -> u64 {
         self.count() & !(1 << 63)
     }

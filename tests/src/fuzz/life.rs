@@ -1,5 +1,5 @@
-//! The life of the link to a peer: any list of events on the machine, with a shell around it that
-//! does what it says and checks that it can be done.
+//! Fuzzes the connection state machine with an arbitrary sequence of events. A mock driver performs
+//! the resulting actions and checks that each is possible.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use tokio::time::Instant;
 
 use super::input::Input;
 
-/// Feeds a list of events to the life of a peer and does its actions.
+/// Feeds a sequence of events to one peer's state machine and performs its actions.
 ///
 /// # Panics
 ///
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn life(data: &[u8]) -> bool {
     let mut input = Input::new(data);
     let mut shell = Shell::new(&mut input);
@@ -31,12 +31,12 @@ pub fn life(data: &[u8]) -> bool {
     !data.is_empty()
 }
 
-/// How far an adopted connection is on its way out.
+/// How far an adopted connection has progressed towards closing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Live,
     Draining,
-    /// It was told to close; its end is not known yet.
+    /// The connection was asked to close, but its loss has not been reported yet.
     Closed,
 }
 
@@ -136,21 +136,25 @@ impl Shell {
         for action in actions {
             match action {
                 ConnectionAction::Dial => {
-                    assert!(!self.dialling, "two dials at once");
-                    assert!(self.admits && !self.stopped, "a dial of a barred peer");
+                    assert!(!self.dialling, "two concurrent dials");
+                    assert!(self.admits && !self.stopped, "dialed a barred peer");
                     self.dialling = true;
                 }
                 ConnectionAction::Drain(connection) => {
                     let before = self.connections.insert(connection, Stage::Draining);
-                    assert!(before == Some(Stage::Live), "what drains was live");
+                    assert!(
+                        before == Some(Stage::Live),
+                        "only a live connection may drain"
+                    );
                 }
                 ConnectionAction::SayDone(connection) => {
                     assert!(self.connections.get(&connection) == Some(&Stage::Draining));
                 }
-                // Closing again what is closed changes nothing: the record keeps it until its end.
+                // Closing twice is harmless: the record keeps a connection until its loss is
+                // reported.
                 ConnectionAction::Close(connection, _) => {
                     let before = self.connections.insert(connection, Stage::Closed);
-                    assert!(before.is_some(), "what is closed was adopted");
+                    assert!(before.is_some(), "closed a connection that was not adopted");
                 }
                 ConnectionAction::CheckUse(connection) => {
                     assert!(self.connections.get(&connection) == Some(&Stage::Live));
@@ -159,7 +163,8 @@ impl Shell {
         }
     }
 
-    /// The roster changes its mind. What is closed for it ends later.
+    /// Admits or bars the peer in the roster. Connections closed as a result are reported lost
+    /// later.
     fn admit(&mut self, admits: bool) {
         self.admits = admits;
         if admits {
@@ -187,7 +192,8 @@ impl Shell {
         self.feed(ConnectionEvent::DialEnded(DialEnd::Failed(setback)));
     }
 
-    /// A handshake of either end comes to the point where it is judged, and may be adopted.
+    /// Brings an incoming or outgoing handshake to the point of admission, and adopts it if
+    /// admitted.
     fn candidate(&mut self, input: &mut Input<'_>) {
         let ours = self.dialling && input.chance();
         let boot = input.below(4);
@@ -213,16 +219,16 @@ impl Shell {
             Verdict::Admit => {}
             Verdict::Refuse(_) => return,
             Verdict::Probe { .. } => {
-                assert!(!self.probing, "two probes at once");
+                assert!(!self.probing, "two concurrent probes");
                 self.probing = true;
                 return;
             }
         }
-        // The shell looks at the roster and at the stop once more.
+        // The driver checks the roster and the stop flag again.
         if !self.admits || self.stopped {
             return;
         }
-        // What is judged and adopted in one step cannot lose in between.
+        // Admission and adoption are one step, so the candidate cannot be superseded in between.
         let Adoption::Link(actions) = self.life.adopt(&candidate, ours, self.now) else {
             panic!("admitted, and then not adopted");
         };
@@ -266,7 +272,8 @@ impl Shell {
         }
     }
 
-    /// Time passes, to the next due time or not so far. A due time that was taken is over.
+    /// Advances time, either to the next deadline or by a random amount. A deadline that has been
+    /// handled must not be reported again.
     fn pass(&mut self, input: &mut Input<'_>) {
         let Some(due) = self.life.next_due().filter(|_| input.chance()) else {
             self.now += Duration::from_millis(u64::from(input.byte()) * 20);
@@ -275,7 +282,10 @@ impl Shell {
         self.now = self.now.max(due);
         self.feed(ConnectionEvent::Due);
         let next = self.life.next_due();
-        assert!(next.is_none_or(|next| next > self.now), "due for ever");
+        assert!(
+            next.is_none_or(|next| next > self.now),
+            "the deadline did not advance"
+        );
     }
 
     fn check(&self) {
@@ -289,13 +299,13 @@ impl Shell {
         if let Some(link) = record.link() {
             assert!(
                 self.connections.get(&link) == Some(&Stage::Live),
-                "a link that is none"
+                "the link is not a live connection"
             );
         } else {
             assert_eq!(
                 live(Stage::Live).count(),
                 0,
-                "a live connection that nobody knows"
+                "a live connection is missing from the record"
             );
         }
         assert!(live(Stage::Draining).count() <= DRAINING_MAX);
@@ -307,7 +317,7 @@ impl Shell {
         );
         assert!(
             !waits || self.dialling,
-            "it waits for a dial that nobody runs"
+            "waiting for a dial that is not running"
         );
         if self.stopped {
             assert_eq!(*self.life.state(), ConnectionState::Stopped);

@@ -1,10 +1,9 @@
-//! Fuzz targets: everything that reads bytes which a peer chose, as functions from bytes, and the
-//! admission of peers as a function from a list of events in bytes.
+//! Fuzz targets for all code that parses bytes from a peer, and for peer admission, whose input is
+//! decoded as a sequence of events.
 //!
-//! A target panics when a promise is broken, and says whether it took the bytes for a message. Each
-//! is called twice: by the wrappers in `tests/fuzz` (`make fuzz`), which look for new inputs, and in
-//! the gate by `tests/tests/fuzz`, over the committed corpus and over random bytes. This room must not
-//! know who calls it.
+//! A target panics when an invariant is violated, and returns whether it accepted the input as
+//! valid. Targets have two callers. The wrappers in `tests/fuzz` (`make fuzz`) search for new
+//! inputs, and `tests/tests/fuzz` runs in CI over the committed corpus and over random bytes.
 
 mod admission;
 mod call_parts;
@@ -26,10 +25,10 @@ pub use raft_messages::{
     snapshot_offer, snapshot_offer_reply, snapshot_reply, vote, vote_reply,
 };
 
-/// A target with its name, which is also the name of its wrapper and of its corpus.
+/// A fuzz target and its name, which is also the name of its wrapper and its corpus.
 pub type Target = (&'static str, fn(&[u8]) -> bool);
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: &[Target] = &[
     ("admission", admission),
     ("append", append),

@@ -1,11 +1,12 @@
-//! The messages of the Raft wire, each from any bytes.
+//! Fuzzes the decoding of each Raft message with arbitrary bytes.
 
 use quicraft_transport::fuzzing::{RaftMessage, encoded_again};
 
 use crate::raft::TypeConfig;
 
-/// Decodes a message. What is taken encodes to no more bytes than came, and is the same message
-/// again: a codec that read too little, or an own encoding that nobody would take, is found so.
+/// Decodes a message. If it is accepted, checks that it re-encodes to no more bytes than the input
+/// and then round-trips unchanged. This catches a codec that reads too little, and an encoding that
+/// our own decoder would reject.
 fn message(message: RaftMessage, data: &[u8]) -> bool {
     let again = |bytes| {
         encoded_again::<TypeConfig>(message, bytes)
@@ -14,7 +15,7 @@ fn message(message: RaftMessage, data: &[u8]) -> bool {
     let Some(once) = again(data) else {
         return false;
     };
-    // With names a field may be left out, and is there when it is encoded again.
+    // In the named encoding the input may omit a field, which re-encoding adds.
     let may_grow = message == RaftMessage::AppendNamed;
     assert!(may_grow || once.len() <= data.len(), "{message:?} grew");
     assert_eq!(again(&once), Some(once.clone()), "{message:?} changed");
@@ -24,11 +25,12 @@ fn message(message: RaftMessage, data: &[u8]) -> bool {
 macro_rules! targets {
     ($($name:ident, $message:ident;)*) => {
         $(
-            #[doc = concat!("Any bytes as `", stringify!($message), "`.")]
+            #[doc = concat!("Decodes arbitrary bytes as `", stringify!($message), "`.")]
+            ///
             ///
             /// # Panics
             ///
-            /// If a promise is broken.
+            /// If an invariant is violated.
             pub fn $name(data: &[u8]) -> bool {
                 message(RaftMessage::$message, data)
             }

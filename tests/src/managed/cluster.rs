@@ -1,4 +1,4 @@
-//! The nodes of a managed cluster: how they start and die, and what they have kept.
+//! A managed cluster: starts and crashes its nodes, and checks the data that they retain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,39 +17,40 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::home::Home;
-use super::load::{Doors, Load, Requests, assert_kept};
+use super::load::{Load, Requests, ServingNodes, assert_kept};
 use super::node::{Hosted, ManagedNode, Opened};
 use super::opener::Opener;
 use super::spec::ManagedSpec;
 use crate::sim::{LIMIT, MS, address_of, node_id};
 use crate::switch::Switch;
 
-/// How long what is left of a node that died goes on by itself. A second: whatever it had begun has
-/// ended in vain by then, and a test that looks for traces of it would find them.
+/// How long the manager of a crashed node keeps running. After a second, everything it had started
+/// has failed, and any side effects would be visible to a test.
 const REMAINS: Duration = Duration::from_secs(1);
 
 /// A cluster of managed nodes on a switch.
 #[derive(Debug)]
 pub struct ManagedCluster {
-    /// The network.
+    /// The simulated network.
     pub switch: Switch,
     authority: Authority,
     spec: ManagedSpec,
     homes: BTreeMap<u64, Home>,
-    /// What nodes are configured with, if not the founders and themselves.
+    /// Each node's configured members, if they differ from the bootstrap nodes plus the node
+    /// itself.
     members: BTreeMap<u64, Vec<u64>>,
     nodes: BTreeMap<u64, ManagedNode>,
-    doors: Doors,
-    /// What is left of nodes that died, until it has ended.
+    serving: ServingNodes,
+    /// Tasks that shut down the managers of crashed nodes.
     remains: JoinSet<()>,
 }
 
 impl ManagedCluster {
-    /// A network without nodes.
+    /// Creates a cluster with a network but no nodes.
     ///
     /// # Panics
     ///
-    /// Never: the name of the cluster is valid.
+    /// Never, because the cluster name is valid.
     pub fn new(spec: ManagedSpec) -> Self {
         let switch = Switch::new(spec.seed);
         switch.set_default(spec.conditions.clone());
@@ -64,17 +65,17 @@ impl ManagedCluster {
             homes: BTreeMap::new(),
             members: BTreeMap::new(),
             nodes: BTreeMap::new(),
-            doors: Doors::default(),
+            serving: ServingNodes::default(),
             remains: JoinSet::new(),
         }
     }
 
-    /// The settings.
+    /// Returns the cluster's settings.
     pub const fn spec(&self) -> &ManagedSpec {
         &self.spec
     }
 
-    /// Starts all founders, has them found the cluster and waits until each says that it is formed.
+    /// Starts all bootstrap nodes and waits until each reports that the cluster has formed.
     ///
     /// # Panics
     ///
@@ -88,11 +89,11 @@ impl ManagedCluster {
         cluster
     }
 
-    /// Waits until every running node says that the cluster is formed.
+    /// Waits until every running node reports that the cluster has formed.
     ///
     /// # Panics
     ///
-    /// If one does not within `limit`.
+    /// If a node does not report it within `limit`.
     pub async fn all_formed(&self, limit: Duration) {
         for node in self.nodes() {
             if let Err(error) = node.manager.wait_for_cluster_formation(limit).await {
@@ -106,40 +107,41 @@ impl ManagedCluster {
         }
     }
 
-    /// From now on a node is configured with these members.
+    /// Sets the member list that `node` is configured with from now on.
     pub fn configure(&mut self, node: u64, members: impl IntoIterator<Item = u64>) {
         self.members.insert(node, members.into_iter().collect());
     }
 
-    /// What is known of a node: where it is bound.
+    /// Returns the record of `node`, which contains its current address.
     pub fn record(&self, node: u64) -> NodeRecord {
         NodeRecord::new(node, [self.address(node).to_string()])
     }
 
-    /// Where a node is bound.
+    /// Returns the address that `node` binds to.
     pub fn address(&self, node: u64) -> SocketAddr {
         let home = self.homes.get(&node);
         home.map_or_else(|| address_of(node), |home| home.address)
     }
 
-    /// From its next start a node is bound where another number would be. Nobody is told.
+    /// Makes `node` bind to the address of node `number` from its next start. Peers are not
+    /// notified.
     pub fn move_to(&mut self, node: u64, number: u64) {
         self.home_mut(node).address = address_of(number);
     }
 
-    /// From its next start a node speaks these versions of the protocol.
+    /// Sets the protocol versions that `node` supports from its next start.
     pub fn speak(&mut self, node: u64, versions: Versions) {
         self.spec.versions.insert(node, versions);
     }
 
-    /// From its next start a node's host has this release.
+    /// Sets the application release that `node` reports from its next start.
     pub fn release(&mut self, node: u64, release: u64) {
         self.spec.releases.insert(node, release);
     }
 
-    /// What a node is configured with.
+    /// Returns the cluster configuration of `node`.
     fn cluster_spec(&self, node: u64) -> ClusterSpec {
-        // In one order on all nodes: each group has the same founder for all.
+        // Sort the members, so that all nodes choose the same bootstrap node for each group.
         let members: BTreeSet<_> = match self.members.get(&node) {
             Some(members) => members.iter().copied().collect(),
             None => self.spec.founders.iter().copied().chain([node]).collect(),
@@ -162,21 +164,21 @@ impl ManagedCluster {
         }
     }
 
-    /// Starts a node, a new one or one that has died, and has it take part in the cluster.
+    /// Starts a new or crashed node and initializes its cluster membership.
     ///
     /// # Panics
     ///
-    /// If it does not begin to.
+    /// If initialization fails.
     pub async fn begin(&mut self, id: u64) {
         self.start(id);
         self.initialize(id).await;
     }
 
-    /// Adds a node, which may run or not, to all groups, through another node.
+    /// Asks node `by` to add `node` to all groups. `node` need not be running.
     ///
     /// # Panics
     ///
-    /// If it is not in all groups within [`LIMIT`].
+    /// If it has not been added to all groups within [`LIMIT`].
     pub async fn add(&self, by: u64, node: u64) -> ChangeReport {
         let manager = &self.node(by).manager;
         let options = ChangeOptions::until(Instant::now() + LIMIT);
@@ -187,11 +189,11 @@ impl ManagedCluster {
         }
     }
 
-    /// Has a running node take part in the cluster.
+    /// Initializes the cluster membership of a running node.
     ///
     /// # Panics
     ///
-    /// If it does not begin to.
+    /// If initialization fails.
     pub async fn initialize(&self, id: u64) {
         let node = self.node(id);
         if let Err(error) = node
@@ -203,37 +205,40 @@ impl ManagedCluster {
         }
     }
 
-    /// A running node.
+    /// Returns a running node.
     ///
     /// # Panics
     ///
-    /// If it does not run.
+    /// If the node is not running.
     pub fn node(&self, id: u64) -> &ManagedNode {
         match self.nodes.get(&id) {
             Some(node) => node,
-            None => panic!("node {id} does not run"),
+            None => panic!("node {id} is not running"),
         }
     }
 
-    /// The nodes that run, by id.
+    /// Returns the running nodes, ordered by ID.
     pub fn nodes(&self) -> impl Iterator<Item = &ManagedNode> + Clone {
         self.nodes.values()
     }
 
-    /// Starts a node, a new one or one that has died, with what is on its disks.
+    /// Starts a new or crashed node with the data on its disks.
     ///
     /// # Panics
     ///
-    /// If it runs already or does not start.
+    /// If the node is already running or fails to start.
     pub fn start(&mut self, id: u64) {
-        assert!(!self.nodes.contains_key(&id), "node {id} runs already");
+        assert!(
+            !self.nodes.contains_key(&id),
+            "node {id} is already running"
+        );
         let (address, roster) = (self.address(id), self.roster(id));
         let authority = &self.authority;
         let home = self
             .homes
             .entry(id)
             .or_insert_with(|| Home::new(authority, id));
-        let incarnation = Incarnation::persisted(home.folder.path());
+        let incarnation = Incarnation::persisted(home.directory.path());
         let incarnation = incarnation.unwrap_or_else(|error| panic!("node {id}: {error}"));
         let versions = self.spec.versions.get(&id).copied();
         let started = Transport::builder(Arc::clone(&home.credentials))
@@ -244,7 +249,8 @@ impl ManagedCluster {
             .speaking(versions.unwrap_or(Versions::SPOKEN))
             .release(self.spec.releases.get(&id).copied().unwrap_or_default())
             .start();
-        let transport = started.unwrap_or_else(|error| panic!("node {id} does not start: {error}"));
+        let transport =
+            started.unwrap_or_else(|error| panic!("node {id} failed to start: {error}"));
         let manager = RaftManager::new(transport.handle(), self.spec.manager.clone());
         let manager = manager.unwrap_or_else(|error| panic!("node {id}: {error}"));
         let (down, _) = watch::channel(false);
@@ -264,11 +270,12 @@ impl ManagedCluster {
             down,
             tasks: std::sync::Mutex::default(),
         };
-        self.doors.open(id, node.door());
+        self.serving.open(id, node.client_access());
         self.nodes.insert(id, node);
     }
 
-    /// The configured members of a node: whom it may talk to before it knows the cluster.
+    /// Returns a roster of the configured members, which `node` may contact before it knows the
+    /// cluster.
     fn roster(&self, node: u64) -> Roster {
         let roster = Roster::closed();
         for record in self.cluster_spec(node).members {
@@ -280,20 +287,20 @@ impl ManagedCluster {
         roster
     }
 
-    /// Ends a node as `kill -9` does: nothing more of it gets out or onto its disks, nobody is told.
+    /// Kills a node like `kill -9`: it sends and stores nothing more, and peers are not notified.
     ///
     /// # Panics
     ///
-    /// If it does not run. So do the others.
+    /// If the node is not running. This also applies to the other faults.
     pub fn crash(&mut self, id: u64) {
         let Some(node) = self.nodes.remove(&id) else {
-            panic!("node {id} does not run");
+            panic!("node {id} is not running");
         };
         assert!(
             self.switch.crash(self.address(id)),
-            "node {id} has a socket"
+            "node {id} has no socket"
         );
-        self.doors.close(id);
+        self.serving.close(id);
         self.home_mut(id).cut_off();
         node.down.send_replace(true);
         node.opened.clear();
@@ -310,41 +317,41 @@ impl ManagedCluster {
         });
     }
 
-    /// Starts a node that has died with empty disks and an empty folder, under its old id.
+    /// Restarts a crashed node under the same ID, with empty disks and an empty directory.
     pub fn start_empty(&mut self, id: u64) {
         self.home_mut(id).lose();
         self.start(id);
     }
 
-    /// Pauses a node, as SIGSTOP does; [`Switch::pause`] says what of it is not modelled.
+    /// Pauses a node like SIGSTOP. See [`Switch::pause`] for what is not modelled.
     pub fn pause(&self, id: u64) {
         assert!(
             self.switch.pause(self.address(id)),
-            "node {id} has a socket"
+            "node {id} has no socket"
         );
     }
 
-    /// Continues a paused node.
+    /// Resumes a paused node.
     pub fn resume(&self, id: u64) {
         self.switch.resume(self.address(id));
     }
 
-    /// From now on no client of a load goes to a node.
+    /// Stops load clients from sending new requests to `node`.
     pub fn close_door(&self, node: u64) {
-        self.doors.close(node);
+        self.serving.close(node);
     }
 
-    /// A load on all groups that the cluster was founded with; each request has `limit`.
+    /// Starts a load on all initial groups. Each request times out after `limit`.
     pub fn load(&self, limit: Duration) -> Load {
-        Load::start(&self.doors, &self.spec.groups, self.spec.seed, limit)
+        Load::start(&self.serving, &self.spec.groups, self.spec.seed, limit)
     }
 
-    /// Checks that every acknowledged write is, once and in one order, in the machine of each voter
-    /// that runs, and that no read was stale.
+    /// Checks that every running voter has applied each acknowledged write exactly once and in the
+    /// same order, and that no read was stale.
     ///
     /// # Panics
     ///
-    /// If it is not so, or the voters have not all applied the same within [`LIMIT`].
+    /// If a check fails, or the voters do not converge within [`LIMIT`].
     pub async fn assert_kept(&self, requests: &Requests) {
         assert!(
             requests.stale_reads.is_empty(),
@@ -357,19 +364,19 @@ impl ManagedCluster {
             members.retain(|node, _| voters.contains(node));
             assert!(
                 members.len() * 2 > voters.len(),
-                "{group}: of {voters:?} only {:?} run",
+                "{group}: of the voters {voters:?}, only {:?} are running",
                 members.keys()
             );
             Self::assert_applied(group, &members, acknowledged).await;
         }
     }
 
-    /// Waits until all these machines of a group have applied the same, and checks that each
-    /// acknowledged write is there once, and no write twice.
+    /// Waits until `members` have applied the same entries, then checks that no acknowledged write
+    /// is missing and no write was applied twice.
     ///
     /// # Panics
     ///
-    /// If it is not so within [`LIMIT`].
+    /// If a check fails, or the members do not converge within [`LIMIT`].
     pub async fn assert_applied(
         group: &GroupName,
         members: &BTreeMap<u64, Hosted>,
@@ -378,14 +385,14 @@ impl ManagedCluster {
         assert_kept(group, members, acknowledged, Instant::now() + LIMIT).await;
     }
 
-    /// The running nodes on which a group is open.
+    /// Returns the running nodes on which `group` is open.
     pub fn members(&self, group: &GroupName) -> BTreeMap<u64, Hosted> {
         let members = self.nodes();
         let members = members.filter_map(|node| Some((node.id, node.opened.get(group)?)));
         members.collect()
     }
 
-    /// Who is to vote in a group, as the node that has applied most knows it.
+    /// Returns the desired voters of `group`, according to the most up-to-date node.
     fn voters(&self, group: &GroupName) -> Vec<u64> {
         let states = self.nodes().map(|node| {
             let applied = node.meta.applied();
@@ -396,11 +403,11 @@ impl ManagedCluster {
         record.map_or_else(Vec::new, |record| record.voters.into_iter().collect())
     }
 
-    /// Waits until something holds.
+    /// Waits until `holds` returns true.
     ///
     /// # Panics
     ///
-    /// If it does not within `limit`.
+    /// If that takes longer than `limit`.
     pub async fn until(&self, limit: Duration, what: &str, mut holds: impl FnMut(&Self) -> bool) {
         let waiting = async {
             while !holds(self) {
@@ -410,7 +417,7 @@ impl ManagedCluster {
         if timeout(limit, waiting).await.is_err() {
             let states = self.nodes().map(|node| (node.id, node.state()));
             panic!(
-                "not within {limit:?}: {what}; {:#?}",
+                "timed out after {limit:?} waiting for: {what}; {:#?}",
                 states.collect::<Vec<_>>()
             );
         }

@@ -1,4 +1,4 @@
-//! What outlives a run of a managed node: its folder, its credentials and the disks of its groups.
+//! The state that survives a managed node's restart: its directory, credentials and group disks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,8 +21,8 @@ pub(super) struct MetaDisk {
     pub(super) machine: MetaMachine,
 }
 
-/// The disks of all groups of a node, by number, as a name may be given again. Clones are the same
-/// disks.
+/// The disks of all groups on a node, keyed by group ID because names can be reused. Clones share
+/// the same disks.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Disks {
     pub(super) meta: MetaDisk,
@@ -30,14 +30,14 @@ pub(super) struct Disks {
 }
 
 impl Disks {
-    /// The disk of a group; an empty one if the node never had the group.
+    /// Returns the disk of `group`, which is empty if the node never hosted the group.
     pub(super) fn of(&self, group: GroupId) -> Disk {
         let mut data = self.data();
         let disk = data.entry(group).or_insert_with(Disk::new);
         disk.clone()
     }
 
-    /// How many groups it holds.
+    /// Returns the number of data groups that have a disk.
     pub(super) fn len(&self) -> usize {
         self.data().len()
     }
@@ -47,7 +47,7 @@ impl Disks {
         self.data().remove(&group);
     }
 
-    /// Other disks that hold what these hold now. What still runs on these changes them no more.
+    /// Returns an independent copy, which later writes to the original do not affect.
     fn copy(&self) -> Self {
         let data = self.data();
         let copied = data.iter().map(|(&group, disk)| (group, disk.copy()));
@@ -65,13 +65,13 @@ impl Disks {
     }
 }
 
-/// What outlives a crash of a node.
+/// The state that survives a node's crash.
 #[derive(Debug)]
 pub(super) struct Home {
-    pub(super) folder: TempDir,
+    pub(super) directory: TempDir,
     pub(super) credentials: Arc<CredentialStore>,
     pub(super) disks: Disks,
-    /// Where the node is bound.
+    /// The address that the node binds to.
     pub(super) address: SocketAddr,
 }
 
@@ -79,26 +79,27 @@ impl Home {
     pub(super) fn new(authority: &Authority, id: u64) -> Self {
         Self {
             address: address_of(id),
-            folder: new_folder(),
+            directory: new_directory(),
             credentials: CredentialStore::new(issue(authority, id)),
             disks: Disks::default(),
         }
     }
 
-    /// Takes the disks from whatever still runs on them, as they are at this moment.
+    /// Replaces the disks with copies, so that tasks that are still running can no longer change
+    /// them.
     pub(super) fn cut_off(&mut self) {
-        self.folder = copied(&self.folder);
+        self.directory = copied(&self.directory);
         self.disks = self.disks.copy();
     }
 
-    /// Loses everything but the credentials.
+    /// Erases everything except the credentials.
     pub(super) fn lose(&mut self) {
-        self.folder = new_folder();
+        self.directory = new_directory();
         self.disks = Disks::default();
     }
 }
 
-fn new_folder() -> TempDir {
-    let folder = TempDir::with_prefix("quicraft-managed-");
-    folder.unwrap_or_else(|error| panic!("no temporary folder: {error}"))
+fn new_directory() -> TempDir {
+    let directory = TempDir::with_prefix("quicraft-managed-");
+    directory.unwrap_or_else(|error| panic!("cannot create a directory: {error}"))
 }

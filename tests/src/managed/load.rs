@@ -1,6 +1,4 @@
-//! Writers and readers of all groups through whatever node is alive, and what became of each request.
-//!
-//! It must not know why nodes come and go.
+//! Clients that write to and read from every group through any live node, and record the outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,74 +13,75 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::node::{Door, Hosted};
+use super::node::{ClientAccess, Hosted};
 use crate::raft::Command;
 use crate::sim::MS;
 
-/// The nodes that serve clients now. Clones are the same nodes.
+/// The nodes that currently serve clients. Clones share the same set.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Doors {
-    open: Arc<Mutex<BTreeMap<u64, Door>>>,
+pub(super) struct ServingNodes {
+    open: Arc<Mutex<BTreeMap<u64, ClientAccess>>>,
 }
 
-impl Doors {
-    pub(super) fn open(&self, node: u64, door: Door) {
-        self.doors().insert(node, door);
+impl ServingNodes {
+    pub(super) fn open(&self, node: u64, access: ClientAccess) {
+        self.serving().insert(node, access);
     }
 
     pub(super) fn close(&self, node: u64) {
-        self.doors().remove(&node);
+        self.serving().remove(&node);
     }
 
-    /// A node that has the group, drawn by `rng`.
-    fn draw(
+    /// Picks a random node that hosts `group`.
+    fn choose(
         &self,
         group: &GroupName,
         rng: &mut SmallRng,
     ) -> Option<(Hosted, watch::Receiver<bool>)> {
-        let doors = self.doors();
-        let mut having: Vec<_> = doors
+        let serving = self.serving();
+        let mut having: Vec<_> = serving
             .values()
-            .filter_map(|door| Some((door.opened.get(group)?, door.down.clone())))
+            .filter_map(|access| Some((access.opened.get(group)?, access.down.clone())))
             .collect();
         if having.is_empty() {
             return None;
         }
-        let drawn = rng.random_range(0..having.len());
-        Some(having.swap_remove(drawn))
+        let chosen = rng.random_range(0..having.len());
+        Some(having.swap_remove(chosen))
     }
 
-    fn doors(&self) -> MutexGuard<'_, BTreeMap<u64, Door>> {
+    fn serving(&self) -> MutexGuard<'_, BTreeMap<u64, ClientAccess>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What became of all requests.
+/// The outcomes of all requests.
 #[derive(Debug, Clone, Default)]
 pub struct Requests {
-    /// The bodies of acknowledged writes of each group, in the order in which each writer was told.
+    /// The bodies of each group's acknowledged writes, in the order of acknowledgement.
     pub acknowledged: BTreeMap<GroupName, Vec<String>>,
-    /// Writes that failed though the node that was asked lived, in words. `Unknown` is among them.
+    /// Descriptions of writes that failed although the node stayed alive, including `Unknown`
+    /// errors.
     pub failed_writes: Vec<String>,
-    /// Requests whose node died under them: any fate is theirs.
+    /// The number of requests whose node crashed while they were in flight. Any outcome is valid.
     pub cut: u64,
-    /// Reads that saw all that was acknowledged before.
+    /// The number of reads that saw all previously acknowledged writes.
     pub reads: u64,
-    /// Reads that failed though the node that was asked lived, in words.
+    /// Descriptions of reads that failed although the node stayed alive.
     pub failed_reads: Vec<String>,
-    /// Reads that missed a write that was acknowledged before, in words.
+    /// Descriptions of reads that missed a previously acknowledged write.
     pub stale_reads: Vec<String>,
 }
 
 impl Requests {
-    /// How many writes were acknowledged.
+    /// Returns the number of acknowledged writes.
     pub fn count(&self) -> usize {
         self.acknowledged.values().map(Vec::len).sum()
     }
 }
 
-/// A writer and a reader of each group: one request after the other, each through a node that is
-/// drawn anew among those that are alive and have the group.
+/// One writer and one reader for each group. Each sends one request at a time, to a randomly chosen
+/// live node that hosts the group.
 #[derive(Debug)]
 pub struct Load {
     requests: Arc<Mutex<Requests>>,
@@ -90,18 +89,23 @@ pub struct Load {
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// How often a writer writes and a reader reads: ten times a second, so that requests are under way
-/// through every step of a change, and a minute of virtual time is still cheap.
+/// The pause between a client's requests. Ten requests a second cover every step of a membership
+/// change, while keeping a minute of virtual time cheap.
 const PERIOD: Duration = Duration::from_millis(100);
 
 impl Load {
-    pub(super) fn start(doors: &Doors, groups: &[GroupName], seed: u64, limit: Duration) -> Self {
+    pub(super) fn start(
+        serving: &ServingNodes,
+        groups: &[GroupName],
+        seed: u64,
+        limit: Duration,
+    ) -> Self {
         let requests = Arc::default();
         let (stop, _) = watch::channel(false);
         let mut tasks = Vec::new();
         for (number, group) in (0..).zip(groups) {
             let client = |role: u64| Client {
-                doors: doors.clone(),
+                serving: serving.clone(),
                 group: group.clone(),
                 rng: SmallRng::seed_from_u64(seed ^ (number << 8) ^ role),
                 requests: Arc::clone(&requests),
@@ -117,12 +121,12 @@ impl Load {
         }
     }
 
-    /// How many writes were acknowledged so far.
+    /// Returns the number of writes acknowledged so far.
     pub fn acknowledged(&self) -> usize {
         lock(&self.requests).count()
     }
 
-    /// Waits until so many more writes are acknowledged.
+    /// Waits until `count` more writes have been acknowledged.
     ///
     /// # Panics
     ///
@@ -132,14 +136,14 @@ impl Load {
         while self.acknowledged() < wanted {
             assert!(
                 Instant::now() < deadline,
-                "not {count} writes more within {limit:?}: {:?}",
+                "fewer than {count} further writes within {limit:?}: {:?}",
                 lock(&self.requests).failed_writes
             );
             sleep(10 * MS).await;
         }
     }
 
-    /// Ends the load after the requests that are under way, and says what became of all.
+    /// Stops the load, waits for requests in flight, and returns the outcomes of all requests.
     ///
     /// # Panics
     ///
@@ -148,7 +152,7 @@ impl Load {
         self.stop.send_replace(true);
         for ended in join_all(self.tasks).await {
             if let Err(error) = ended {
-                panic!("a client: {error}");
+                panic!("a client panicked: {error}");
             }
         }
         lock(&self.requests).clone()
@@ -156,7 +160,7 @@ impl Load {
 }
 
 struct Client {
-    doors: Doors,
+    serving: ServingNodes,
     group: GroupName,
     rng: SmallRng,
     requests: Arc<Mutex<Requests>>,
@@ -170,7 +174,7 @@ impl Client {
                 return;
             }
             sleep(PERIOD).await;
-            let Some((hosted, mut down)) = self.doors.draw(&self.group, &mut self.rng) else {
+            let Some((hosted, mut down)) = self.serving.choose(&self.group, &mut self.rng) else {
                 continue;
             };
             let body = format!("{} {number}", self.group);
@@ -187,7 +191,7 @@ impl Client {
                     let group = self.group.clone();
                     requests.acknowledged.entry(group).or_default().push(body);
                 }
-                Some(Err(error)) => requests.failed_writes.push(told(&body, &error)),
+                Some(Err(error)) => requests.failed_writes.push(describe(&body, &error)),
             }
         }
     }
@@ -195,7 +199,7 @@ impl Client {
     async fn read(mut self, stopped: watch::Receiver<bool>) {
         while !*stopped.borrow() {
             sleep(PERIOD).await;
-            let Some((hosted, mut down)) = self.doors.draw(&self.group, &mut self.rng) else {
+            let Some((hosted, mut down)) = self.serving.choose(&self.group, &mut self.rng) else {
                 continue;
             };
             let last = {
@@ -218,7 +222,7 @@ impl Client {
                     let stale = format!("{}: no {last:?} at {at}", self.group);
                     requests.stale_reads.push(stale);
                 }
-                Some(Err(error)) => requests.failed_reads.push(told("a read", &error)),
+                Some(Err(error)) => requests.failed_reads.push(describe("a read", &error)),
             }
         }
     }
@@ -231,7 +235,7 @@ impl Hosted {
         newest_first.any(|entry| entry.command == body.as_bytes())
     }
 
-    /// The bodies of all that was applied here, in order.
+    /// Returns the bodies of all commands applied on this node, in order.
     pub fn bodies(&self) -> Vec<String> {
         let applied = self.machine.applied();
         let bodies = applied
@@ -241,7 +245,7 @@ impl Hosted {
     }
 }
 
-fn told(what: &str, error: &RequestError) -> String {
+fn describe(what: &str, error: &RequestError) -> String {
     format!("{:?} {what}: {error}", Instant::now())
 }
 
@@ -249,8 +253,8 @@ fn lock(requests: &Mutex<Requests>) -> MutexGuard<'_, Requests> {
     requests.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Waits until all machines of a group have applied the same, and checks that each acknowledged
-/// write is there once, and no write twice.
+/// Waits until `members` have applied the same entries, then checks that no acknowledged write is
+/// missing and no write was applied twice.
 pub(super) async fn assert_kept(
     group: &GroupName,
     members: &BTreeMap<u64, Hosted>,

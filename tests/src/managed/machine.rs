@@ -1,6 +1,4 @@
-//! The state machine of a meta group: the manager's [`Meta`] beside notes of the host.
-//!
-//! It must not know what the manager makes of it.
+//! The meta group's state machine: the manager's [`Meta`] plus the application's own notes.
 
 use std::io::{self, Cursor};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +13,7 @@ use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 
 use super::types::{MetaAnswer, MetaEntry, MetaTypes};
 
-/// The state machine of the meta group on one node. Clones are the same machine.
+/// The meta group's state machine on one node. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct MetaMachine {
     meta: Meta,
@@ -31,36 +29,36 @@ struct State {
 }
 
 impl MetaMachine {
-    /// The part of the manager.
+    /// Returns the manager's part of the state.
     pub const fn meta(&self) -> &Meta {
         &self.meta
     }
 
-    /// The notes of the host, in the order of the log.
+    /// Returns the application's notes in log order.
     pub fn notes(&self) -> Vec<String> {
         self.state().notes.clone()
     }
 
-    /// The last entry that was applied.
+    /// Returns the index of the last applied entry.
     pub fn applied(&self) -> Option<u64> {
         self.state().last.as_ref().map(|id| id.index)
     }
 
-    /// The id of the last entry that was applied.
+    /// Returns the log ID of the last applied entry.
     pub fn applied_id(&self) -> Option<LogIdOf<MetaTypes>> {
         self.state().last
     }
 
-    /// All that this machine holds, as a snapshot would say it.
+    /// Returns the complete state, encoded as in a snapshot.
     ///
     /// # Errors
     ///
-    /// If it is larger than a snapshot may be.
+    /// If the state exceeds the maximum size of a snapshot.
     pub fn content(&self) -> io::Result<Vec<u8>> {
         self.encoded()
     }
 
-    /// Another machine that holds what this one holds now: what a crash leaves behind.
+    /// Returns an independent copy of the current state, as a crash would leave it.
     pub fn copy(&self) -> Self {
         Self {
             meta: Meta::restored(MetaState::clone(&self.meta.state())),

@@ -1,19 +1,19 @@
-//! Managed clusters on the switch: nodes with a manager each, that found, grow, shrink, crash and lose
-//! their disks, under load, in virtual time.
+//! Simulated clusters in which each node runs a manager. They bootstrap, grow, shrink, crash and
+//! lose disks under load, in virtual time.
 //!
-//! What this room is for: be the host of a manager as an application is, and do to its nodes what a
-//! bad day does. It must not know how the manager does what it is asked.
+//! This module uses the manager as an application would, and injects faults into the nodes.
 //!
-//! - [`ManagedSpec`]: who founds the cluster, with which groups, on which network;
-//! - [`ManagedCluster`]: the nodes, and what a test does to them;
-//! - [`ManagedNode`]: one running node; [`OnNode`] is something that runs there and dies with it;
-//! - [`Opener`]: how a node opens its groups;
-//! - [`MetaTypes`], [`MetaMachine`]: a meta group in which the host keeps notes of its own;
-//! - [`Load`]: writers and readers of all groups, and [`Requests`]: what became of theirs.
+//! - [`ManagedSpec`]: the bootstrap nodes, the initial groups and the network conditions.
+//! - [`ManagedCluster`]: the nodes and the operations that a test performs on them.
+//! - [`ManagedNode`]: one running node. [`OnNode`] is a task that runs on a node and dies with it.
+//! - [`Opener`]: opens a node's groups.
+//! - [`MetaTypes`], [`MetaMachine`]: a meta group in which the application also stores its own
+//!   notes.
+//! - [`Load`]: writers and readers for all groups. [`Requests`] holds their outcomes.
 //!
-//! **A crash** takes everything of a node at one moment: it is cut off from the switch, its disks are
-//! copied as they are then, and the next run begins from the copies, so that what is left of the
-//! former run can neither say nor keep anything any more.
+//! **A crash** is atomic. The node is disconnected from the switch and its disks are copied at the
+//! same instant. The next incarnation starts from the copies, so leftover tasks of the previous one
+//! can neither send nor store anything.
 
 mod cluster;
 mod home;

@@ -1,4 +1,4 @@
-//! One running node of a managed cluster: its transport, its manager and what they opened.
+//! A running node of a managed cluster: its transport, its manager and its open groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -17,19 +17,19 @@ use super::types::MetaTypes;
 use crate::raft::{InMemory, Machine, TypeConfig};
 use crate::sim::node_id;
 
-/// A group of the host on a node, and what its machine has applied there.
+/// An application group on one node, together with its state machine.
 #[derive(Debug, Clone)]
 pub struct Hosted {
     /// The group.
     pub group: Group<TypeConfig, Machine<InMemory>>,
-    /// Its machine.
+    /// The group's state machine on this node.
     pub machine: Machine<InMemory>,
 }
 
 /// The meta group on a node.
 pub type MetaGroup = Group<MetaTypes, MetaMachine>;
 
-/// The groups of the host that are open on a node. Clones are the same groups.
+/// The application groups that are open on a node. Clones share the same set.
 #[derive(Debug, Clone, Default)]
 pub struct Opened {
     groups: Arc<Mutex<BTreeMap<GroupName, Hosted>>>,
@@ -38,27 +38,27 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// A group, if it is open.
+    /// Returns `group` if it is open.
     pub fn get(&self, group: &GroupName) -> Option<Hosted> {
         self.groups().get(group).cloned()
     }
 
-    /// The names of all that are open.
+    /// Returns the names of all open groups.
     pub fn names(&self) -> Vec<GroupName> {
         self.groups().keys().cloned().collect()
     }
 
-    /// From now on this node fails to open and to destroy a group.
+    /// Makes every later attempt to open or destroy `group` on this node fail.
     pub fn refuse(&self, group: &GroupName) {
         self.refused().insert(group.clone());
     }
 
-    /// From now on this node opens and destroys the group again.
+    /// Lets this node open and destroy `group` again.
     pub fn allow(&self, group: &GroupName) {
         self.refused().remove(group);
     }
 
-    /// From now on this node needs so long to open a group.
+    /// Makes opening `group` on this node take `delay`.
     pub fn delay(&self, group: &GroupName, delay: Duration) {
         self.delays().insert(group.clone(), delay);
     }
@@ -97,9 +97,9 @@ impl Opened {
     }
 }
 
-/// What a client needs of a node: its groups, and to be told when the node dies.
+/// A client's access to a node: its groups, and a signal that fires when the node crashes.
 #[derive(Debug, Clone)]
-pub(super) struct Door {
+pub(super) struct ClientAccess {
     pub(super) opened: Opened,
     pub(super) down: watch::Receiver<bool>,
 }
@@ -107,38 +107,38 @@ pub(super) struct Door {
 /// A running node.
 #[derive(Debug)]
 pub struct ManagedNode {
-    /// Its id.
+    /// The node ID.
     pub id: u64,
-    /// Its transport.
+    /// The node's transport.
     pub transport: Transport,
-    /// Its manager.
+    /// The node's manager.
     pub manager: RaftManager,
-    /// The machine of its meta group.
+    /// The meta group's state machine.
     pub meta: MetaMachine,
-    /// Its groups of the host.
+    /// The application groups that are open on this node.
     pub opened: Opened,
-    /// How it opens groups.
+    /// The factory that opens this node's groups.
     pub opener: Opener,
     pub(super) down: watch::Sender<bool>,
-    /// What tests run on this node; it dies with it.
+    /// Tasks that tests run on this node. A crash aborts them.
     pub(super) tasks: Mutex<JoinSet<()>>,
 }
 
-/// Something that runs on a node, until it has a result or the node dies.
+/// A task that runs on a node until it completes or the node crashes.
 #[derive(Debug)]
 pub struct OnNode<T> {
     result: oneshot::Receiver<T>,
 }
 
 impl<T> OnNode<T> {
-    /// What came of it; nothing if its node died before.
+    /// Waits for the task's result. Returns `None` if the node crashed first.
     pub async fn ended(self) -> Option<T> {
         self.result.await.ok()
     }
 }
 
 impl ManagedNode {
-    /// Runs something of this node's host: a crash of the node ends it where it is.
+    /// Runs `work` as part of this node's application, so that a crash of the node aborts it.
     pub fn run<T, F>(&self, work: impl FnOnce(RaftManager) -> F) -> OnNode<T>
     where
         T: Send + 'static,
@@ -148,23 +148,23 @@ impl ManagedNode {
         let working = work(self.manager.clone());
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         tasks.spawn(async move {
-            // Whoever asked may have stopped listening.
+            // The caller may have dropped the receiver.
             drop(done.send(working.await));
         });
         OnNode { result }
     }
 
-    /// The cluster as this node has applied it.
+    /// Returns the cluster state as applied on this node.
     pub fn state(&self) -> Arc<MetaState> {
         self.meta.meta().state()
     }
 
-    /// The link to another node.
+    /// Returns the status of the link to `node`.
     pub fn link(&self, node: u64) -> LinkStatus {
         self.transport.peer(node_id(node)).status()
     }
 
-    /// Who leads a group of the host, as this node knows it.
+    /// Returns the leader of an application group, as known to this node.
     pub fn leader(&self, group: &GroupName) -> Option<u64> {
         let hosted = self.opened.get(group)?;
         let metrics = hosted.group.raft().metrics();
@@ -172,8 +172,8 @@ impl ManagedNode {
         Some(self.opener.ids.number(&leader))
     }
 
-    pub(super) fn door(&self) -> Door {
-        Door {
+    pub(super) fn client_access(&self) -> ClientAccess {
+        ClientAccess {
             opened: self.opened.clone(),
             down: self.down.subscribe(),
         }

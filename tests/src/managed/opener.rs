@@ -1,4 +1,4 @@
-//! Opens groups of the host on a node, as the manager or a test asks for them.
+//! Opens application groups on a node at the request of the manager or a test.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use super::spec::meta_name;
 use super::types::MetaTypes;
 use crate::raft::MemLog;
 
-/// The number of the meta group.
+/// The ID of the meta group.
 const META: GroupId = GroupId::new(1);
 
-/// What a node opens its groups with. Clones are the same.
+/// A node's group factory. Clones share the same disks and groups.
 #[derive(Debug, Clone)]
 pub struct Opener {
     pub(super) raft: Arc<Config>,
@@ -33,11 +33,11 @@ pub struct Opener {
 }
 
 impl Opener {
-    /// Starts a group of the host on what its disk holds.
+    /// Starts an application group from the data on its disk.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::start_group`].
+    /// See [`RaftManager::start_group`].
     pub async fn open(
         &self,
         manager: &RaftManager,
@@ -60,30 +60,30 @@ impl Opener {
         Ok(())
     }
 
-    /// Of how many groups of the host something is on the disks.
+    /// Returns the number of application groups that have data on disk.
     pub fn stored(&self) -> usize {
         self.disks.len()
     }
 
-    /// The log of a group of the host, by the group's number; an empty one if the node never had it.
+    /// Returns the log of an application group, which is empty if the node never hosted the group.
     pub fn log(&self, group: GroupId) -> MemLog {
         self.disks.of(group).log
     }
 
-    /// Starts the meta group on what its disk holds, without a cluster.
+    /// Starts the meta group from the data on its disk, without initializing a cluster.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::start_group`].
+    /// See [`RaftManager::start_group`].
     pub async fn open_meta(&self, manager: &RaftManager) -> Result<MetaGroup, StartGroupError> {
         manager.start_group(self.meta_group()).await
     }
 
-    /// Takes part in the cluster with what the disks hold.
+    /// Initializes this node's cluster membership from the data on its disks.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::initialize_cluster`].
+    /// See [`RaftManager::initialize_cluster`].
     pub async fn begin(
         &self,
         manager: &RaftManager,

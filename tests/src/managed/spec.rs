@@ -1,4 +1,4 @@
-//! What a managed cluster is made of.
+//! The configuration of a managed cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,20 +11,20 @@ use quicraft_transport::openraft_010::{NodeIds, RaftTiming};
 
 use crate::switch::Conditions;
 
-/// How a cluster is built. Fields are set before it is made.
+/// The configuration of a managed cluster. Set the fields before creating the cluster.
 #[derive(Debug, Clone)]
 pub struct ManagedSpec {
-    /// The ids of the nodes that are configured to found it.
+    /// The IDs of the bootstrap nodes.
     pub founders: Vec<u64>,
-    /// Those that found it without the answers of all the others.
+    /// The nodes that bootstrap without waiting for responses from all the others.
     pub forced: Vec<u64>,
-    /// The groups beside meta that it is founded with.
+    /// The initial groups, in addition to the meta group.
     pub groups: Vec<GroupName>,
-    /// Those that get the logs of these groups and do not vote in them.
+    /// The nodes that replicate the initial groups without voting.
     pub learners: Vec<u64>,
-    /// The random choices of the network and of the load.
+    /// The seed for the network and the load.
     pub seed: u64,
-    /// What every path does to datagrams.
+    /// The network conditions on every path.
     pub conditions: Conditions,
     /// Settings of every group.
     pub raft: Config,
@@ -32,18 +32,18 @@ pub struct ManagedSpec {
     pub transport: TransportConfig,
     /// Settings of every manager.
     pub manager: RaftManagerConfig,
-    /// Which versions of the protocol a node speaks, if not those of this release.
+    /// The protocol versions of each node that does not use this build's default.
     pub versions: BTreeMap<u64, Versions>,
-    /// The release of a node's host, if it says one.
+    /// The application release of each node that reports one.
     pub releases: BTreeMap<u64, u64>,
-    /// The ids that openraft has for the nodes of the host's groups.
+    /// The mapping to openraft's node IDs in application groups.
     pub ids: NodeIds<u64>,
 }
 
 impl ManagedSpec {
-    /// A cluster of these nodes with so many groups of the family `orders`, on a perfect network with
-    /// a round trip of 10 ms, with the settings of the hosts (heartbeat 200 ms, election 1,000 to
-    /// 2,000 ms).
+    /// Describes a cluster of these nodes with `groups` groups of the `orders` family, on a
+    /// lossless network with a 10 ms round trip. The timing is that of the example applications:
+    /// heartbeat 200 ms, election timeout 1,000 to 2,000 ms.
     pub fn new(founders: impl IntoIterator<Item = u64>, groups: u32) -> Self {
         let raft = crate::raft::config();
         Self {
@@ -63,20 +63,20 @@ impl ManagedSpec {
     }
 }
 
-/// The name of the meta group.
+/// Returns the name of the meta group.
 ///
 /// # Panics
 ///
-/// Never: it is a name.
+/// Never, because the name is valid.
 pub fn meta_name() -> GroupName {
     name("meta")
 }
 
-/// The name of a group of the family `orders`.
+/// Returns the name of a group in the `orders` family.
 ///
 /// # Panics
 ///
-/// Never: it is a name.
+/// Never, because the name is valid.
 pub fn orders(shard: u32) -> GroupName {
     name(&format!("orders/{shard}"))
 }

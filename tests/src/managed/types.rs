@@ -1,4 +1,4 @@
-//! What the meta group of a managed cluster replicates: the cluster itself, and notes of the host.
+//! The types that the meta group replicates: cluster changes and the application's notes.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::raft::SeededRuntime;
 
 openraft::declare_raft_types!(
-    /// The meta group of a host that keeps notes of its own beside the cluster.
+    /// Raft types for a meta group that stores application notes alongside the cluster state.
     pub MetaTypes:
         D = MetaEntry,
         R = MetaAnswer,
@@ -20,9 +20,9 @@ openraft::declare_raft_types!(
 /// A command of the meta group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetaEntry {
-    /// About the cluster.
+    /// A change to the cluster.
     Cluster(Box<MetaCommand>),
-    /// A note of the host.
+    /// An application note.
     Note(String),
 }
 
@@ -33,7 +33,7 @@ impl From<MetaCommand> for MetaEntry {
 }
 
 impl fmt::Display for MetaEntry {
-    /// Only the kind: a log line must not hold a payload.
+    /// Prints only the kind of entry, because logs must not contain payloads.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Cluster(_) => "a change of the cluster",
@@ -42,12 +42,12 @@ impl fmt::Display for MetaEntry {
     }
 }
 
-/// What applying a [`MetaEntry`] gave.
+/// The result of applying a [`MetaEntry`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetaAnswer {
-    /// To a change of the cluster.
+    /// The response to a cluster change.
     Cluster(MetaReply),
-    /// To a note, and to what openraft itself puts into the log.
+    /// The response to a note or to one of openraft's own entries.
     Noted,
 }
 

@@ -1,8 +1,7 @@
-//! A network without a network: nodes of one process call each other's Raft directly.
+//! An in-process network in which nodes call each other's Raft directly.
 //!
-//! What this room is for: the ceiling that a real network is compared with, and a network that
-//! cannot be at fault when the stores are tested. It must not know quinn or the transport.
-//! `stream_append` is pipelined; a delay, the same in each direction, may be set.
+//! It is the baseline that real networks are compared with, and it rules out the network when
+//! storage is tested. `stream_append` is pipelined, and a symmetric delay can be set.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -29,13 +28,13 @@ use super::machine::Machine;
 use super::snapshots::SnapshotStore;
 use super::types::TypeConfig;
 
-/// How many requests one stream may have under way: far more than openraft was ever seen to send
-/// (110, with 64 writers at 100 ms of round trip), so this network never limits.
+/// The maximum number of requests in flight on one stream. openraft sends far fewer, so this
+/// network is never the bottleneck.
 const PIPELINE: usize = 1_024;
 
 type Node<S> = Raft<TypeConfig, Machine<S>>;
 
-/// All nodes that can be called. Clones are the same network.
+/// The set of reachable nodes. Clones share the same network.
 #[derive(Debug)]
 pub struct ChannelNetwork<S: SnapshotStore> {
     shared: Arc<Mutex<Shared<S>>>,
@@ -62,7 +61,7 @@ impl<S: SnapshotStore> Default for ChannelNetwork<S> {
 }
 
 impl<S: SnapshotStore> ChannelNetwork<S> {
-    /// A network without nodes and without delay.
+    /// Creates a network with no nodes and no delay.
     pub fn new() -> Self {
         Self {
             shared: Arc::new(Mutex::new(Shared {
@@ -72,7 +71,7 @@ impl<S: SnapshotStore> ChannelNetwork<S> {
         }
     }
 
-    /// How long each message travels, in each direction. It holds for streams opened from now on.
+    /// Sets the one-way delay of each message. Streams that are already open keep their old delay.
     pub fn set_delay(&self, delay: Duration) {
         self.lock().delay = delay;
     }
@@ -82,12 +81,12 @@ impl<S: SnapshotStore> ChannelNetwork<S> {
         self.lock().nodes.insert(id, raft);
     }
 
-    /// Makes a node unreachable for new calls and streams; false if it was.
+    /// Makes a node unreachable for new calls and streams. Returns `false` if it was not attached.
     pub fn detach(&self, id: u64) -> bool {
         self.lock().nodes.remove(&id).is_some()
     }
 
-    /// The factory that a node needs.
+    /// Returns a network factory for a node.
     pub fn factory(&self) -> ChannelFactory<S> {
         ChannelFactory {
             network: self.clone(),
@@ -99,7 +98,7 @@ impl<S: SnapshotStore> ChannelNetwork<S> {
     }
 }
 
-/// Makes the clients of one node.
+/// The network factory of one node.
 #[derive(Debug, Clone)]
 pub struct ChannelFactory<S: SnapshotStore> {
     network: ChannelNetwork<S>,
@@ -116,7 +115,7 @@ impl<S: SnapshotStore> RaftNetworkFactory<TypeConfig> for ChannelFactory<S> {
     }
 }
 
-/// Calls one node.
+/// A client for one target node.
 #[derive(Debug)]
 pub struct ChannelClient<S: SnapshotStore> {
     target: u64,
@@ -124,7 +123,7 @@ pub struct ChannelClient<S: SnapshotStore> {
 }
 
 impl<S: SnapshotStore> ChannelClient<S> {
-    /// The node and the delay to it, if it is attached.
+    /// Returns the target node and the delay, if the node is attached.
     fn node(&self) -> Result<(Node<S>, Duration), Unreachable<TypeConfig>> {
         let shared = self.network.lock();
         match shared.nodes.get(&self.target) {
@@ -136,15 +135,15 @@ impl<S: SnapshotStore> ChannelClient<S> {
         }
     }
 
-    /// One call there and its answer back.
+    /// Performs one call, delaying both the request and the response.
     async fn call<T, E: std::error::Error + 'static>(
         &self,
         call: impl AsyncFnOnce(Node<S>) -> Result<T, E>,
     ) -> Result<T, Unreachable<TypeConfig>> {
         let (node, delay) = self.node()?;
-        travel(delay).await;
+        wait(delay).await;
         let answer = call(node).await;
-        travel(delay).await;
+        wait(delay).await;
         answer.map_err(|error| Unreachable::new(&error))
     }
 }
@@ -181,9 +180,10 @@ impl<S: SnapshotStore> RaftNetworkV2<TypeConfig> for ChannelClient<S> {
                 Ok(reachable) => reachable,
                 Err(unreachable) => return Ok(refused(input, unreachable.into()).boxed()),
             };
-            // openraft counts on its requests being let go, and takes them in a task: it ends with the answers.
-            let (requests, taken) = abortable(travelling(input, delay));
-            let answers = travelling(Box::pin(node.stream_append(requests)), delay);
+            // openraft reads the request stream in a task and relies on it being dropped, so abort
+            // the requests when the response stream is dropped.
+            let (requests, taken) = abortable(delayed(input, delay));
+            let answers = delayed(Box::pin(node.stream_append(requests)), delay);
             let taken = AbortOnDrop(taken);
             let answers = answers.map(move |answer| {
                 let _until_here = &taken;
@@ -235,9 +235,10 @@ impl<S: SnapshotStore> RaftNetworkV2<TypeConfig> for ChannelClient<S> {
     }
 }
 
-/// Takes one request and answers it with `error`. The request has to be taken: openraft's backoff
-/// waits inside its stream of requests, so a stream that fails without asking for one is opened
-/// again at once, for ever.
+/// Consumes one request and responds with `error`.
+///
+/// The request must be consumed because openraft's backoff waits inside its request stream. A
+/// stream that fails without polling for a request is reopened immediately, forever.
 fn refused<T: Send + 'static>(
     input: impl Stream<Item = T> + Send + Unpin + 'static,
     error: RPCError<TypeConfig>,
@@ -249,13 +250,13 @@ fn refused<T: Send + 'static>(
     })
 }
 
-async fn travel(delay: Duration) {
+async fn wait(delay: Duration) {
     if !delay.is_zero() {
         sleep(delay).await;
     }
 }
 
-/// Ends a stream when this is dropped.
+/// Aborts a stream on drop.
 struct AbortOnDrop(AbortHandle);
 
 impl Drop for AbortOnDrop {
@@ -264,9 +265,10 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// The same items, each `delay` later, however many are under way. Without a delay nothing is between; with one
-/// the input is polled by a task that ends with the stream.
-fn travelling<'s, T: Send + 'static>(
+/// Delays each item of `input` by `delay`, independently of the others.
+///
+/// With no delay, returns `input` unchanged. Otherwise a task polls it until the stream is dropped.
+fn delayed<'s, T: Send + 'static>(
     mut input: impl Stream<Item = T> + Send + Unpin + 'static,
     delay: Duration,
 ) -> BoxStream<'s, T> {
@@ -284,7 +286,7 @@ fn travelling<'s, T: Send + 'static>(
     });
     stream::unfold((receiver, task), async |(mut receiver, task)| {
         let (due, item) = receiver.recv().await?;
-        // A timer that is due now would still wait for the end of the millisecond.
+        // Sleeping on an expired deadline would still wait for the end of the current millisecond.
         if due > Instant::now() {
             sleep_until(due).await;
         }

@@ -1,6 +1,4 @@
-//! A Raft log in memory, on a disk that can be slow, can fail and can lose power.
-//!
-//! It must not know the network or the state machine.
+//! An in-memory Raft log whose simulated disk can be slow, fail or lose power.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -18,9 +16,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::types::TypeConfig;
 
-/// The log, the vote and the committed id of one group on one node.
+/// The log, vote and committed log ID of one group on one node.
 ///
-/// Clones are the same log, so a test keeps one and hands another to each start of the node.
+/// Clones share the same log, so a test can keep one and pass another to each start of the node.
 #[derive(Debug, Clone)]
 pub struct MemLog<C: RaftTypeConfig = TypeConfig> {
     disk: Arc<Mutex<Disk<C>>>,
@@ -40,15 +38,15 @@ struct Disk<C: RaftTypeConfig> {
     committed: Option<LogIdOf<C>>,
     purged: Option<LogIdOf<C>>,
     entries: BTreeMap<u64, EntryOf<C>>,
-    /// The first index that a power loss would take.
+    /// The first index that a power loss would discard.
     unflushed_from: u64,
     flush_delay: Duration,
     stall: Duration,
-    /// Whether nothing can be appended any more.
+    /// Whether appends fail.
     failed: bool,
-    /// When the last flush that was started ends: no write is done before one that came earlier.
+    /// When the most recent flush completes. Writes never complete out of order.
     flushed_at: Option<Instant>,
-    /// The flushes that have not ended, aborted with the last clone of the log.
+    /// The pending flushes, which are aborted when the last clone of the log is dropped.
     flushes: JoinSet<()>,
 }
 
@@ -70,32 +68,32 @@ impl<C: RaftTypeConfig> Default for Disk<C> {
 }
 
 impl<C: RaftTypeConfig> MemLog<C> {
-    /// An empty log on a disk that flushes at once.
+    /// Creates an empty log that flushes immediately.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How long it takes from now on until appended entries are on disk. Several flushes run at the
-    /// same time, as with a disk that is slow but not narrow.
+    /// Sets how long appended entries take to become durable. Flushes overlap, as on a disk with
+    /// high latency but ample bandwidth.
     ///
-    /// A vote waits for the flushes before it, because openraft takes it for a proof that they are
-    /// done, but is not itself delayed.
+    /// Saving a vote has no delay of its own. It waits for earlier flushes, because openraft treats
+    /// a saved vote as proof that they have completed.
     pub fn set_flush_delay(&self, delay: Duration) {
         self.disk().flush_delay = delay;
     }
 
-    /// How long from now on the Raft itself stands still after each append that is flushed at once,
-    /// and after each note of what is committed. What it shows meanwhile is older than what it knows.
+    /// Sets how long the Raft core stalls after each immediately flushed append and after saving
+    /// the committed log ID. During a stall, its metrics lag behind its actual state.
     pub fn set_stall(&self, stall: Duration) {
         self.disk().stall = stall;
     }
 
-    /// Lets the disk fail: the next append ends the Raft, and the process lives on.
+    /// Makes the disk fail. The next append stops the Raft, but the process keeps running.
     pub fn fail(&self) {
         self.disk().failed = true;
     }
 
-    /// Appends entries, and says whether they are flushed.
+    /// Appends entries and returns whether they were flushed immediately.
     fn take(&self, entries: impl IntoIterator<Item = EntryOf<C>>, callback: IOFlushed<C>) -> bool {
         let now = Instant::now();
         let mut disk = self.disk();
@@ -134,9 +132,10 @@ impl<C: RaftTypeConfig> MemLog<C> {
         }
     }
 
-    /// Loses the entries that were appended and not flushed, as a machine without power does.
-    /// Their flushes never end. So is a committed id beyond what is left: it was written after the
-    /// entries that it names. Stop the node first: a running one still believes in all of it.
+    /// Simulates a power loss by discarding all unflushed entries. Their flushes never complete.
+    ///
+    /// A committed log ID beyond the remaining entries is discarded too, because it was written
+    /// after them. Stop the node first, or it will assume that the entries still exist.
     pub fn lose_power(&self) {
         let mut disk = self.disk();
         disk.flushes.abort_all();
@@ -146,8 +145,7 @@ impl<C: RaftTypeConfig> MemLog<C> {
         disk.committed = disk.committed.take().filter(|id| id.index < unflushed_from);
     }
 
-    /// Another log that holds what this one holds now, flushed or not: what a process that dies at
-    /// this moment leaves behind, whatever of it goes on writing here.
+    /// Returns an independent copy, including unflushed entries, as a process crash would leave it.
     pub fn copy(&self) -> Self
     where
         C::Entry: Clone,
@@ -168,19 +166,19 @@ impl<C: RaftTypeConfig> MemLog<C> {
         }
     }
 
-    /// The index of the last entry, flushed or not.
+    /// Returns the index of the last entry, whether or not it has been flushed.
     pub fn last_index(&self) -> Option<u64> {
         let disk = self.disk();
         let last = disk.entries.keys().next_back().copied();
         last.or_else(|| disk.purged.as_ref().map(|id| id.index))
     }
 
-    /// How many entries the log holds: those neither purged nor truncated.
+    /// Returns the number of entries that have been neither purged nor truncated.
     pub fn len(&self) -> usize {
         self.disk().entries.len()
     }
 
-    /// True if the log holds no entry.
+    /// Returns whether the log has no entries.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -201,7 +199,7 @@ impl<C: RaftTypeConfig> Disk<C> {
         last
     }
 
-    /// All entries up to `index` are on disk. Truncated ones are not: they are not there.
+    /// Marks entries up to `index` as durable, except those that were truncated in the meantime.
     fn flushed_to(&mut self, index: u64) {
         let end = self.entries.keys().next_back().map_or(0, |last| last + 1);
         self.unflushed_from = self.unflushed_from.max((index + 1).min(end));

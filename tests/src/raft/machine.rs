@@ -1,7 +1,7 @@
-//! A state machine that records every command it applied.
+//! An in-memory state machine that records every command that it applies.
 //!
-//! It must not know the log or the network. It lives in memory; a test that restarts a node hands
-//! the same machine over, or a new one, which openraft then fills from the log and the snapshot.
+//! A test that restarts a node can reuse the state machine, or pass a new one, which openraft
+//! restores from the snapshot and the log.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,17 +21,17 @@ use super::types::{Command, Recorded, TypeConfig};
 /// A command that was applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The index of its log entry.
+    /// The index of the command's log entry.
     pub index: u64,
-    /// Its bytes.
+    /// The command's payload.
     pub command: Bytes,
 }
 
-/// The state machine of one group on one node. Clones are the same machine.
+/// The state machine of one group on one node. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct Machine<S> {
     state: Arc<Mutex<State>>,
-    /// The number of commands applied so far, to wait for.
+    /// Publishes the number of commands applied so far.
     count: Arc<watch::Sender<usize>>,
     snapshots: S,
 }
@@ -41,14 +41,14 @@ struct State {
     last: Option<LogIdOf<TypeConfig>>,
     membership: StoredMembershipOf<TypeConfig>,
     applied: Vec<Applied>,
-    /// The current snapshot, built here or received.
+    /// The current snapshot, either built locally or received.
     snapshot: Option<(SnapshotMetaOf<TypeConfig>, Bytes)>,
     snapshots_installed: u64,
     stall: Duration,
 }
 
 impl<S: SnapshotStore> Machine<S> {
-    /// A machine that has applied nothing and keeps its snapshots in `snapshots`.
+    /// Creates an empty state machine that stores its snapshots in `snapshots`.
     pub fn new(snapshots: S) -> Self {
         Self {
             state: Arc::default(),
@@ -57,8 +57,7 @@ impl<S: SnapshotStore> Machine<S> {
         }
     }
 
-    /// Another machine that holds what this one holds now: what a process that dies at this moment
-    /// leaves behind.
+    /// Returns an independent copy of the current state, as a process crash would leave it.
     pub fn copy(&self) -> Self {
         let state = self.state().clone();
         Self {
@@ -68,22 +67,22 @@ impl<S: SnapshotStore> Machine<S> {
         }
     }
 
-    /// How long it stands still from now on after each entry that it has applied.
+    /// Sets how long the state machine stalls after applying each entry.
     pub fn set_stall(&self, stall: Duration) {
         self.state().stall = stall;
     }
 
-    /// Every command applied so far, in order.
+    /// Returns every command applied so far, in order.
     pub fn applied(&self) -> Vec<Applied> {
         self.state().applied.clone()
     }
 
-    /// How many snapshots of others this machine has installed.
+    /// Returns the number of snapshots installed from other nodes.
     pub fn snapshots_installed(&self) -> u64 {
         self.state().snapshots_installed
     }
 
-    /// Waits until at least `count` commands are applied. Give it a deadline of the test's choice.
+    /// Waits until at least `count` commands have been applied. The caller should add a timeout.
     pub async fn wait_for(&self, count: usize) {
         let mut counts = self.count.subscribe();
         // The sender lives in `self`, so waiting cannot fail.
@@ -117,7 +116,7 @@ impl State {
     }
 }
 
-/// Index, length and bytes of each command, big-endian. Only tests read it, and only tests wrote it.
+/// Encodes the index, length and payload of each command, big-endian. Only tests use this format.
 fn encode(applied: &[Applied]) -> Bytes {
     let mut bytes = BytesMut::new();
     for Applied { index, command } in applied {
@@ -129,7 +128,7 @@ fn encode(applied: &[Applied]) -> Bytes {
 }
 
 fn decode(mut bytes: Bytes) -> io::Result<Vec<Applied>> {
-    let cut_short = || io::Error::new(io::ErrorKind::UnexpectedEof, "a snapshot was cut short");
+    let cut_short = || io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot is truncated");
     let mut applied = Vec::new();
     while bytes.has_remaining() {
         let index = bytes.try_get_u64().map_err(|_| cut_short())?;
@@ -217,7 +216,7 @@ impl<S: SnapshotStore> RaftStateMachine<TypeConfig> for Machine<S> {
     }
 }
 
-/// Builds a snapshot of what the machine has applied when it is asked.
+/// Builds a snapshot of the state machine's current state.
 #[derive(Debug)]
 pub struct MachineSnapshotBuilder<S> {
     machine: Machine<S>,

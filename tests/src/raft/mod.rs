@@ -1,16 +1,15 @@
-//! Whole openraft nodes for tests.
+//! Complete openraft nodes for tests.
 //!
-//! What this room is for: Raft nodes whose disk is memory with knobs, so that a test of a network
-//! has only the network to doubt. It must not know quinn, the switch or the transport: a network is
-//! whatever `RaftNetworkFactory` a test hands to [`RaftNode::build`].
+//! Storage is in memory and has adjustable faults, so a failure in a network test points to the
+//! network. A node uses whichever `RaftNetworkFactory` the test passes to [`RaftNode::build`].
 //!
-//! - [`TypeConfig`]: what the groups of the tests replicate: opaque bytes;
-//! - [`SeededRuntime`]: tokio with random numbers that a seed may determine;
-//! - [`MemLog`]: the log and the vote, with a flush that can be delayed, and a power loss;
-//! - [`Machine`]: a state machine that records what it applied, with snapshots in memory
-//!   ([`InMemory`]) or in files ([`InFiles`]);
-//! - [`ChannelNetwork`]: nodes call each other in process: the ceiling of what a network can reach;
-//! - [`RaftNode`]: all of it together, as one node of one group.
+//! - [`TypeConfig`]: the Raft types of the test groups, which replicate opaque bytes.
+//! - [`SeededRuntime`]: tokio with optionally seeded random numbers.
+//! - [`MemLog`]: the log and the vote, with delayed flushes and simulated power loss.
+//! - [`Machine`]: a state machine that records what it applies, with snapshots in memory
+//!   ([`InMemory`]) or in files ([`InFiles`]).
+//! - [`ChannelNetwork`]: in-process calls, which give an upper bound for any network's performance.
+//! - [`RaftNode`]: all of the above, combined into one node of one group.
 
 mod channel;
 mod log;

@@ -1,4 +1,4 @@
-//! One node of one group, on whatever network a test gives it.
+//! One node of one Raft group, on a network that the test provides.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use super::machine::Machine;
 use super::snapshots::SnapshotStore;
 use super::types::{Command, TypeConfig};
 
-/// The settings of the hosts: heartbeat 200 ms, election 1,000 to 2,000 ms, pre-vote on. Snapshots
-/// are taken only when a test asks for one.
+/// Returns the example applications' settings: heartbeat 200 ms, election timeout 1,000 to 2,000
+/// ms, pre-vote enabled. Snapshots are only built when a test triggers one.
 ///
 /// # Panics
 ///
-/// Never: the values are valid together.
+/// Never, because the values are valid.
 pub fn config() -> Config {
     Config {
         cluster_name: "quicraft-tests".to_owned(),
@@ -36,18 +36,18 @@ pub fn config() -> Config {
     .expect("the values are valid together")
 }
 
-/// One node of one group: the Raft, its log and its state machine. Clones are the same node.
+/// One node of one group: the Raft, its log and its state machine. Clones share the same node.
 ///
-/// Dropping it does not stop the Raft: call [`RaftNode::stop`].
+/// Dropping it does not stop the Raft. Call [`RaftNode::stop`] for that.
 #[derive(Clone)]
 pub struct RaftNode<S: SnapshotStore> {
-    /// The id of the node.
+    /// The node ID.
     pub id: u64,
     /// The running Raft.
     pub raft: Raft<TypeConfig, Machine<S>>,
-    /// Its log, to turn its knobs, and to start the node again on.
+    /// The node's log, for injecting faults and for restarting the node.
     pub log: MemLog,
-    /// Its state machine, to see what it has applied.
+    /// The node's state machine, for inspecting the applied commands.
     pub machine: Machine<S>,
 }
 
@@ -60,12 +60,12 @@ impl<S: SnapshotStore> std::fmt::Debug for RaftNode<S> {
 }
 
 impl<S: SnapshotStore> RaftNode<S> {
-    /// Builds a node on a log and a machine, new ones or those of an earlier run. It does not
-    /// campaign before [`Raft::run`], so that a network can make it reachable first.
+    /// Builds a node from a new or existing log and state machine. The node does not campaign until
+    /// [`Raft::run`] is called, so the network can make it reachable first.
     ///
     /// # Errors
     ///
-    /// If openraft refuses to start on this log and machine.
+    /// If openraft cannot start from this log and state machine.
     pub async fn build<N>(
         id: u64,
         config: Config,
@@ -89,11 +89,11 @@ impl<S: SnapshotStore> RaftNode<S> {
         })
     }
 
-    /// Proposes a command on this node, which has to be the leader, and waits until it is applied.
+    /// Proposes a command on this node, which must be the leader, and waits until it is applied.
     ///
     /// # Errors
     ///
-    /// As [`Raft::client_write`]: not the leader, or the Raft has stopped.
+    /// If the node is not the leader or the Raft has stopped. See [`Raft::client_write`].
     pub async fn write(
         &self,
         bytes: impl Into<bytes::Bytes>,
@@ -102,11 +102,11 @@ impl<S: SnapshotStore> RaftNode<S> {
         self.raft.client_write(Command::new(bytes)).await
     }
 
-    /// Waits until this node knows a leader, and returns its id.
+    /// Waits until this node knows a leader, and returns the leader's ID.
     ///
     /// # Panics
     ///
-    /// If there is none within `limit`: a test that expects a leader has then failed.
+    /// If no leader is known within `limit`.
     pub async fn leader(&self, limit: Duration) -> u64 {
         let metrics = self
             .raft
@@ -122,8 +122,8 @@ impl<S: SnapshotStore> RaftNode<S> {
         }
     }
 
-    /// Waits until this node leads and may write: before a majority has acknowledged it, openraft
-    /// refuses writes with `LeaseExpired`.
+    /// Waits until this node is the leader and can accept writes. Until a majority has acknowledged
+    /// a leader, openraft rejects writes with `LeaseExpired`.
     ///
     /// # Panics
     ///
@@ -148,10 +148,10 @@ impl<S: SnapshotStore> RaftNode<S> {
     ///
     /// # Panics
     ///
-    /// If a task of the Raft panicked: that is what a test wants to see.
+    /// If one of the Raft's tasks panicked, so that the test fails.
     pub async fn stop(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            panic!("node {} did not stop in order: {error}", self.id);
+            panic!("node {} did not shut down cleanly: {error}", self.id);
         }
     }
 }

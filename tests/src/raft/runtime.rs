@@ -1,7 +1,7 @@
-//! The runtime that the groups of the tests run on: tokio, with random numbers that a seed may determine.
+//! The async runtime of the test groups: tokio, with optionally seeded random numbers.
 //!
-//! openraft draws its election timeouts from its runtime. A simulation that runs on one thread seeds
-//! that thread; everywhere else the numbers are tokio's own. It must not know what is simulated.
+//! openraft gets its random election timeouts from the runtime. A single-threaded simulation seeds
+//! its thread to make them reproducible. Other threads use ordinary random numbers.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -17,23 +17,22 @@ thread_local! {
     static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
 }
 
-/// tokio, with random numbers from the seed of the thread, if it has one.
+/// The tokio runtime, with random numbers derived from the current thread's seed if it has one.
 #[derive(Debug)]
 pub struct SeededRuntime(Tokio);
 
 impl SeededRuntime {
-    /// From now on the random numbers of this thread follow from `seed`, until
-    /// [`SeededRuntime::forget`].
+    /// Derives this thread's random numbers from `seed` until [`SeededRuntime::forget`] is called.
     pub fn seed(seed: u64) {
         SEEDED.set(Some(SmallRng::seed_from_u64(seed)));
     }
 
-    /// From now on the random numbers of this thread follow from nothing.
+    /// Clears this thread's seed.
     pub fn forget() {
         SEEDED.set(None);
     }
 
-    fn draw() -> u64 {
+    fn next_random() -> u64 {
         let seeded = SEEDED.with_borrow_mut(|rng| rng.as_mut().map(|rng| rng.random()));
         seeded.unwrap_or_else(rand::random)
     }
@@ -88,7 +87,7 @@ impl AsyncRuntime for SeededRuntime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        SmallRng::seed_from_u64(Self::draw())
+        SmallRng::seed_from_u64(Self::next_random())
     }
 
     fn new(threads: usize) -> Self {
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_determines_the_numbers_of_its_thread_alone() {
+    fn seed_applies_only_to_its_own_thread() {
         SeededRuntime::seed(7);
         let first = three();
         SeededRuntime::seed(7);

@@ -1,6 +1,6 @@
-//! Where the snapshots of a [`Machine`](super::Machine) are kept: in memory or in files.
+//! Snapshot storage for a [`Machine`](super::Machine), in memory or in files.
 //!
-//! These are the two kinds of `SnapshotData` that a network has to carry.
+//! These are the two kinds of `SnapshotData` that a network must support.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -13,23 +13,23 @@ use tempfile::TempDir;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
-/// A place for snapshots, and what openraft gets to see of one.
+/// Converts between a snapshot's bytes and the handle that openraft uses for it.
 pub trait SnapshotStore: Debug + Clone + Send + Sync + 'static {
-    /// What openraft and the network pass around.
+    /// The snapshot handle that openraft and the network pass around.
     type Data: Send + 'static;
 
-    /// A handle that reads `bytes` from their beginning.
+    /// Returns a handle that reads `bytes` from the start.
     ///
     /// # Errors
     ///
-    /// What the file system says.
+    /// If a file system operation fails.
     fn open(&self, bytes: &Bytes) -> impl Future<Output = io::Result<Self::Data>> + Send;
 
-    /// All bytes of a snapshot that was received, wherever its handle stands.
+    /// Reads all of a received snapshot, regardless of the handle's current position.
     ///
     /// # Errors
     ///
-    /// What the file system says.
+    /// If a file system operation fails.
     fn read(&self, data: Self::Data) -> impl Future<Output = io::Result<Bytes>> + Send;
 }
 
@@ -49,25 +49,25 @@ impl SnapshotStore for InMemory {
     }
 }
 
-/// Snapshots as `tokio::fs::File`, in a temporary folder that goes with the last clone.
+/// Snapshots as `tokio::fs::File`, in a temporary directory that is deleted with the last clone.
 #[derive(Debug, Clone)]
 pub struct InFiles {
     folder: Arc<TempDir>,
 }
 
 impl InFiles {
-    /// A new temporary folder.
+    /// Creates a store in a new temporary directory.
     ///
     /// # Errors
     ///
-    /// What the file system says.
+    /// If the directory cannot be created.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
             folder: Arc::new(TempDir::with_prefix("quicraft-snapshots-")?),
         })
     }
 
-    /// Where the snapshots are, for networks that receive into the same folder.
+    /// Returns the snapshot directory, so that a network can receive snapshots into it.
     pub fn folder(&self) -> PathBuf {
         self.folder.path().to_owned()
     }
@@ -76,7 +76,7 @@ impl InFiles {
 impl SnapshotStore for InFiles {
     type Data = File;
 
-    /// Each handle has a file of its own, so no reader moves the position of another.
+    /// Gives each handle its own file, so that readers do not share a position.
     async fn open(&self, bytes: &Bytes) -> io::Result<Self::Data> {
         let folder = Arc::clone(&self.folder);
         let bytes = bytes.clone();

@@ -1,4 +1,4 @@
-//! What the Raft groups of the tests replicate.
+//! The types that the test Raft groups replicate.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::runtime::SeededRuntime;
 
 openraft::declare_raft_types!(
-    /// Groups that replicate opaque bytes between nodes with a `u64` id.
+    /// Raft types for groups that replicate opaque bytes between nodes with `u64` IDs.
     pub TypeConfig:
         D = Command,
         R = Recorded,
@@ -17,25 +17,25 @@ openraft::declare_raft_types!(
         AsyncRuntime = SeededRuntime,
 );
 
-/// Opaque bytes to replicate. They are shared, not copied, wherever they pass.
+/// Opaque bytes to replicate. Cloning shares the bytes instead of copying them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command(pub Bytes);
 
 impl Command {
-    /// A command of these bytes.
+    /// Creates a command from `bytes`.
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         Self(bytes.into())
     }
 }
 
 impl fmt::Display for Command {
-    /// Only the length: a log line must not hold a payload.
+    /// Prints only the length, because logs must not contain payloads.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
-/// The answer to a command: where it was recorded.
+/// The response to a command: its position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recorded {
     /// The index of the log entry.

@@ -1,4 +1,4 @@
-//! Groups of openraft 0.9 on all nodes of a simulated cluster.
+//! openraft 0.9 groups that run on every node of a simulated cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use tokio::time::{sleep, timeout};
 use super::{Config09, Log09, Machine09, storage09};
 use crate::sim::{LIMIT, MS, SimCluster, SimNode};
 
-/// The settings of the hosts: heartbeat 200 ms, election 1,000 to 2,000 ms. Snapshots are taken only
-/// when a test asks for one.
+/// Returns the example applications' settings: heartbeat 200 ms, election timeout 1,000 to 2,000
+/// ms. Snapshots are only built when a test triggers one.
 ///
 /// # Panics
 ///
-/// Never: the values are valid together.
+/// Never, because the values are valid.
 pub fn config09() -> Config {
     let config = Config {
         heartbeat_interval: 200,
@@ -34,27 +34,27 @@ pub fn config09() -> Config {
     }
 }
 
-/// One group on one node. Dropping it takes it from its peers; [`Node09::stop`] ends its Raft.
+/// One group on one node. Dropping it makes it unreachable, and [`Node09::stop`] stops its Raft.
 pub struct Node09 {
-    /// The node.
+    /// The node ID.
     pub id: u64,
     /// The running Raft.
     pub raft: Raft<Config09>,
-    /// Its log, to turn its knob, and to start the node again on.
+    /// The node's log, for delaying flushes and for restarting the node.
     pub log: Log09,
-    /// Its state machine, to see what it has applied.
+    /// The node's state machine, for inspecting the applied commands.
     pub machine: Machine09,
-    /// Peers reach the Raft as long as this lives.
+    /// Keeps the Raft reachable by peers until dropped.
     pub serving: Registration,
     ids: NodeIds<u64>,
 }
 
 impl Node09 {
-    /// Starts a group on a node, on a log and a machine that are new or those of an earlier run.
+    /// Starts a group on a node, from a new or existing log and state machine.
     ///
     /// # Panics
     ///
-    /// If it does not start.
+    /// If the group fails to start.
     pub async fn start(on: &SimNode, group: u64, config: Config, disk: (Log09, Machine09)) -> Self {
         Self::start_with_ids(on, group, config, disk, NodeIds::same()).await
     }
@@ -86,21 +86,21 @@ impl Node09 {
         }
     }
 
-    /// The leader, as this node knows it.
+    /// Returns the leader as known to this node.
     pub fn leader(&self) -> Option<u64> {
         let leader = self.raft.metrics().borrow().current_leader?;
         Some(self.ids.number(&leader))
     }
 
-    /// Ends its Raft, and returns what is on its disk.
+    /// Stops the Raft and returns its log and state machine.
     ///
     /// # Panics
     ///
-    /// If a task of the Raft panicked.
+    /// If one of the Raft's tasks panicked.
     pub async fn stop(self) -> (Log09, Machine09) {
         drop(self.serving);
         if let Err(error) = self.raft.shutdown().await {
-            panic!("node {} did not stop in order: {error}", self.id);
+            panic!("node {} did not shut down cleanly: {error}", self.id);
         }
         (self.log, self.machine)
     }
@@ -108,25 +108,25 @@ impl Node09 {
 
 /// One group on all nodes of a cluster.
 pub struct Groups09 {
-    /// The group on each node, by the node's id.
+    /// The group on each node, by node ID.
     pub nodes: BTreeMap<u64, Node09>,
 }
 
 impl Groups09 {
-    /// Starts a group on each node, founds it, and waits until it has a leader that all know.
+    /// Starts a group on every node, bootstraps it, and waits until all nodes agree on a leader.
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`LIMIT`]. So do all waits here.
+    /// If that takes longer than [`LIMIT`]. All waits of this type have the same limit.
     pub async fn start(cluster: &SimCluster, group: u64, config: Config) -> Self {
         Self::start_with_ids(cluster, group, config, NodeIds::same()).await
     }
 
-    /// The same, with other ids in openraft than in the certificates.
+    /// Starts a group whose openraft node IDs differ from the IDs in the certificates.
     ///
     /// # Panics
     ///
-    /// As [`Groups09::start`].
+    /// See [`Groups09::start`].
     pub async fn start_with_ids(
         cluster: &SimCluster,
         group: u64,
@@ -144,25 +144,26 @@ impl Groups09 {
         let members: BTreeMap<u64, EmptyNode> = members.map(|id| (id, EmptyNode {})).collect();
         let groups = Self { nodes };
         if let Err(error) = groups.node(1).raft.initialize(members).await {
-            panic!("group {group} cannot be founded: {error}");
+            panic!("cannot bootstrap group {group}: {error}");
         }
         groups.leader().await;
         groups
     }
 
-    /// The group on one node.
+    /// Returns the group on node `id`.
     ///
     /// # Panics
     ///
-    /// If it does not run there.
+    /// If the group is not running on that node.
     pub fn node(&self, id: u64) -> &Node09 {
         match self.nodes.get(&id) {
             Some(node) => node,
-            None => panic!("the group does not run on node {id}"),
+            None => panic!("the group is not running on node {id}"),
         }
     }
 
-    /// Waits until all nodes on which it runs know one of them as the leader, and returns it.
+    /// Waits until all nodes that run the group agree that one of them is the leader, and returns
+    /// it.
     pub async fn leader(&self) -> &Node09 {
         let agreed = async {
             loop {
@@ -187,7 +188,8 @@ impl Groups09 {
         }
     }
 
-    /// Waits until all nodes have applied so many commands, and returns them. They are the same.
+    /// Waits until every node has applied `count` commands, checks that they match, and returns
+    /// them.
     pub async fn applied(&self, count: usize) -> Vec<Bytes> {
         for node in self.nodes.values() {
             within(LIMIT, "all commands", node.machine.wait_for(count)).await;
@@ -201,10 +203,10 @@ impl Groups09 {
     }
 }
 
-/// Waits for something that must come.
+/// Awaits `future`, and panics if it takes longer than `limit`.
 async fn within<T>(limit: Duration, what: &str, future: impl Future<Output = T>) -> T {
     match timeout(limit, future).await {
         Ok(value) => value,
-        Err(_) => panic!("{what} did not come within {limit:?}"),
+        Err(_) => panic!("timed out after {limit:?} waiting for {what}"),
     }
 }

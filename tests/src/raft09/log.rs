@@ -1,4 +1,4 @@
-//! A Raft log of openraft 0.9 in memory, on a disk that can be slow.
+//! An in-memory Raft log for openraft 0.9, with an adjustable flush delay.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -11,8 +11,8 @@ use tokio::time::sleep;
 
 use super::Config09;
 
-/// The log and the vote of one group on one node. Clones are the same log, so a test hands one to each
-/// start of the node.
+/// The log and vote of one group on one node. Clones share the same log, so a test can pass one to
+/// each start of the node.
 #[derive(Debug, Clone, Default)]
 pub struct Log09(Arc<Mutex<Disk>>);
 
@@ -25,7 +25,7 @@ struct Disk {
 }
 
 impl Log09 {
-    /// How long it takes from now on until appended entries are on disk.
+    /// Sets how long appended entries take to become durable.
     pub fn set_flush_delay(&self, delay: Duration) {
         self.disk().flush_delay = delay;
     }

@@ -1,4 +1,4 @@
-//! A state machine of openraft 0.9 that records every command it applied, with snapshots in memory.
+//! An openraft 0.9 state machine that records every applied command and keeps snapshots in memory.
 
 use std::io::Cursor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,11 +12,11 @@ use tokio::sync::watch;
 
 use super::Config09;
 
-/// The state machine of one group on one node. Clones are the same machine.
+/// The state machine of one group on one node. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct Machine09 {
     state: Arc<Mutex<State>>,
-    /// The number of commands applied so far, to wait for.
+    /// Publishes the number of commands applied so far.
     count: Arc<watch::Sender<usize>>,
 }
 
@@ -39,17 +39,17 @@ impl Default for Machine09 {
 }
 
 impl Machine09 {
-    /// Every command applied so far, in order.
+    /// Returns every command applied so far, in order.
     pub fn applied(&self) -> Vec<Bytes> {
         self.state().applied.clone()
     }
 
-    /// How many snapshots of others this machine has installed.
+    /// Returns the number of snapshots installed from other nodes.
     pub fn snapshots_installed(&self) -> u64 {
         self.state().installed
     }
 
-    /// Waits until at least `count` commands are applied. Give it a deadline of the test's choice.
+    /// Waits until at least `count` commands have been applied. The caller should add a timeout.
     pub async fn wait_for(&self, count: usize) {
         let mut counts = self.count.subscribe();
         // The sender lives in `self`, so waiting cannot fail.
@@ -61,7 +61,7 @@ impl Machine09 {
     }
 }
 
-/// Length and bytes of each command. Only tests read it, and only tests wrote it.
+/// Encodes the length and payload of each command. Only tests use this format.
 fn encode(applied: &[Bytes]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for command in applied {

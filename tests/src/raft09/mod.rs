@@ -1,23 +1,22 @@
-//! Groups of openraft 0.9 on the simulated cluster: the same nodes, links and faults, with other
-//! Rafts on them.
+//! openraft 0.9 groups on the simulated cluster, with the same nodes, links and faults as for 0.10.
 //!
-//! What this room is for: what `raft` and the groups of `sim` are for 0.10. A cluster without groups of
-//! its own ([`SimSpec::new`](crate::sim::SimSpec::new) with 0 of them) hosts these. The traits of the
-//! two lines have too little in common for one log and one machine; the clusters, the switch, the
-//! faults and the state that is compared are the same.
+//! These groups run on a cluster that has none of its own
+//! ([`SimSpec::new`](crate::sim::SimSpec::new) with 0 groups). The storage traits of the two
+//! openraft versions differ too much to share a log and a state machine.
 //!
-//! - [`Log09`], [`Machine09`]: a disk in memory that can be slow, and a state machine that records;
-//! - [`Groups09`]: a group on each node, their leader, and what they have applied.
+//! - [`Log09`], [`Machine09`]: an in-memory log that can be slow, and a state machine that records
+//!   commands.
+//! - [`Groups09`]: a group on every node, with access to its leader and its applied commands.
 
 #![expect(
     clippy::result_large_err,
-    reason = "the traits of openraft 0.9 want its error, which is large"
+    reason = "openraft 0.9's traits require its large error type"
 )]
 
 mod groups;
 mod log;
 mod machine;
-/// That of the example: it only hands on to a log and a machine.
+/// The example's storage adapter, which only forwards to a log and a state machine.
 #[path = "../../../examples/src/kv09/storage.rs"]
 mod storage;
 
@@ -34,11 +33,11 @@ use self::storage::GroupStorage;
 use Config09 as TypeConfig;
 
 openraft09::declare_raft_types!(
-    /// Groups that replicate opaque bytes between nodes with a `u64` id.
+    /// Raft types for groups that replicate opaque bytes between nodes with `u64` IDs.
     pub Config09: D = Bytes, R = u64, Node = openraft09::EmptyNode, SnapshotData = std::io::Cursor<Vec<u8>>
 );
 
-/// A log and a machine as openraft wants them.
+/// Wraps a log and a state machine in openraft's storage traits.
 pub fn storage09(
     log: Log09,
     machine: Machine09,

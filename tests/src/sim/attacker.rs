@@ -1,4 +1,4 @@
-//! A host that begins handshakes and never finishes one.
+//! A simulated host that starts handshakes and never completes them.
 
 use std::future::poll_fn;
 use std::io::IoSliceMut;
@@ -16,8 +16,8 @@ use super::spec::MS;
 use crate::half_open::HalfOpen;
 use crate::switch::{Counters, Switch};
 
-/// One host at one port or many, whose clients go silent after their first packet, or after the
-/// Retry that it had.
+/// A host on one or more ports whose clients go silent after their first packet, or after
+/// responding to a Retry.
 pub struct Attacker {
     switch: Switch,
     sockets: Vec<(SocketAddr, Arc<dyn AsyncUdpSocket>)>,
@@ -36,12 +36,12 @@ impl std::fmt::Debug for Attacker {
 }
 
 impl Attacker {
-    /// An attacker of `target` at these addresses, which are of one host. Its clients answer a Retry
-    /// if `validated`. The credentials are never looked at.
+    /// Creates an attacker of `target` at `addresses`, which must share one IP address. Its clients
+    /// respond to a Retry if `validated` is set. The credentials are never checked.
     ///
     /// # Panics
     ///
-    /// If an address is taken.
+    /// If an address is in use.
     pub fn new(
         switch: &Switch,
         addresses: &[SocketAddr],
@@ -62,7 +62,7 @@ impl Attacker {
         }
     }
 
-    /// Begins so many handshakes at once, from one port after the other.
+    /// Starts `count` handshakes immediately, using the ports in turn.
     pub fn begin(&mut self, count: usize) {
         for _ in 0..count {
             let packet = if self.validated {
@@ -75,11 +75,11 @@ impl Attacker {
         }
     }
 
-    /// Reads what has come, if anything of it may be answered, and answers the Retries in it.
+    /// Reads pending datagrams and responds to each Retry. Does nothing unless `validated` is set.
     ///
     /// # Panics
     ///
-    /// If a socket fails, which those of the switch never do.
+    /// If a socket fails, which the switch's sockets never do.
     pub async fn listen(&mut self) {
         if !self.validated {
             return;
@@ -93,7 +93,7 @@ impl Attacker {
         }
     }
 
-    /// Begins handshakes, evenly spread over a time, and listens meanwhile.
+    /// Starts `count` handshakes spread evenly across `over`, and handles Retry packets meanwhile.
     pub async fn flood(&mut self, count: u32, over: Duration) {
         let start = Instant::now();
         let mut begun = 0;
@@ -109,7 +109,7 @@ impl Attacker {
         }
     }
 
-    /// Listens for a time.
+    /// Handles Retry packets for the duration `time`.
     pub async fn wait(&mut self, time: Duration) {
         let end = Instant::now() + time;
         while Instant::now() < end {
@@ -118,7 +118,7 @@ impl Attacker {
         }
     }
 
-    /// What the target has sent to this host, and what this host has sent to it.
+    /// Returns the traffic from the target to this host, then from this host to the target.
     pub fn counters(&self) -> (Counters, Counters) {
         let (here, there) = (self.sockets[0].0.ip(), self.target.ip());
         let between = |from, to| self.switch.counters(from, to);
@@ -134,7 +134,7 @@ impl Attacker {
             src_ip: None,
         };
         if let Err(error) = self.sockets[number].1.try_send(&transmit) {
-            panic!("not sent: {error}");
+            panic!("send failed: {error}");
         }
     }
 
@@ -152,7 +152,7 @@ impl Attacker {
                 buffer.truncate(meta[0].len);
                 Some(buffer)
             }
-            Poll::Ready(Err(error)) => panic!("not read: {error}"),
+            Poll::Ready(Err(error)) => panic!("receive failed: {error}"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Calls between all nodes of a cluster, the whole time, and what became of each.
+//! Continuous calls between all nodes of a cluster, with the outcome of each.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,31 +18,33 @@ use super::cluster::SimCluster;
 use super::sink::{ECHO, Sink};
 use super::spec::MS;
 
-/// One call, and what became of it.
+/// One call and its outcome.
 #[derive(Debug, Clone)]
 pub struct Called {
-    /// Who called.
+    /// The calling node.
     pub from: u64,
-    /// Whom.
+    /// The called node.
     pub to: u64,
-    /// On which lane.
+    /// The lane that carried the call.
     pub lane: CallLane,
-    /// The body, which no other call has.
+    /// The request body, which is unique to this call.
     pub body: Bytes,
-    /// When.
+    /// When the call started.
     pub at: Instant,
     /// How long the caller waited.
     pub took: Duration,
-    /// The answer, or why there is none.
+    /// The response or the error.
     pub answer: Result<Bytes, CallError>,
 }
 
-/// The nodes that can call at present.
+/// The nodes that can currently make calls.
 type Running = Arc<Mutex<BTreeMap<u64, TransportHandle>>>;
 
-/// Callers at every node, for every other: one call each period, on Control and Call in turn, none
-/// waiting for the one before. They hold nothing of a node but while a call is in flight, so that a
-/// crash takes all of it.
+/// A caller for every ordered pair of nodes.
+///
+/// Each makes one call per period, alternating between Control and Call, without waiting for the
+/// previous call. A caller only holds a node's handle while a call is in flight, so it does not
+/// keep a crashed node alive.
 #[derive(Debug)]
 pub struct Callers {
     running: Running,
@@ -52,7 +54,8 @@ pub struct Callers {
 }
 
 impl Callers {
-    /// Starts to call between the nodes of a cluster whose nodes serve sinks; each call has `limit`.
+    /// Starts calling between the nodes of `cluster`, which must serve sinks. Each call times out
+    /// after `limit`.
     pub fn start(cluster: &SimCluster, period: Duration, limit: Duration) -> Self {
         let running = Running::default();
         let (stop, stopped) = watch::channel(false);
@@ -80,7 +83,7 @@ impl Callers {
         callers
     }
 
-    /// Calls from the nodes that run now.
+    /// Updates the set of calling nodes to those that are running now.
     pub fn follow(&self, cluster: &SimCluster) {
         let mut running = lock(&self.running);
         running.clear();
@@ -89,12 +92,12 @@ impl Callers {
         }
     }
 
-    /// Calls no more from a node that is about to end.
+    /// Stops calling from a node that is about to stop.
     pub fn leave(&self, node: u64) {
         lock(&self.running).remove(&node);
     }
 
-    /// Ends all callers, waits for their last calls, and returns all that was called.
+    /// Stops all callers, waits for their last calls, and returns every call made.
     ///
     /// # Panics
     ///
@@ -105,7 +108,7 @@ impl Callers {
         for ended in join_all(self.tasks).await {
             match ended {
                 Ok(called) => all.extend(called),
-                Err(error) => panic!("a caller: {error}"),
+                Err(error) => panic!("a caller panicked: {error}"),
             }
         }
         all.sort_by_key(|called| called.at);
@@ -171,7 +174,7 @@ impl Caller {
     }
 }
 
-/// All that was called.
+/// Every call that was made.
 #[derive(Debug, Clone)]
 pub struct Calls {
     all: Vec<Called>,
@@ -179,27 +182,27 @@ pub struct Calls {
 }
 
 impl Calls {
-    /// All calls, in the order in which they began.
+    /// Returns all calls in the order in which they started.
     pub fn all(&self) -> &[Called] {
         &self.all
     }
 
-    /// Those that were not answered.
+    /// Returns the calls that failed.
     pub fn failed(&self) -> Vec<&Called> {
         let failed = self.all.iter().filter(|called| called.answer.is_err());
         failed.collect()
     }
 
-    /// The first call that broke a promise, in words: each is answered by its peer exactly once or
-    /// fails with an error, never runs twice, and never waits past its deadline.
+    /// Describes the first call that violated a guarantee, if any. A call must either get its
+    /// peer's response or fail, must not run twice, and must not outlast its deadline.
     pub fn broken(&self, sink: impl Fn(u64) -> Sink) -> Option<String> {
         self.all.iter().find_map(|called| {
             let given = sink(called.to).given(&called.body);
             let wrong = match &called.answer {
                 _ if given > 1 => format!("ran {given} times"),
                 Ok(answer) if *answer != called.body => format!("got {answer:?}"),
-                Ok(_) if given == 0 => "was answered by nobody".to_owned(),
-                // A timer of tokio fires up to a millisecond late.
+                Ok(_) if given == 0 => "got a response without running".to_owned(),
+                // A tokio timer can fire up to a millisecond late.
                 _ if called.took > self.limit + MS => format!("took {:?}", called.took),
                 _ => return None,
             };

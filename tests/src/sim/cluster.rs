@@ -1,4 +1,4 @@
-//! The nodes of a simulated cluster: how they start, and what they agree on.
+//! A simulated cluster: starts its nodes and waits for links and leaders.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,11 +29,11 @@ use crate::switch::Switch;
 /// A cluster on a switch.
 #[derive(Debug)]
 pub struct SimCluster {
-    /// The network.
+    /// The simulated network.
     pub switch: Switch,
-    /// Issues certificates of the cluster.
+    /// The CA that issues the cluster's certificates.
     pub authority: Authority,
-    /// What names resolve to.
+    /// The cluster's name resolver.
     pub names: Names,
     spec: SimSpec,
     homes: BTreeMap<u64, Home>,
@@ -41,12 +41,12 @@ pub struct SimCluster {
 }
 
 impl SimCluster {
-    /// Starts all nodes, waits until each pair has a link, founds all groups and waits until each
-    /// has a leader that may write and that all nodes know.
+    /// Starts all nodes, waits for a link between each pair, and bootstraps all groups. Returns
+    /// once every group has a leader that all nodes know and that accepts writes.
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`LIMIT`]. So do all waits here.
+    /// If that takes longer than [`LIMIT`]. All waits of this type have the same limit.
     pub async fn start(spec: SimSpec) -> Self {
         let cluster = Self::start_unlinked(spec).await;
         cluster.linked().await;
@@ -58,14 +58,14 @@ impl SimCluster {
         for group in cluster.groups() {
             let raft = &cluster.node(1).group(group).raft;
             if let Err(error) = raft.initialize(members.clone()).await {
-                panic!("group {group} cannot be founded: {error}");
+                panic!("cannot bootstrap group {group}: {error}");
             }
         }
         cluster.led().await;
         cluster
     }
 
-    /// Starts all nodes and waits for nothing.
+    /// Starts all nodes without waiting for links or bootstrapping groups.
     pub async fn start_unlinked(spec: SimSpec) -> Self {
         let switch = Switch::new(spec.seed);
         switch.set_default(spec.conditions.clone());
@@ -100,42 +100,42 @@ impl SimCluster {
         cluster
     }
 
-    /// The settings.
+    /// Returns the cluster's settings.
     pub const fn spec(&self) -> &SimSpec {
         &self.spec
     }
 
-    /// The ids of the groups.
+    /// Returns the group IDs.
     pub fn groups(&self) -> impl Iterator<Item = u64> + use<> {
         1..=self.spec.groups
     }
 
-    /// A running node.
+    /// Returns a running node.
     ///
     /// # Panics
     ///
-    /// If it does not run.
+    /// If the node is not running.
     pub fn node(&self, id: u64) -> &SimNode {
         match self.nodes.get(&id) {
             Some(node) => node,
-            None => panic!("node {id} does not run"),
+            None => panic!("node {id} is not running"),
         }
     }
 
-    /// The nodes that run, by id.
+    /// Returns the running nodes, ordered by ID.
     pub fn nodes(&self) -> impl Iterator<Item = &SimNode> + Clone {
         self.nodes.values()
     }
 
-    /// Takes a running node out of the cluster, to end it in another way than by a crash.
+    /// Removes a running node from the cluster, so that the caller can stop it in its own way.
     ///
     /// # Panics
     ///
-    /// If it does not run.
+    /// If the node is not running.
     pub fn take(&mut self, id: u64) -> SimNode {
         match self.nodes.remove(&id) {
             Some(node) => node,
-            None => panic!("node {id} does not run"),
+            None => panic!("node {id} is not running"),
         }
     }
 
@@ -145,7 +145,7 @@ impl SimCluster {
         let socket = match home.bound[..] {
             [address] => self.switch.socket(address),
             [v6, v4] => self.switch.dual_socket(v6, v4),
-            _ => panic!("node {id} has one address, or one of each family"),
+            _ => panic!("node {id} must have one address, or one of each family"),
         };
         let versions = self.spec.versions.get(&id).copied();
         let started = Transport::builder(Arc::clone(&home.credentials))
@@ -157,7 +157,8 @@ impl SimCluster {
             .speaking(versions.unwrap_or(Versions::SPOKEN))
             .release(self.spec.releases.get(&id).copied().unwrap_or_default())
             .start();
-        let transport = started.unwrap_or_else(|error| panic!("node {id} does not start: {error}"));
+        let transport =
+            started.unwrap_or_else(|error| panic!("node {id} failed to start: {error}"));
         let serving = self.spec.echo.then(|| {
             let serving = transport.register(ECHO, Arc::new(home.sink.clone()));
             serving.unwrap_or_else(|error| panic!("node {id}: {error}"))
@@ -176,7 +177,7 @@ impl SimCluster {
         self.nodes.insert(id, node);
     }
 
-    /// What every node is told of all.
+    /// Returns the roster that every node starts with.
     fn roster(&self) -> Roster {
         let roster = Roster::closed();
         for &node in self.homes.keys() {
@@ -200,15 +201,16 @@ impl SimCluster {
         bound.iter().map(|&address| address.into()).collect()
     }
 
-    /// The next incarnation of a node. The one before is locked until its last task is gone.
+    /// Returns a node's next incarnation. Waits for the previous one's lock, which is held until
+    /// its last task ends.
     async fn incarnation(&self, id: u64) -> Incarnation {
         if !self.spec.persisted {
             return Incarnation::unordered();
         }
-        let folder = self.homes[&id].folder.path();
+        let directory = self.homes[&id].directory.path();
         let unlocked = async {
             loop {
-                match Incarnation::persisted(folder) {
+                match Incarnation::persisted(directory) {
                     Ok(incarnation) => return incarnation,
                     Err(IncarnationError::Locked(_)) => sleep(MS).await,
                     Err(error) => panic!("node {id}: {error}"),
@@ -221,7 +223,7 @@ impl SimCluster {
         }
     }
 
-    /// Waits until each pair of running nodes has a link, as both ends see it.
+    /// Waits until both ends of every pair of running nodes report a link.
     pub async fn linked(&self) {
         for node in self.nodes() {
             for other in self.nodes().filter(|other| other.id != node.id) {
@@ -230,13 +232,13 @@ impl SimCluster {
         }
     }
 
-    /// Waits until each group has a leader that may write and that all running nodes know.
+    /// Waits until every group has a leader that all running nodes know and that accepts writes.
     pub async fn led(&self) {
         join_all(self.groups().map(|group| self.leader(group))).await;
     }
 
-    /// Waits until a group has a leader among the running nodes that may write and that all
-    /// running nodes know, and returns it.
+    /// Waits until `group` has a running leader that all running nodes know and that accepts
+    /// writes, and returns that leader.
     pub async fn leader(&self, group: u64) -> &SimNode {
         let agreed = async {
             loop {
@@ -248,9 +250,9 @@ impl SimCluster {
         };
         let leader = match timeout(LIMIT, agreed).await {
             Ok(leader) => self.node(leader),
-            Err(_) => panic!("group {group} has no leader that all know within {LIMIT:?}"),
+            Err(_) => panic!("group {group} did not agree on a leader within {LIMIT:?}"),
         };
-        // An older lease may have run out, if the leader was cut off.
+        // An earlier lease may have expired if the leader was partitioned.
         let raft = &leader.group(group).raft;
         let wait = raft.wait(Some(LIMIT));
         let acked = wait.leader_with_quorum_acked(Some(InstantOf::<TypeConfig>::now()), "a lease");
@@ -260,12 +262,12 @@ impl SimCluster {
         leader
     }
 
-    /// Commits a command in a group, through whichever running node leads it, as a client does
-    /// that follows hints: a write that was refused is tried again, one of unknown fate is not.
+    /// Commits a command through the group's current leader. Like a client that follows leader
+    /// hints, it retries a rejected write but not one whose outcome is unknown.
     ///
     /// # Panics
     ///
-    /// If the fate of the write is unknown, or nobody takes it within [`LIMIT`].
+    /// If the outcome of the write is unknown, or no node accepts it within [`LIMIT`].
     pub async fn commit(&self, group: u64, bytes: &'static str) {
         let committed = async {
             loop {
@@ -278,7 +280,7 @@ impl SimCluster {
             }
         };
         if timeout(LIMIT, committed).await.is_err() {
-            panic!("group {group} commits nothing within {LIMIT:?}");
+            panic!("group {group} did not commit within {LIMIT:?}");
         }
     }
 
@@ -289,17 +291,18 @@ impl SimCluster {
         (agreed && self.nodes.contains_key(&first)).then_some(first)
     }
 
-    /// New credentials of a node of the cluster, for a second process under its identity.
+    /// Issues new credentials for `node`, so that a second process can use its identity.
     pub fn credentials(&self, node: u64) -> Arc<CredentialStore> {
         CredentialStore::new(issue(&self.authority, node))
     }
 
-    /// Where the network sees a node; of one with both families, the address of IPv6.
+    /// Returns a node's address as seen on the network. For a dual-stack node, this is the IPv6
+    /// address.
     pub fn address(&self, node: u64) -> SocketAddr {
         self.seen(node)[0]
     }
 
-    /// The sink that a node serves in all its runs, where the spec says `echo`.
+    /// Returns the sink that `node` serves across restarts if the spec sets `echo`.
     pub fn sink(&self, node: u64) -> &Sink {
         &self.homes[&node].sink
     }

@@ -1,4 +1,4 @@
-//! What a test does to the nodes of a running cluster.
+//! The faults that a test can inject into the nodes of a running cluster.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -13,7 +13,8 @@ use super::node::SimNode;
 use super::spec::LIMIT;
 use crate::raft::RaftNode;
 
-/// The name of a node, which [`SimCluster::names`] resolves, with the port that every node has.
+/// Returns a node's host name, which [`SimCluster::names`] resolves, and its address with the port
+/// that all nodes use.
 pub fn name_of(node: u64) -> (String, PeerAddress) {
     let host = format!("node-{node}.sim.example");
     match format!("{host}:7000").parse() {
@@ -23,17 +24,17 @@ pub fn name_of(node: u64) -> (String, PeerAddress) {
 }
 
 impl SimCluster {
-    /// Ends a node as `kill -9` does: nothing more of it gets out, nobody is told. What its logs
-    /// had not flushed is kept; [`MemLog::lose_power`](crate::raft::MemLog::lose_power) is another
-    /// fault.
+    /// Kills a node like `kill -9`: it sends nothing more, and peers are not notified. Unflushed
+    /// log entries survive. To lose them, use
+    /// [`MemLog::lose_power`](crate::raft::MemLog::lose_power).
     ///
     /// # Panics
     ///
-    /// If it does not run. So do the others.
+    /// If the node is not running. This also applies to the other faults.
     pub async fn crash(&mut self, id: u64) {
         let node = self.take(id);
         let address = self.address(id);
-        assert!(self.switch.crash(address), "node {id} has a socket");
+        assert!(self.switch.crash(address), "node {id} has no socket");
         let SimNode {
             transport,
             groups,
@@ -49,7 +50,7 @@ impl SimCluster {
         join_all(rafts.iter().map(RaftNode::stop)).await;
     }
 
-    /// Ends a node in order, within `limit`.
+    /// Shuts a node down gracefully within `limit`.
     pub async fn stop(&mut self, id: u64, limit: Duration) -> ShutdownReport {
         let SimNode {
             transport,
@@ -61,47 +62,46 @@ impl SimCluster {
         drop(groups);
         let report = transport.shutdown(limit).await;
         drop(serving);
-        // The process ends, and with it the socket, which quinn holds until the last peer has had
-        // the time to hear of it.
+        // Process exit closes the socket. quinn would otherwise hold it until every peer has had
+        // time to learn of the shutdown.
         self.switch.crash(self.address(id));
         report
     }
 
-    /// Starts a node that has ended again, where it was bound, with what was on its disks.
+    /// Restarts a stopped node at its bound address, with the data on its disks.
     pub async fn restart(&mut self, id: u64) {
         let home = self.home_mut(id);
         home.seen = home.bound.clone();
         self.boot(id).await;
     }
 
-    /// Ends a node in order and starts it again as a release that speaks these versions of the
-    /// protocol.
+    /// Shuts a node down gracefully and restarts it with support for these protocol versions.
     pub async fn upgrade(&mut self, id: u64, versions: Versions) {
         self.stop(id, LIMIT).await;
         self.restart_as(id, versions).await;
     }
 
-    /// Starts a node that has ended again, as a release that speaks these versions of the protocol.
+    /// Restarts a stopped node with support for these protocol versions.
     pub async fn restart_as(&mut self, id: u64, versions: Versions) {
         self.spec_mut().versions.insert(id, versions);
         self.restart(id).await;
     }
 
-    /// Ends a node in order and starts it again with another release of its host.
+    /// Shuts a node down gracefully and restarts it with another application release.
     pub async fn release(&mut self, id: u64, release: u64) {
         self.stop(id, LIMIT).await;
         self.spec_mut().releases.insert(id, release);
         self.restart(id).await;
     }
 
-    /// Starts a node that has ended again, at another address. Nobody is told.
+    /// Restarts a stopped node at another address. Peers are not notified.
     pub async fn restart_at(&mut self, id: u64, address: SocketAddr) {
         self.home_mut(id).bound = vec![address];
         self.restart(id).await;
     }
 
-    /// Moves a running node to another address under its live socket, as a NAT does that has
-    /// forgotten it. Neither it nor anybody else is told.
+    /// Changes a running node's address while its socket stays open, as a NAT rebinding does.
+    /// Neither the node nor its peers are notified.
     pub fn rebind(&mut self, id: u64, to: SocketAddr) {
         let from = self.address(id);
         if let Err(error) = self.switch.rebind(from, to) {
@@ -110,14 +110,14 @@ impl SimCluster {
         self.home_mut(id).seen[0] = to;
     }
 
-    /// Pauses a node, as SIGSTOP does; [`Switch::pause`](crate::switch::Switch::pause) says what of
-    /// it is not modelled.
+    /// Pauses a node like SIGSTOP. See [`Switch::pause`](crate::switch::Switch::pause) for what is
+    /// not modelled.
     pub fn pause(&self, id: u64) {
         let paused = self.switch.pause(self.address(id));
-        assert!(paused, "node {id} has a socket");
+        assert!(paused, "node {id} has no socket");
     }
 
-    /// Continues a paused node.
+    /// Resumes a paused node.
     pub fn resume(&self, id: u64) {
         self.switch.resume(self.address(id));
     }
@@ -130,7 +130,7 @@ impl SimCluster {
         }
     }
 
-    /// Says where a node is, to all that run and to all that are started later.
+    /// Sets a node's addresses in the rosters of all running nodes and all nodes started later.
     pub fn advertise(&mut self, node: u64, addresses: Vec<PeerAddress>) {
         for other in self.nodes() {
             let roster = other.transport.roster();
@@ -141,12 +141,12 @@ impl SimCluster {
         self.spec_mut().advertised.insert(node, addresses);
     }
 
-    /// The hosts of a node on the switch, where it is seen now.
+    /// Returns a node's current IP addresses on the switch.
     pub fn hosts(&self, node: u64) -> Vec<IpAddr> {
         self.seen(node).iter().map(SocketAddr::ip).collect()
     }
 
-    /// Lets nothing pass from one node to another.
+    /// Blocks all traffic from one node to another.
     pub fn cut_one_way(&self, from: u64, to: u64) {
         for from in self.hosts(from) {
             for to in self.hosts(to) {
@@ -155,13 +155,14 @@ impl SimCluster {
         }
     }
 
-    /// Lets nothing pass between two nodes, until [`SimCluster::mend`] or a heal of the switch.
+    /// Blocks all traffic between two nodes until [`SimCluster::mend`] is called or the switch
+    /// heals.
     pub fn cut(&self, a: u64, b: u64) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// Ends what [`SimCluster::cut`] did between two nodes, where they are seen now.
+    /// Undoes [`SimCluster::cut`] between the current addresses of two nodes.
     pub fn mend(&self, a: u64, b: u64) {
         for a in self.hosts(a) {
             for b in self.hosts(b) {

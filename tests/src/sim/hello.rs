@@ -1,47 +1,47 @@
-//! The first messages of a link, written by hand from PROTOCOL.md, so that a test can send what the
-//! transport never would.
+//! Handshake messages encoded independently from PROTOCOL.md, so that tests can send messages that
+//! the transport never would.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quicraft_transport::frame::PROTOCOL_VERSION;
 use quicraft_transport::openraft_010::{Codec, RAFT_WIRE_VERSION, RaftCodec};
 
-/// The fields of a hello. [`RawHello::new`] makes one that is let in.
+/// The fields of a `Hello`. [`RawHello::new`] creates a valid one.
 #[derive(Debug, Clone)]
 pub struct RawHello {
-    /// The lowest version that is spoken.
+    /// The lowest supported protocol version.
     pub version_min: u16,
-    /// The highest version that is spoken.
+    /// The highest supported protocol version.
     pub version_max: u16,
-    /// Who is wanted.
+    /// The intended recipient.
     pub to: u64,
-    /// The uid of the founded cluster.
+    /// The ID of the bootstrapped cluster.
     pub cluster_uid: u128,
-    /// Who speaks.
+    /// The sender.
     pub from: u64,
-    /// Its boot.
+    /// The sender's boot ID.
     pub boot: u128,
-    /// Its epoch.
+    /// The sender's epoch.
     pub epoch: u64,
-    /// Its count of dials.
+    /// The sender's dial counter.
     pub generation: u64,
-    /// Optional abilities.
+    /// Optional feature flags.
     pub features: u64,
-    /// The codec of bodies.
+    /// The codec of message bodies.
     pub codec: u8,
     /// The version of the Raft messages.
     pub raft_wire: u16,
-    /// The largest frame body that it takes.
+    /// The largest frame body that the sender accepts.
     pub frame_bytes_max: u32,
-    /// The largest log entry that it takes.
+    /// The largest log entry that the sender accepts.
     pub entry_bytes_max: u32,
     /// The name of the cluster.
     pub cluster: String,
-    /// The release of its host; none at all where a node of the first release speaks.
+    /// The sender's application release. `None` omits the field, as the earliest nodes do.
     pub release: Option<u64>,
 }
 
 impl RawHello {
-    /// What an honest node would say at its first dial.
+    /// Creates the `Hello` that a correct node sends on its first dial.
     pub fn new(from: u64, to: u64) -> Self {
         Self {
             version_min: PROTOCOL_VERSION,
@@ -62,11 +62,11 @@ impl RawHello {
         }
     }
 
-    /// The message in bytes.
+    /// Encodes the fields as a `Hello`.
     ///
     /// # Panics
     ///
-    /// If the cluster's name is over 255 bytes.
+    /// If the cluster name is longer than 255 bytes.
     pub fn encode(&self) -> Bytes {
         let mut fields = BytesMut::new();
         fields.put_u16(self.version_min);
@@ -76,12 +76,12 @@ impl RawHello {
         message(1, &fields)
     }
 
-    /// The same fields as a welcome: `version_max` is the version that was chosen, and `to` is whom
-    /// the acceptor read from the dialer's certificate.
+    /// Encodes the fields as a `Welcome`. `version_max` is the negotiated version, and `to` is the
+    /// node that the acceptor read from the dialer's certificate.
     ///
     /// # Panics
     ///
-    /// If the cluster's name is over 255 bytes.
+    /// If the cluster name is longer than 255 bytes.
     pub fn encode_welcome(&self) -> Bytes {
         let mut fields = BytesMut::new();
         fields.put_u16(self.version_max);
@@ -102,7 +102,7 @@ impl RawHello {
         fields.put_u32(self.frame_bytes_max);
         fields.put_u32(self.entry_bytes_max);
         let Ok(length) = u8::try_from(self.cluster.len()) else {
-            panic!("a cluster's name has one byte of length");
+            panic!("the cluster name is longer than 255 bytes");
         };
         fields.put_u8(length);
         fields.put_slice(self.cluster.as_bytes());
@@ -112,7 +112,7 @@ impl RawHello {
     }
 }
 
-/// The confirm of a hello of this generation.
+/// Encodes the `Confirm` for a `Hello` of this generation.
 pub fn confirm(generation: u64) -> Bytes {
     message(3, &generation.to_be_bytes())
 }
@@ -123,7 +123,7 @@ fn message(kind: u8, fields: &[u8]) -> Bytes {
     message.put_u8(kind);
     message.put_u8(0);
     let Ok(length) = u16::try_from(fields.len()) else {
-        panic!("a handshake message has two bytes of length");
+        panic!("the handshake message is longer than 65,535 bytes");
     };
     message.put_u16(length);
     message.put_slice(fields);

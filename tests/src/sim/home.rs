@@ -1,4 +1,4 @@
-//! What outlives a run of a node.
+//! The state that survives the restart of a simulated node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,19 +12,19 @@ use super::spec::SimSpec;
 use crate::raft::{InMemory, Machine, MemLog};
 use crate::switch::{address, address_v6};
 
-/// Which families of addresses a node has.
+/// The address families that a node uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Families {
-    /// IPv4 alone.
+    /// IPv4 only.
     #[default]
     V4,
-    /// IPv6 alone.
+    /// IPv6 only.
     V6,
-    /// One socket for both.
+    /// One dual-stack socket.
     Both,
 }
 
-/// What outlives a crash of a group on a node. Clones are the same disk.
+/// The state of one group on one node that survives a crash. Clones share the same disk.
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
     pub(crate) log: MemLog,
@@ -39,7 +39,7 @@ impl Disk {
         }
     }
 
-    /// Another disk that holds what this one holds now. What still runs on this one changes it no more.
+    /// Returns an independent copy, which later writes to the original do not affect.
     #[cfg(feature = "managed")]
     pub(crate) fn copy(&self) -> Self {
         Self {
@@ -49,25 +49,25 @@ impl Disk {
     }
 }
 
-/// What outlives a crash of a node.
+/// The state that survives a node's crash.
 #[derive(Debug)]
 pub(super) struct Home {
-    pub(super) folder: TempDir,
+    pub(super) directory: TempDir,
     pub(super) credentials: Arc<CredentialStore>,
     pub(super) disks: BTreeMap<u64, Disk>,
     pub(super) sink: Sink,
-    /// Where its socket binds: one address, or one of IPv6 and one of IPv4.
+    /// The addresses that the socket binds to: either one, or one IPv6 and one IPv4 address.
     pub(super) bound: Vec<SocketAddr>,
-    /// Where the network sees the socket that runs.
+    /// The addresses at which the network currently sees the socket.
     pub(super) seen: Vec<SocketAddr>,
 }
 
 impl Home {
     pub(super) fn new(authority: &Authority, id: u64, spec: &SimSpec) -> Self {
-        let folder = TempDir::with_prefix("quicraft-sim-");
+        let directory = TempDir::with_prefix("quicraft-sim-");
         let bound = bound(id, spec.families.get(&id).copied().unwrap_or_default());
         Self {
-            folder: folder.unwrap_or_else(|error| panic!("no temporary folder: {error}")),
+            directory: directory.unwrap_or_else(|error| panic!("no temporary directory: {error}")),
             credentials: CredentialStore::new(issue(authority, id)),
             disks: (1..=spec.groups)
                 .map(|group| (group, Disk::new()))
@@ -88,7 +88,7 @@ fn bound(node: u64, families: Families) -> Vec<SocketAddr> {
     }
 }
 
-/// Where a node with one address of IPv4 is bound that was never moved.
+/// Returns the initial address of an IPv4-only node.
 pub(crate) fn address_of(node: u64) -> SocketAddr {
     address(number(node))
 }
@@ -104,7 +104,7 @@ pub(crate) fn node_id(node: u64) -> NodeId {
     NodeId::new(node).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// New credentials of a node, with a new key.
+/// Issues new credentials for `node`, with a new key.
 pub(crate) fn issue(authority: &Authority, node: u64) -> Credentials {
     let issued = authority.issue(node_id(node));
     let issued = issued.unwrap_or_else(|error| panic!("node {node}: {error}"));

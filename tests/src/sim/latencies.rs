@@ -1,17 +1,17 @@
-//! What calls and commits took.
+//! Latency samples of calls and commits.
 
 use std::time::Duration;
 
-/// A list of times.
+/// A list of latency samples.
 #[derive(Debug, Clone, Default)]
 pub struct Latencies(Vec<Duration>);
 
 impl Latencies {
-    /// The time within which `share` of them lie, by nearest rank: 0.5 is the median, 1.0 the longest.
+    /// Returns the nearest-rank quantile `share`: 0.5 is the median and 1.0 the maximum.
     ///
     /// # Panics
     ///
-    /// If there is none.
+    /// If there are no samples.
     pub fn quantile(&self, share: f64) -> Duration {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -20,32 +20,32 @@ impl Latencies {
         sorted[rank.clamp(1, sorted.len()) - 1]
     }
 
-    /// The median.
+    /// Returns the median.
     pub fn p50(&self) -> Duration {
         self.quantile(0.5)
     }
 
-    /// The 99th percentile.
+    /// Returns the 99th percentile.
     pub fn p99(&self) -> Duration {
         self.quantile(0.99)
     }
 
-    /// The longest.
+    /// Returns the maximum.
     pub fn max(&self) -> Duration {
         self.quantile(1.0)
     }
 
-    /// How many there are.
+    /// Returns the number of samples.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no samples.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// One more.
+    /// Adds a sample.
     pub fn push(&mut self, took: Duration) {
         self.0.push(took);
     }

@@ -1,21 +1,21 @@
-//! Whole clusters on the switch: the real transport, TLS and openraft, with nothing in between
-//! replaced but the cable and the disk.
+//! Complete clusters on the switch. The transport, TLS and openraft are real, and only the network
+//! and the disks are simulated.
 //!
-//! What this room is for: start, crash and restart nodes, and say what they agree on. It uses the
-//! transport as a host does; it must not know how a link or a lane works inside.
+//! This module starts, crashes and restarts nodes, and waits for them to agree. It uses the
+//! transport as an application would.
 //!
-//! - [`SimSpec`]: how many nodes and groups, on which network, with which timing;
-//! - [`SimCluster`]: the nodes, and what a test does to them;
-//! - [`Names`]: what the names in rosters resolve to;
-//! - [`SimNode`]: one running node: its transport and its groups;
-//! - [`Schedule`]: the faults of a bad day, drawn from a seed;
-//! - [`Callers`]: calls between all nodes the whole time, and what became of each;
-//! - [`Terms`]: the term of every group on every node, to see whether anybody was elected;
-//! - [`Latencies`]: what calls and commits took;
-//! - [`Sink`]: a service of an application beside Raft: it echoes calls, and takes transfers slowly;
-//! - [`Saturation`]: a link full of snapshots or appends, and what heartbeats take on it;
-//! - [`Stranger`]: a bare QUIC client with a certificate that speaks raw bytes, good or bad;
-//! - [`Attacker`]: a host that begins handshakes and never finishes one.
+//! - [`SimSpec`]: the number of nodes and groups, the network conditions and the timing.
+//! - [`SimCluster`]: the nodes and the operations that a test performs on them.
+//! - [`Names`]: the resolver for host names in rosters.
+//! - [`SimNode`]: one running node, with its transport and its groups.
+//! - [`Schedule`]: a random sequence of faults, generated from a seed.
+//! - [`Callers`]: continuous calls between all nodes, with the outcome of each.
+//! - [`Terms`]: the term of every group on every node, for detecting elections.
+//! - [`Latencies`]: latency samples of calls and commits.
+//! - [`Sink`]: an application service that echoes calls and consumes transfers at a limited rate.
+//! - [`Saturation`]: measures heartbeat latency on a link saturated with snapshots or appends.
+//! - [`Stranger`]: a plain QUIC client with a certificate, which sends valid or invalid raw bytes.
+//! - [`Attacker`]: a host that starts handshakes and never completes them.
 
 mod attacker;
 mod callers;

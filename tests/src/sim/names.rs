@@ -1,4 +1,4 @@
-//! Names that resolve to what a test says, and to something else a moment later.
+//! A name resolver whose records a test can change at any time.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,14 +9,14 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use quicraft_transport::{PeerAddress, Resolver};
 
-/// The names of a cluster, as all its nodes resolve them. Clones are the same names.
+/// The resolver that all nodes of a cluster use. Clones share the same records.
 #[derive(Debug, Clone, Default)]
 pub struct Names {
     known: Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>,
 }
 
 impl Names {
-    /// From now on `host` resolves to these addresses, with the ports that they have.
+    /// Makes `host` resolve to `addresses`, including their ports.
     pub fn set(&self, host: &str, addresses: Vec<SocketAddr>) {
         self.known().insert(host.to_owned(), addresses);
     }
@@ -31,10 +31,7 @@ impl Names {
         }
         match self.known().get(address.host()) {
             Some(found) => Ok(found.clone()),
-            None => Err(io::Error::new(
-                io::ErrorKind::NotFound,
-                "nobody has this name",
-            )),
+            None => Err(io::Error::new(io::ErrorKind::NotFound, "unknown host name")),
         }
     }
 }

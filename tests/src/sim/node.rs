@@ -18,27 +18,27 @@ use crate::raft::{InMemory, RaftNode};
 /// A group on a node.
 #[derive(Debug)]
 pub struct SimGroup {
-    /// Its Raft, log and state machine.
+    /// The group's Raft, log and state machine.
     pub node: RaftNode<InMemory>,
-    /// Peers reach the Raft as long as this lives.
+    /// Keeps the Raft reachable by peers until dropped.
     pub serving: Registration,
 }
 
 /// A running node: its transport and its groups.
 #[derive(Debug)]
 pub struct SimNode {
-    /// Its id.
+    /// The node ID.
     pub id: u64,
-    /// Its transport.
+    /// The node's transport.
     pub transport: Transport,
-    /// Its groups, by id.
+    /// The node's groups, by group ID.
     pub groups: BTreeMap<u64, SimGroup>,
-    /// Its sink is served as long as this lives, where the spec says `echo`.
+    /// Keeps the node's sink registered until dropped. Present if the spec sets `echo`.
     pub serving: Option<Registration>,
 }
 
 impl SimNode {
-    /// A handle on another node.
+    /// Returns a handle to another node.
     ///
     /// # Panics
     ///
@@ -50,12 +50,12 @@ impl SimNode {
         }
     }
 
-    /// The status of the link to another node.
+    /// Returns the status of the link to another node.
     pub fn link(&self, node: u64) -> LinkStatus {
         self.peer(node).status()
     }
 
-    /// One of its groups.
+    /// Returns one of this node's groups.
     ///
     /// # Panics
     ///
@@ -67,11 +67,11 @@ impl SimNode {
         }
     }
 
-    /// A call to another node, and the answer.
+    /// Calls another node and returns the response.
     ///
     /// # Errors
     ///
-    /// What the transport says.
+    /// Returns the transport's error if the call fails.
     pub async fn call(
         &self,
         to: u64,
@@ -87,7 +87,7 @@ impl SimNode {
             .await
     }
 
-    /// Waits until the link to another node is as it is asked to be.
+    /// Waits until the status of the link to `node` satisfies `wanted`.
     ///
     /// # Panics
     ///
@@ -117,17 +117,17 @@ impl SimNode {
             .await;
     }
 
-    /// Waits for an event, among those that come from now on, and returns it.
+    /// Waits for the next event that satisfies `wanted`, and returns it.
     ///
     /// # Panics
     ///
-    /// If none comes within [`LIMIT`].
+    /// If no such event occurs within [`LIMIT`].
     pub async fn event(&self, wanted: impl FnMut(&Event) -> bool) -> Event {
         let events = self.transport.events();
         event(events, wanted).await
     }
 
-    /// The leader of a group, as this node knows it.
+    /// Returns the leader of `group` as known to this node.
     pub fn current_leader(&self, group: u64) -> Option<u64> {
         self.group(group)
             .raft
@@ -136,7 +136,7 @@ impl SimNode {
             .current_leader
     }
 
-    /// The term of a group.
+    /// Returns this node's current term in `group`.
     pub fn term(&self, group: u64) -> u64 {
         self.group(group)
             .raft
@@ -146,11 +146,12 @@ impl SimNode {
     }
 }
 
-/// Waits for an event of a subscription. Subscribe before the cause, or it may be missed.
+/// Waits for an event that satisfies `wanted`. Subscribe before triggering the event, or it may be
+/// missed.
 ///
 /// # Panics
 ///
-/// If none comes within [`LIMIT`].
+/// If no such event occurs within [`LIMIT`].
 pub(super) async fn event(
     mut events: tokio::sync::broadcast::Receiver<Event>,
     mut wanted: impl FnMut(&Event) -> bool,

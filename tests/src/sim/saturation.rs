@@ -1,4 +1,4 @@
-//! A link full of snapshots, and heartbeats on it.
+//! Measures heartbeat latency on a link that is saturated with snapshots or appends.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,59 +15,62 @@ use tokio::time::{Instant, interval};
 use super::{ECHO, LIMIT, Latencies, MS, STORE, SimCluster, SimNode, SimSpec, Sink, Terms};
 use crate::switch::{Conditions, megabits};
 
-/// An append request: as much as a frame carries, and room for its header.
+/// The size of an append request: the maximum frame size, less space for the header.
 const REQUEST_BYTES: u64 = (8 << 20) - 1_024;
 
-/// What fills the link.
+/// The kind of traffic that saturates the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Load {
-    /// Snapshots.
+    /// Snapshot transfers.
     Snapshots,
-    /// Appends of almost 8 MiB each, as many groups as there are transfers.
+    /// Appends of almost 8 MiB each, on one stream per transfer.
     Appends,
 }
 
-/// Snapshots or appends that are sent at once over one link of three nodes with four groups. Every path
-/// carries 100 Mbit/s at a round trip of 100 ms, and the receiver stores 5 MB/s, all transfers
-/// together: it is slower than the link.
+/// A scenario that sends concurrent snapshots or appends over one link of a cluster with three
+/// nodes and four groups.
+///
+/// Every path carries 100 Mbit/s with a 100 ms round trip. The receiver stores 5 MB/s across all
+/// transfers, so it is slower than the link.
 #[derive(Debug, Clone)]
 pub struct Saturation {
-    /// Of what.
+    /// The kind of traffic.
     pub load: Load,
-    /// How many at once.
+    /// The number of concurrent transfers.
     pub transfers: u64,
-    /// Bytes of all of them together.
+    /// The total size of all transfers in bytes.
     pub bytes: u64,
-    /// Bytes that may wait at the bottleneck of a path. CUBIC fills it while it looks for the
-    /// bandwidth, and nothing that an end does shortens the way through it.
+    /// The queue size at a path's bottleneck, in bytes. CUBIC fills the queue while it probes for
+    /// bandwidth, and neither endpoint can avoid the resulting delay.
     pub queue_bytes: u64,
 }
 
-/// What was seen meanwhile.
+/// The results of a saturation run.
 #[derive(Debug)]
 pub struct Saturated {
     /// How long the transfers took.
     pub took: Duration,
-    /// What small calls on Control took, one every 50 ms, while the link looked for the bandwidth:
-    /// those that began within [`Saturation::START`].
+    /// The latencies of small Control calls, sent every 50 ms, that started within
+    /// [`Saturation::START`], while the link was probing for bandwidth.
     pub starting: Latencies,
-    /// What the later ones took.
+    /// The latencies of the later calls.
     pub heartbeats: Latencies,
-    /// What all of them took meanwhile on a link without a load: what the machine itself costs.
+    /// The latencies of the same calls on an idle link, which show the test machine's own overhead.
     pub beside: Latencies,
     /// Whether any group had an election.
     pub elected: bool,
 }
 
 impl Saturation {
-    /// The round trip of an empty path.
+    /// The round-trip time of an idle path.
     pub const ROUND_TRIP: Duration = Duration::from_millis(100);
-    /// Ten round trips. A window that doubles in each is at the bandwidth after four.
+    /// The startup phase: ten round trips. A window that doubles each round trip fills the path in
+    /// four.
     pub const START: Duration = Duration::from_secs(1);
-    /// What the receiver stores.
+    /// The rate at which the receiver stores data.
     pub const DISK_BYTES_PER_SECOND: u64 = 5_000_000;
 
-    /// Runs it.
+    /// Runs the scenario.
     ///
     /// # Panics
     ///
@@ -86,7 +89,7 @@ impl Saturation {
             .filter(|node| node.id != leader.id)
             .collect();
         let [other, beside] = followers[..] else {
-            panic!("three nodes");
+            panic!("expected three nodes");
         };
         let _serving = [other, beside].map(|node| {
             let sink = Arc::new(Sink::new(Self::DISK_BYTES_PER_SECOND));
@@ -119,13 +122,13 @@ impl Saturation {
 }
 
 struct Beat {
-    /// Whether it began within [`Saturation::START`].
+    /// Whether the call started within [`Saturation::START`].
     starting: bool,
     took: Duration,
 }
 
-/// A small call on Control every 50 ms, whether the one before is answered or not: what a heartbeat
-/// would take at each moment. Ends with `until`.
+/// Samples heartbeat latency until `until` completes. Makes a small Control call every 50 ms,
+/// without waiting for the previous response.
 async fn heartbeats(from: &SimNode, to: u64, until: impl Future) -> Vec<Beat> {
     let first = Instant::now();
     let beat = async || {
@@ -136,7 +139,7 @@ async fn heartbeats(from: &SimNode, to: u64, until: impl Future) -> Vec<Beat> {
                 starting: start - first < Saturation::START,
                 took: start.elapsed(),
             },
-            Err(error) => panic!("a heartbeat: {error}"),
+            Err(error) => panic!("a heartbeat failed: {error}"),
         }
     };
     let mut ticks = interval(50 * MS);
@@ -154,7 +157,7 @@ async fn heartbeats(from: &SimNode, to: u64, until: impl Future) -> Vec<Beat> {
     beats
 }
 
-/// Sends zeros that nobody holds in memory, and returns when the receiver has stored them.
+/// Streams `bytes` zeros without buffering them, and returns once the receiver has stored them.
 async fn snapshot_stream(from: &SimNode, to: u64, bytes: u64) {
     let request = Request::new(ECHO, 0, Bytes::new());
     let zeros = tokio::io::repeat(0).take(bytes);
@@ -164,11 +167,11 @@ async fn snapshot_stream(from: &SimNode, to: u64, bytes: u64) {
         .await
     {
         Ok(stored) => assert_eq!(stored, bytes.to_be_bytes()[..], "all bytes are stored"),
-        Err(error) => panic!("a transfer: {error}"),
+        Err(error) => panic!("a transfer failed: {error}"),
     }
 }
 
-/// Appends zeros in the largest requests, and returns when the receiver has stored them.
+/// Appends zeros in maximum-size requests, and returns once the receiver has stored them.
 async fn append(from: &SimNode, to: u64, bytes: u64) {
     let (mut sender, mut receiver) = from.peer(to).append_stream(ECHO, STORE, LIMIT);
     let request = Bytes::from(vec![0; REQUEST_BYTES as usize]);
@@ -176,7 +179,7 @@ async fn append(from: &SimNode, to: u64, bytes: u64) {
     let send = async {
         for _ in 0..requests {
             if let Err(error) = sender.send(request.clone()).await {
-                panic!("an append: {error}");
+                panic!("an append failed: {error}");
             }
         }
     };
@@ -184,7 +187,7 @@ async fn append(from: &SimNode, to: u64, bytes: u64) {
         for _ in 0..requests {
             match receiver.next().await {
                 Some(Ok(stored)) => assert_eq!(stored, REQUEST_BYTES.to_be_bytes()[..]),
-                ended => panic!("an append: {ended:?}"),
+                ended => panic!("an append failed: {ended:?}"),
             }
         }
     };

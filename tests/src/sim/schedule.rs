@@ -1,4 +1,4 @@
-//! Faults of a bad day, drawn from a seed, and how they are done to a cluster.
+//! Generates a random fault schedule from a seed and applies it to a cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,41 +16,41 @@ use super::home::node_id;
 use super::spec::MS;
 use crate::switch::address;
 
-/// Something that is done to a cluster, or undone.
+/// One step of a schedule, which injects or clears a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Step {
-    /// Nothing passes between two nodes.
+    /// Blocks all traffic between two nodes.
     Cut(u64, u64),
-    /// Nothing passes from the first to the second.
+    /// Blocks traffic from the first node to the second.
     CutOneWay(u64, u64),
-    /// Ends either.
+    /// Undoes `Cut` or `CutOneWay`.
     Mend(u64, u64),
-    /// SIGSTOP.
+    /// Pauses a node like SIGSTOP.
     Pause(u64),
-    /// SIGCONT.
+    /// Resumes a node like SIGCONT.
     Resume(u64),
-    /// `kill -9`.
+    /// Kills a node like `kill -9`.
     Crash(u64),
-    /// The end in order.
+    /// Shuts a node down gracefully.
     Stop(u64),
-    /// A start, where it was bound.
+    /// Restarts a node at its bound address.
     Restart(u64),
-    /// A start, at an address that nobody knows yet.
+    /// Restarts a node at an address that its peers do not know yet.
     RestartElsewhere(u64),
-    /// A new address under the live socket.
+    /// Changes a node's address while its socket stays open.
     Rebind(u64),
-    /// The name of a node follows it to its address.
+    /// Points a node's host name to its current address.
     Rename(u64),
-    /// The first node bars the second, for a drill.
+    /// Suspends the second node in the first node's roster.
     SuspendPeer(u64, u64),
-    /// The end of the drill.
+    /// Undoes `SuspendPeer`.
     ResumePeer(u64, u64),
-    /// New credentials.
+    /// Gives a node new credentials.
     Renew(u64),
 }
 
-/// Steps in the order of their times.
+/// A list of steps in chronological order.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Schedule {
     steps: Vec<(Duration, Step)>,
@@ -65,8 +65,8 @@ impl fmt::Debug for Schedule {
     }
 }
 
-/// Draws faults one after the other, so that two of one kind do not meet at one node or pair.
-struct Draw {
+/// Generates faults in sequence, so that two of the same kind never overlap on one node or pair.
+struct Generator {
     rng: StdRng,
     nodes: u64,
     pace: u64,
@@ -76,8 +76,8 @@ struct Draw {
     pair_free: BTreeMap<(u64, u64), Duration>,
 }
 
-impl Draw {
-    /// Milliseconds, at the pace of the day.
+impl Generator {
+    /// Returns a random duration of `from` to `to` milliseconds, divided by the pace.
     fn between(&mut self, from: u64, to: u64) -> Duration {
         let (from, to) = (from / self.pace, to / self.pace);
         Duration::from_millis(self.rng.random_range(from..=to))
@@ -93,7 +93,8 @@ impl Draw {
         self.steps.push((self.now + after, step));
     }
 
-    /// Whether a pair has no other fault until then, and takes it if so.
+    /// Reserves a pair of nodes for `lasts`. Returns `false` if another fault still affects the
+    /// pair.
     fn take_pair(&mut self, a: u64, b: u64, lasts: Duration) -> bool {
         let free = self.pair_free.entry((a.min(b), a.max(b))).or_default();
         let taken = *free <= self.now;
@@ -112,7 +113,7 @@ impl Draw {
         taken
     }
 
-    /// One fault that begins now; false if its place is taken.
+    /// Adds a fault that starts now. Returns `false` if the chosen node or pair already has one.
     fn fault(&mut self) -> bool {
         let (a, b) = self.pair();
         match self.rng.random_range(0..9) {
@@ -176,15 +177,15 @@ impl Draw {
 }
 
 impl Schedule {
-    /// So many faults, a few of them at the same time. At a `pace` of 1 they last for up to six
-    /// seconds; at 20 most are about as long as a handshake takes.
+    /// Generates a schedule of `faults` faults, some of which overlap. At a `pace` of 1 they last
+    /// up to six seconds. At 20, most last about as long as a handshake.
     ///
     /// # Panics
     ///
-    /// For a pace of 0.
+    /// If `pace` is 0.
     pub fn draw(seed: u64, nodes: u64, faults: usize, pace: u64) -> Self {
-        assert!(pace > 0, "a day without an end");
-        let mut draw = Draw {
+        assert!(pace > 0, "the pace must be greater than 0");
+        let mut generator = Generator {
             rng: StdRng::seed_from_u64(seed),
             nodes,
             pace,
@@ -193,26 +194,26 @@ impl Schedule {
             node_free: BTreeMap::new(),
             pair_free: BTreeMap::new(),
         };
-        let mut drawn = 0;
-        while drawn < faults {
-            drawn += usize::from(draw.fault());
-            let pause = draw.between(0, 2_000);
-            draw.now += pause;
+        let mut generated = 0;
+        while generated < faults {
+            generated += usize::from(generator.fault());
+            let pause = generator.between(0, 2_000);
+            generator.now += pause;
         }
-        let mut steps = draw.steps;
+        let mut steps = generator.steps;
         steps.sort_by_key(|(at, _)| *at);
         Self { steps }
     }
 
-    /// A schedule written by hand, to play a part of one that was drawn.
+    /// Creates a schedule from explicit steps, for example to replay part of a generated one.
     pub const fn of(steps: Vec<(Duration, Step)>) -> Self {
         Self { steps }
     }
 
-    /// Does all steps to a cluster, each at its time from now, and returns the time of the last.
+    /// Applies each step at its offset from now, and returns the time of the last one.
     pub async fn play(&self, cluster: &mut SimCluster, callers: &Callers) -> Instant {
         let start = Instant::now();
-        let mut stage = Stage {
+        let mut injector = Injector {
             cluster,
             callers,
             cuts: BTreeMap::new(),
@@ -220,23 +221,23 @@ impl Schedule {
         };
         for (at, step) in &self.steps {
             sleep_until(start + *at).await;
-            stage.play(*step).await;
+            injector.play(*step).await;
         }
         Instant::now()
     }
 }
 
-/// A cluster to which steps are done.
-struct Stage<'a> {
+/// Applies steps to a cluster.
+struct Injector<'a> {
     cluster: &'a mut SimCluster,
     callers: &'a Callers,
-    /// Which hosts each pair had when it was cut: it may have moved before it is mended.
+    /// The IP addresses of each pair when it was cut. A node may move before the cut is undone.
     cuts: BTreeMap<(u64, u64), Vec<(IpAddr, IpAddr)>>,
-    /// The number of the last address that somebody moved to; each is used once.
+    /// The number of the last address that a node moved to. Each address is used only once.
     moves: u8,
 }
 
-impl Stage<'_> {
+impl Injector<'_> {
     async fn play(&mut self, step: Step) {
         let cluster = &mut *self.cluster;
         match step {
@@ -279,8 +280,12 @@ impl Stage<'_> {
                 let now = cluster.address(node);
                 cluster.names.set(&name_of(node).0, vec![now]);
             }
-            Step::SuspendPeer(at, peer) => self.drill(at, |roster| roster.suspend(node_id(peer))),
-            Step::ResumePeer(at, peer) => self.drill(at, |roster| roster.resume(node_id(peer))),
+            Step::SuspendPeer(at, peer) => {
+                self.change_roster(at, |roster| roster.suspend(node_id(peer)))
+            }
+            Step::ResumePeer(at, peer) => {
+                self.change_roster(at, |roster| roster.resume(node_id(peer)))
+            }
             Step::Renew(node) => cluster.renew(node),
         }
         if let Step::Restart(_) | Step::RestartElsewhere(_) = step {
@@ -288,8 +293,8 @@ impl Stage<'_> {
         }
     }
 
-    /// Changes the roster of a node, if it runs.
-    fn drill(&self, at: u64, change: impl FnOnce(&quicraft_transport::Roster) -> bool) {
+    /// Changes the roster of node `at`, if it is running.
+    fn change_roster(&self, at: u64, change: impl FnOnce(&quicraft_transport::Roster) -> bool) {
         if let Some(node) = self.cluster.nodes().find(|node| node.id == at) {
             assert!(
                 change(node.transport.roster()),
@@ -299,7 +304,7 @@ impl Stage<'_> {
     }
 }
 
-/// Looks at the counts of a node that is about to end, and they with it.
+/// Checks the link counters of a node that is about to stop, before they are lost.
 fn never_two_links(cluster: &SimCluster, node: u64) {
     for link in cluster.node(node).transport.status() {
         assert!(link.links_max <= 1, "node {node}: {link:#?}");

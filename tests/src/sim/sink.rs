@@ -1,4 +1,4 @@
-//! A service of an application beside Raft, on the same links.
+//! An application service that shares its links with Raft.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,22 +15,23 @@ use quicraft_transport::{GroupId, Refusal, RefusalCode};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The group under which tests register it; no Raft group has this id.
+/// The group ID under which tests register the sink. No Raft group uses it.
 pub const ECHO: GroupId = GroupId::new(9_000);
 
-/// The method of sessions whose requests are stored, and answered with how many bytes they had.
+/// The append stream method that stores each request and responds with its length.
 pub const STORE: u16 = 1;
 
-/// Bytes that are read of a transfer at once.
+/// The number of bytes read from a transfer at a time.
 const CHUNK: usize = 64 * 1024;
 
-/// How late a wake-up may come and still be made up for.
+/// The longest wake-up delay that the rate limiter compensates for.
 const LATE_MAX: Duration = Duration::from_millis(100);
 
-/// Echoes sessions, and calls after as many milliseconds as their method says; counts how often it
-/// was given each body; and takes transfers, and the sessions of [`STORE`], no faster than it is told,
-/// all of them together.
-/// Clones are the same sink: one is registered, and the test asks another.
+/// A service that echoes calls and append streams, and counts how often it receives each call body.
+///
+/// A call's method number is its response delay in milliseconds. Transfers and [`STORE`] streams
+/// share one rate limit. Clones share the same sink, so a test can register one and inspect
+/// another.
 #[derive(Debug, Clone)]
 pub struct Sink {
     shared: Arc<Shared>,
@@ -44,7 +45,7 @@ struct Shared {
 }
 
 impl Sink {
-    /// A sink that takes transfers at this rate.
+    /// Creates a sink that consumes transfers at this rate.
     pub fn new(bytes_per_second: u64) -> Self {
         let shared = Shared {
             bytes_per_second,
@@ -56,7 +57,7 @@ impl Sink {
         }
     }
 
-    /// How often a call with this body came in.
+    /// Returns the number of calls received with this body.
     pub fn given(&self, body: &Bytes) -> u32 {
         let given = self
             .shared
@@ -66,7 +67,7 @@ impl Sink {
         given.get(body).copied().unwrap_or(0)
     }
 
-    /// When the next chunk of `bytes` may be read.
+    /// Returns when the next chunk of `bytes` may be read.
     fn turn(&self, bytes: usize) -> Instant {
         let now = Instant::now();
         let mut next = self
@@ -74,7 +75,7 @@ impl Sink {
             .next
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        // A wake-up that came late is made up for, or the rate would depend on the machine.
+        // Compensate for late wake-ups, or the rate would depend on the test machine.
         let start = next.unwrap_or(now).max(now - LATE_MAX);
         *next = Some(
             start + Duration::from_secs_f64(bytes as f64 / self.shared.bytes_per_second as f64),

@@ -1,4 +1,4 @@
-//! What a simulated cluster is made of.
+//! The configuration of a simulated cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,54 +15,57 @@ use crate::switch::Conditions;
 /// A millisecond.
 pub const MS: Duration = Duration::from_millis(1);
 
-/// Longer than anything that a test waits for takes: several elections in a row.
+/// The timeout for anything that a test waits for. It allows for several elections in a row.
 pub const LIMIT: Duration = Duration::from_secs(30);
 
-/// How long a firewall lets in the answers to what it has let out; a usual time for UDP.
+/// How long a firewall accepts responses after an outgoing datagram. This is typical for UDP.
 pub const HOLE: Duration = Duration::from_secs(30);
 
-/// How a cluster is built. Fields are set before [`SimCluster::start`](super::SimCluster::start).
+/// The configuration of a cluster. Set the fields before calling
+/// [`SimCluster::start`](super::SimCluster::start).
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct SimSpec {
-    /// Nodes, with ids from 1.
+    /// The number of nodes. IDs start at 1.
     pub nodes: u64,
-    /// Raft groups, with ids from 1; every node is a voter of each. 0 makes bare transports.
+    /// The number of Raft groups. IDs start at 1, and every node votes in every group. With 0,
+    /// nodes run only a transport.
     pub groups: u64,
-    /// The random choices of the network.
+    /// The seed for the network.
     pub seed: u64,
-    /// What every path does to datagrams.
+    /// The network conditions on every path.
     pub conditions: Conditions,
     /// Settings of every group.
     pub raft: Config,
     /// Settings of every transport.
     pub transport: TransportConfig,
-    /// Whether a node keeps its incarnation on disk: its epoch and its keys outlive a crash then.
+    /// Whether nodes store their incarnation on disk, so that the epoch and keys survive a crash.
     pub persisted: bool,
-    /// The clock by which certificates are made and judged.
+    /// The clock used to issue and validate certificates.
     pub clock: WallClock,
-    /// Whether every node serves a [`Sink`](super::Sink) that outlives its crashes.
+    /// Whether every node serves a [`Sink`](super::Sink) that survives its crashes.
     pub echo: bool,
     /// When nodes dial each other.
     pub dial: Dial,
     /// Whether rosters hold names instead of addresses.
     pub named: bool,
-    /// Which families of addresses a node has, if not IPv4 alone.
+    /// The address families of each node that is not IPv4-only.
     pub families: BTreeMap<u64, Families>,
-    /// Pairs of nodes of which only the first can open: a firewall is before it, and lets in what
-    /// it has asked for in the last [`HOLE`].
+    /// Pairs in which only the first node can open a connection. It is behind a firewall that
+    /// accepts responses for [`HOLE`] after each outgoing datagram.
     pub guarded: Vec<(u64, u64)>,
-    /// Which versions of the protocol a node says it speaks, if not those of this release.
+    /// The protocol versions of each node that does not use this build's default.
     pub versions: BTreeMap<u64, Versions>,
-    /// The release of a node's host, if it says one.
+    /// The application release of each node that reports one.
     pub releases: BTreeMap<u64, u64>,
-    /// What rosters say of a node, if not where it is bound.
+    /// The roster addresses of each node whose advertised and bound addresses differ.
     pub advertised: BTreeMap<u64, Vec<PeerAddress>>,
 }
 
 impl SimSpec {
-    /// Nodes and groups on a perfect network with this round trip, with the settings of the hosts
-    /// (heartbeat 200 ms, election 1,000 to 2,000 ms) and incarnations on disk.
+    /// Describes a cluster on a lossless network with this round-trip time. Incarnations are stored
+    /// on disk, and the timing is that of the example applications: heartbeat 200 ms, election
+    /// timeout 1,000 to 2,000 ms.
     pub fn new(nodes: u64, groups: u64, round_trip: Duration) -> Self {
         Self {
             nodes,
@@ -85,8 +88,8 @@ impl SimSpec {
         .timed_as(crate::raft::config())
     }
 
-    /// The same with Raft timing for data centres 100 ms apart: heartbeat 400 ms, election 1,600
-    /// to 3,200 ms.
+    /// Uses Raft timing for data centres 100 ms apart: heartbeat 400 ms, election timeout 1,600 to
+    /// 3,200 ms.
     pub fn wide(self) -> Self {
         let raft = Config {
             heartbeat_interval: 400,
@@ -97,31 +100,31 @@ impl SimSpec {
         self.timed_as(raft)
     }
 
-    /// The same with other conditions on every path.
+    /// Sets the network conditions on every path.
     pub fn on(mut self, conditions: Conditions) -> Self {
         self.conditions = conditions;
         self
     }
 
-    /// The same, and every node serves a sink.
+    /// Makes every node serve a sink.
     pub const fn echoing(mut self) -> Self {
         self.echo = true;
         self
     }
 
-    /// The same with other random choices of the network.
+    /// Sets the seed for the network.
     pub const fn seeded(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
     }
 
-    /// The same with certificates by this clock.
+    /// Sets the clock used for certificates.
     pub fn by_clock(mut self, clock: WallClock) -> Self {
         self.clock = clock;
         self
     }
 
-    /// The same with a Raft configuration, and with the timing of links that follows from it.
+    /// Sets the Raft configuration and derives the link timing from it.
     pub fn timed_as(mut self, raft: Config) -> Self {
         self.transport = self.transport.with_timing(RaftTiming::derive(&raft));
         self.raft = raft;

@@ -1,4 +1,4 @@
-//! A QUIC client with a certificate, and nothing of the transport above TLS.
+//! A QUIC client that has a certificate but implements no part of the protocol above TLS.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use super::hello::{RawHello, confirm};
 use super::spec::LIMIT;
 use crate::switch::Switch;
 
-/// Speaks raw bytes to a node, good or bad.
+/// A client that sends valid or invalid raw bytes to a node.
 #[derive(Debug)]
 pub struct Stranger {
     endpoint: quinn::Endpoint,
 }
 
 impl Stranger {
-    /// A client at `address` that proves the node of these credentials.
+    /// Creates a client at `address` that authenticates with `credentials`.
     ///
     /// # Panics
     ///
-    /// If the address is taken.
+    /// If the address is in use.
     pub fn new(switch: &Switch, address: SocketAddr, credentials: &Arc<CredentialStore>) -> Self {
         let socket = switch.socket(address);
         let config = quinn::EndpointConfig::default();
@@ -32,26 +32,27 @@ impl Stranger {
             quinn::Endpoint::new_with_abstract_socket(config, None, socket, switch.runtime());
         let mut endpoint = endpoint.unwrap_or_else(|error| panic!("no endpoint: {error}"));
         let tls = quicraft_certs::client_config(credentials);
-        let tls = tls.unwrap_or_else(|error| panic!("no TLS: {error}"));
+        let tls = tls.unwrap_or_else(|error| panic!("cannot configure TLS: {error}"));
         let quic = QuicClientConfig::try_from(tls);
-        let quic = quic.unwrap_or_else(|error| panic!("no TLS for QUIC: {error}"));
+        let quic = quic.unwrap_or_else(|error| panic!("cannot configure QUIC: {error}"));
         endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(quic)));
         Self { endpoint }
     }
 
-    /// A connection whose TLS is done, or what came instead.
+    /// Connects to `to` and completes the TLS handshake.
     ///
     /// # Errors
     ///
-    /// How the other end, or TLS, ended it.
+    /// If TLS fails or the peer closes the connection.
     pub async fn connect(&self, to: SocketAddr) -> Result<Connection, ConnectionError> {
-        // The name is not compared with the certificate; the node behind it is decided later.
+        // The server name is not checked against the certificate. The node's identity is checked
+        // later.
         let connecting = self.endpoint.connect(to, "stranger.sim.example");
         let connecting = connecting.unwrap_or_else(|error| panic!("cannot dial: {error}"));
         within(connecting).await
     }
 
-    /// Begins a connection and does not wait for it.
+    /// Starts connecting to `to` in the background.
     ///
     /// # Panics
     ///
@@ -59,32 +60,33 @@ impl Stranger {
     pub fn begin(&self, to: SocketAddr) {
         let connecting = self.endpoint.connect(to, "stranger.sim.example");
         let connecting = connecting.unwrap_or_else(|error| panic!("cannot dial: {error}"));
-        // It goes on as long as somebody waits for it.
+        // The attempt would be cancelled if the future were dropped.
         tokio::spawn(connecting);
     }
 
-    /// A connection and its first stream, on which `bytes` were sent.
+    /// Connects, sends `bytes` on the first stream, and returns the connection and that stream.
     ///
     /// # Panics
     ///
     /// If TLS fails.
     pub async fn say(&self, to: SocketAddr, bytes: &[u8]) -> (Connection, SendStream, RecvStream) {
         let connection = self.connect(to).await;
-        let connection = connection.unwrap_or_else(|error| panic!("TLS fails: {error}"));
+        let connection = connection.unwrap_or_else(|error| panic!("TLS failed: {error}"));
         let (mut send, recv) = within(connection.open_bi())
             .await
             .unwrap_or_else(|error| panic!("no stream: {error}"));
         if let Err(error) = send.write_all(bytes).await {
-            panic!("the bytes are not taken: {error}");
+            panic!("cannot send the bytes: {error}");
         }
         (connection, send, recv)
     }
 
-    /// A link: hello, welcome and confirm are exchanged, and the streams are those of Control.
+    /// Establishes a link by exchanging `Hello`, `Welcome` and `Confirm`. Returns the connection
+    /// and its Control stream.
     ///
     /// # Panics
     ///
-    /// If it is not let in.
+    /// If the node refuses the client.
     pub async fn enter(
         &self,
         to: SocketAddr,
@@ -99,19 +101,20 @@ impl Stranger {
         assert_eq!(prefix[..6], *b"QCFT\x02\0", "a welcome");
         let mut fields = vec![0; usize::from(u16::from_be_bytes([prefix[6], prefix[7]]))];
         if let Err(error) = within(recv.read_exact(&mut fields)).await {
-            panic!("the welcome is cut: {error}");
+            panic!("the `Welcome` is truncated: {error}");
         }
         if let Err(error) = send.write_all(&confirm(hello.generation)).await {
-            panic!("the confirm is not taken: {error}");
+            panic!("cannot send the `Confirm`: {error}");
         }
         (connection, send, recv)
     }
 
-    /// The application close code with which the other end closes, whatever it says before.
+    /// Waits for the peer to close the connection and returns the application close code. Ignores
+    /// any data sent before the close.
     ///
     /// # Panics
     ///
-    /// If it does not close, or without a code of its own.
+    /// If the connection stays open, or ends without an application close code.
     pub async fn closed(connection: &Connection) -> u64 {
         match within(connection.closed()).await {
             ConnectionError::ApplicationClosed(close) => close.error_code.into_inner(),
@@ -119,11 +122,11 @@ impl Stranger {
         }
     }
 
-    /// The next frame of a stream.
+    /// Reads the next frame from a stream.
     ///
     /// # Panics
     ///
-    /// If none comes.
+    /// If no frame arrives.
     pub async fn frame(recv: &mut RecvStream) -> Frame {
         let mut frames = FrameAssembler::new(8 << 20);
         loop {
@@ -143,6 +146,6 @@ impl Stranger {
 async fn within<T>(waiting: impl Future<Output = T>) -> T {
     match timeout(LIMIT, waiting).await {
         Ok(value) => value,
-        Err(_) => panic!("nothing within {LIMIT:?}"),
+        Err(_) => panic!("timed out after {LIMIT:?}"),
     }
 }

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use super::SimCluster;
 
-/// The terms of a cluster at one moment, by node and group. Nobody was elected between two equal ones.
+/// A cluster's terms at one instant, by node and group. If two values are equal, no election took
+/// place between them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct Terms(BTreeMap<(u64, u64), u64>);
 
 impl Terms {
-    /// The terms now.
+    /// Captures the current terms.
     pub fn of(cluster: &SimCluster) -> Self {
         let nodes = cluster.nodes();
         Self(
@@ -23,7 +24,7 @@ impl Terms {
         )
     }
 
-    /// The same without one group.
+    /// Removes the terms of `group`.
     pub fn without(mut self, group: u64) -> Self {
         self.0.retain(|(_, each), _| *each != group);
         self
