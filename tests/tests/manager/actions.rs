@@ -1,4 +1,5 @@
-//! What an operator asks of a group on one node: the outcome says what happened, not what was queued.
+//! Operator actions on one group on one node. The outcome reports what happened, not merely that
+//! the action was queued.
 
 use openraft::Config;
 use quicraft_manager::{
@@ -31,18 +32,19 @@ async fn write(group: &TestGroup, count: u64) -> u64 {
     last
 }
 
-fn is_nothing(outcome: &ActionOutcome, why: &str) {
+fn assert_no_op(outcome: &ActionOutcome, why: &str) {
     let ActionOutcome::Nothing { reason } = outcome else {
         panic!("{outcome:?}");
     };
     assert!(reason.contains(why), "{reason}");
 }
 
-/// A snapshot holds all that was applied when it was asked for; the log is forgotten up to there.
+/// A snapshot covers everything applied before it was requested, and the log can be purged up to
+/// its index.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_and_a_purge_report_what_they_did() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    // A snapshot takes no log with it here.
+    // Keep enough log that taking a snapshot purges nothing.
     let raft = Config {
         max_in_snapshot_log_to_keep: 1_000,
         ..managed.cluster.spec().raft.clone()
@@ -51,7 +53,7 @@ async fn a_snapshot_and_a_purge_report_what_they_did() {
     let group = &kept.expect("it starts").group;
     group.found(vec![managed.record(1)]).await.expect("founded");
     let purge = |upto| GroupAction::Purge { upto };
-    is_nothing(&act_on(group, purge(1)).await, "no snapshot");
+    assert_no_op(&act_on(group, purge(1)).await, "no snapshot");
     let last = write(group, 20).await;
     let outcome = act_on(group, GroupAction::Snapshot).await;
     let ActionOutcome::Snapshot { index } = outcome else {
@@ -59,10 +61,10 @@ async fn a_snapshot_and_a_purge_report_what_they_did() {
     };
     assert!(index >= last, "{index} of {last}");
     assert_eq!(group.status().snapshot_index, Some(index));
-    // Once more finds it.
+    // A second request reports the existing snapshot.
     let again = act_on(group, GroupAction::Snapshot).await;
     assert_eq!(again, ActionOutcome::Snapshot { index });
-    // Only as much as was asked for, and no more than the snapshot holds.
+    // A purge stops at the requested index, and never goes past the snapshot.
     let purged = act_on(group, purge(5)).await;
     assert_eq!(purged, ActionOutcome::Purged { upto: 5 });
     write(group, 5).await;
@@ -72,8 +74,8 @@ async fn a_snapshot_and_a_purge_report_what_they_did() {
     assert_eq!(fewer, ActionOutcome::Purged { upto: index });
 }
 
-/// Snapshots that are asked for one after the other, while one is being built: each holds what was
-/// applied before it.
+/// A snapshot requested while another is being built still covers everything applied before the
+/// request.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_never_holds_less_than_was_applied() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
@@ -92,17 +94,17 @@ async fn a_snapshot_never_holds_less_than_was_applied() {
 
 /// A node campaigns only if it could win.
 #[tokio::test(start_paused = true)]
-async fn an_election_takes_nothing_from_a_leader_that_is_followed() {
+async fn elect_action_does_not_depose_a_healthy_leader() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let term = managed.group(leader).status().term;
     let leads = act(&managed, leader, GroupAction::Elect).await;
     assert_eq!(leads, ActionOutcome::Leads { term: term.clone() });
     let outcome = act(&managed, follower, GroupAction::Elect).await;
-    is_nothing(&outcome, &format!("node {leader} leads"));
+    assert_no_op(&outcome, &format!("node {leader} leads"));
     assert_eq!(managed.group(leader).status().term, term);
     assert_eq!(managed.led().await, leader);
-    // Its leader is gone, and it does not wait until its own timeout.
+    // With the leader unreachable, the follower campaigns without waiting for its election timeout.
     let other = 6 - follower - leader;
     managed.cluster.cut(leader, follower);
     managed.cluster.cut(leader, other);
@@ -120,7 +122,7 @@ async fn only_a_leader_with_a_follower_steps_down() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let outcome = act(&managed, follower, GroupAction::StepDown).await;
-    is_nothing(&outcome, &format!("node {leader} does"));
+    assert_no_op(&outcome, &format!("node {leader} does"));
     let outcome = act(&managed, leader, GroupAction::StepDown).await;
     let ActionOutcome::SteppedDown { leader: next } = outcome else {
         panic!("{outcome:?}");
@@ -129,15 +131,15 @@ async fn only_a_leader_with_a_follower_steps_down() {
     assert_eq!(managed.led().await, next);
     let alone = Managed::start(&[1], RaftManagerConfig::default()).await;
     let outcome = act(&alone, 1, GroupAction::StepDown).await;
-    is_nothing(&outcome, "its last voter");
+    assert_no_op(&outcome, "its last voter");
 }
 
-/// What does not come to an end in time is late, and is not called done.
+/// An action that does not finish by its deadline returns a timeout error, not success.
 #[tokio::test(start_paused = true)]
 async fn an_action_ends_at_its_deadline() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
-    // The leader has heard of both.
+    // Let the leader hear from both followers.
     sleep(300 * MS).await;
     managed.cluster.cut(leader, follower);
     managed.cluster.cut(leader, 6 - follower - leader);

@@ -1,4 +1,4 @@
-//! Three nodes with a manager each, and one group on all of them or on some.
+//! A simulated cluster with a manager on each node, and one group on some or all of the nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 pub(crate) type TestGroup = Group<TypeConfig, Machine<InMemory>>;
 
-/// A group on one node, and what its machine has applied there.
+/// A group's replica on one node, with its state machine and log.
 pub(crate) struct Member {
     pub(crate) group: TestGroup,
     pub(crate) machine: Machine<InMemory>,
@@ -28,7 +28,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// The bodies of all commands that this node has applied.
+    /// Returns the bodies of all commands that this node has applied.
     pub(crate) fn applied(&self) -> Vec<Vec<u8>> {
         let applied = self.machine.applied();
         applied.iter().map(|entry| entry.command.to_vec()).collect()
@@ -75,17 +75,18 @@ pub(crate) async fn start_group(
 }
 
 impl Managed {
-    /// Three nodes, and the group `orders/0` on those of `on`, founded by the first of them.
+    /// Starts three nodes, with the group `orders/0` on the nodes in `on`. The first of those
+    /// bootstraps the group.
     pub(crate) async fn start(on: &[u64], config: RaftManagerConfig) -> Self {
         Self::start_of(3, on, config).await
     }
 
-    /// The same with so many nodes.
+    /// Like `start`, but with `nodes` nodes.
     pub(crate) async fn start_of(nodes: u64, on: &[u64], config: RaftManagerConfig) -> Self {
         Self::start_in(SimSpec::new(nodes, 0, ROUND_TRIP), on, config).await
     }
 
-    /// The same in any cluster.
+    /// Like `start`, but with the cluster described by `spec`.
     pub(crate) async fn start_in(spec: SimSpec, on: &[u64], config: RaftManagerConfig) -> Self {
         let cluster = SimCluster::start_unlinked(spec).await;
         let mut managers = BTreeMap::new();
@@ -112,7 +113,7 @@ impl Managed {
         managed
     }
 
-    /// A node as groups know it: where it is.
+    /// Returns the record of `node`, which holds its address.
     pub(crate) fn record(&self, node: u64) -> NodeRecord {
         NodeRecord::new(node, [self.cluster.address(node).to_string()])
     }
@@ -121,14 +122,14 @@ impl Managed {
         GroupGoal::new(self.record(node), role)
     }
 
-    /// Opens the group on one more node, which is in it as soon as its leader says so.
+    /// Opens the group on another node. The node becomes a member only when the leader adds it.
     pub(crate) async fn open(&mut self, node: u64) {
         let raft = self.cluster.spec().raft.clone();
         let member = start_group(&self.managers[&node], "orders/0", 1, &raft).await;
         self.members.insert(node, member.expect("it starts"));
     }
 
-    /// Asks on one node for step after step until nothing is left to do, and returns the steps.
+    /// Requests membership steps on node `on` until `goal` is reached, and returns the steps.
     pub(crate) async fn drive(&self, on: u64, goal: &GroupGoal) -> Vec<GroupStep> {
         let mut steps = Vec::new();
         let deadline = Instant::now() + LIMIT;
@@ -143,7 +144,7 @@ impl Managed {
         steps
     }
 
-    /// Waits until these nodes, and no others, see these voters and learners.
+    /// Waits until each of the given voters and learners reports exactly this membership.
     pub(crate) async fn settled(&self, voters: &[u64], learners: &[u64]) {
         let seen = async {
             for node in voters.iter().chain(learners) {
@@ -156,22 +157,22 @@ impl Managed {
                 }
             }
         };
-        timeout(LIMIT, seen).await.expect("all see it");
+        timeout(LIMIT, seen).await.expect("membership converges");
     }
 
     pub(crate) fn group(&self, node: u64) -> &TestGroup {
         &self.members[&node].group
     }
 
-    /// The lease of the leader of `orders/0`, in milliseconds: the longest election timeout of all its
-    /// nodes, which is a little longer than that of the settings, because groups are staggered.
+    /// Returns the leader lease of `orders/0` in milliseconds. This is the group's maximum election
+    /// timeout, which is slightly longer than the configured one because groups are staggered.
     pub(crate) fn lease(&self) -> u64 {
         let mut groups = self.members.values().map(|member| &member.group);
         let group = groups.next().expect("it is hosted somewhere");
         group.raft().config().election_timeout_max
     }
 
-    /// Waits until all members know the same leader, and returns it.
+    /// Waits until all members agree on a leader, and returns it.
     pub(crate) async fn led(&self) -> u64 {
         let agreed = async {
             loop {
@@ -187,7 +188,8 @@ impl Managed {
         timeout(LIMIT, agreed).await.expect("a leader")
     }
 
-    /// Lets the disk of the leader fail: its Raft ends, and its process lives on. Returns the leader.
+    /// Fails the leader's disk, which stops its Raft instance but not its process. Returns the
+    /// leader.
     pub(crate) async fn fail_leader(&self) -> u64 {
         let leader = self.led().await;
         let member = &self.members[&leader];
@@ -199,10 +201,10 @@ impl Managed {
         leader
     }
 
-    /// A member that does not lead, and the leader.
+    /// Returns a follower and the leader.
     pub(crate) async fn follower_and_leader(&self) -> (u64, u64) {
         let leader = self.led().await;
         let follower = self.members.keys().find(|&&node| node != leader);
-        (*follower.expect("another one"), leader)
+        (*follower.expect("a follower"), leader)
     }
 }

@@ -1,4 +1,4 @@
-//! Groups are created and deleted while the cluster runs, on the nodes that are chosen.
+//! Creating and deleting groups on selected nodes of a running cluster.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn deadline() -> Instant {
     Instant::now() + LIMIT
 }
 
-/// The nodes on which a group is open.
+/// Returns the nodes on which `group` is open.
 fn hosts(cluster: &ManagedCluster, group: &GroupName) -> Vec<u64> {
     cluster.members(group).into_keys().collect()
 }
@@ -31,7 +31,7 @@ async fn create(manager: &RaftManager, group: NewGroup) -> Result<(), ClusterErr
     manager.create_group(group, deadline()).await
 }
 
-/// The number that the cluster gave a group.
+/// Returns the group ID that the cluster assigned to `group`.
 fn number(cluster: &ManagedCluster, group: &GroupName) -> u64 {
     cluster.node(1).state().groups[group].id
 }
@@ -43,48 +43,57 @@ async fn write(cluster: &ManagedCluster, node: u64, body: &str) {
     written.await.expect("it is led");
 }
 
-/// Created on two of three nodes by the one that is left out, used from all of them, and deleted.
+/// Node 1 creates a group on nodes 2 and 3. The group is written to locally and remotely, then
+/// deleted.
 #[tokio::test(start_paused = true)]
-async fn a_group_comes_and_goes_on_the_nodes_that_are_chosen() {
+async fn group_is_created_and_deleted_on_the_chosen_nodes() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = &cluster.node(1).manager;
     let group = NewGroup::new(queue(), [2, 3]);
     create(manager, group.clone()).await.expect("created");
-    create(manager, group.clone()).await.expect("it is there");
+    create(manager, group.clone())
+        .await
+        .expect("creating is idempotent");
     let both = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [2, 3];
     cluster.until(LIMIT, "it is open on both", both).await;
     write(&cluster, 3, "a").await;
     let id = number(&cluster, &queue());
     let far = manager.remote_group::<TypeConfig>(queue(), GroupId::new(id), || vec![2, 3]);
     let written = far.propose(Command::new("b"), RequestOptions::until(deadline()));
-    written.await.expect("it is found elsewhere");
+    written.await.expect("the remote proposal succeeds");
 
     let deleted = manager.delete_group(&queue(), deadline()).await;
     deleted.expect("deleted");
     let again = manager.delete_group(&queue(), deadline()).await;
-    again.expect("it is gone");
+    again.expect("deleting is idempotent");
     let nowhere = |cluster: &ManagedCluster| hosts(cluster, &queue()).is_empty();
     cluster.until(LIMIT, "it is closed", nowhere).await;
     assert_eq!(hosts(&cluster, &orders(0)), [1, 2, 3]);
 
-    // Its name may be given again, with nothing in it, its number may not.
+    // The name can be reused for a new, empty group, but the group ID cannot.
     create(manager, group.clone()).await.expect("created anew");
     assert!(number(&cluster, &queue()) > id);
     write(&cluster, 2, "c").await;
     let machine = cluster.members(&queue())[&2].machine.clone();
     let applied: Vec<_> = machine.applied();
-    assert_eq!(applied.len(), 1, "what was deleted is not there");
+    assert_eq!(
+        applied.len(),
+        1,
+        "the new group has no data from the deleted one"
+    );
     let taken = NewGroup::new(orders(9), [1]).numbered(id);
-    let error = create(manager, taken).await.expect_err("it was given");
+    let error = create(manager, taken)
+        .await
+        .expect_err("the group ID was already used");
     let ClusterError::Refused(MetaRefusal::NumberTaken { id: refused, .. }) = error else {
         panic!("{error:?}");
     };
     assert_eq!(refused, id);
 }
 
-/// What cannot be is refused by name.
+/// Invalid requests are refused with an error that names the problem.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_cannot_be_is_refused() {
+async fn invalid_group_requests_are_refused() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = &cluster.node(2).manager;
     let nowhere = NewGroup::new(queue(), []);
@@ -99,15 +108,15 @@ async fn a_group_that_cannot_be_is_refused() {
         assert!(error.to_string().contains(why), "{error}");
     }
     let error = manager.delete_group(&meta_name(), deadline()).await;
-    let error = error.expect_err("it holds the cluster");
+    let error = error.expect_err("the meta group cannot be deleted");
     assert!(error.to_string().contains("meta"), "{error}");
     assert_eq!(hosts(&cluster, &queue()), Vec::<u64>::new());
 }
 
-/// The answer to a deletion is lost. Before it is asked for again, somebody else creates another group of
-/// that name and writes.
+/// The response to a deletion is lost. Before the deletion is retried, another node creates a group
+/// with the same name and writes to it.
 #[tokio::test(start_paused = true)]
-async fn a_deletion_that_is_repeated_spares_the_next_group() {
+async fn retried_deletion_spares_a_new_group_with_the_same_name() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = &cluster.node(1).manager;
     let group = NewGroup::new(queue(), [1]);
@@ -122,10 +131,13 @@ async fn a_deletion_that_is_repeated_spares_the_next_group() {
     cluster.switch.partition(&[host(2)], &[host(1), host(3)]);
     create(manager, group).await.expect("created anew");
     write(&cluster, 1, "new").await;
-    // Until then the answer could still come.
+    // The response could still arrive until the link is lost.
     let lost = |it: &ManagedCluster| it.node(2).link(1).links == 0;
     cluster.until(LIMIT, "the link is lost", lost).await;
-    assert!(!deleting.is_finished(), "its answer came through");
+    assert!(
+        !deleting.is_finished(),
+        "the response arrived despite the partition"
+    );
     cluster.switch.heal();
     let deleted = deleting.await.expect("it does not panic");
     deleted.expect("the first one is gone");
@@ -133,10 +145,11 @@ async fn a_deletion_that_is_repeated_spares_the_next_group() {
     assert_eq!(cluster.members(&queue())[&1].bodies(), ["new"]);
 }
 
-/// The disk of one group hangs at its founder, which goes on with the others. The group counts as founded
-/// only when the disk has its members: without power it would have nothing, and nobody to found it.
+/// One group's disk hangs on its bootstrap node, which keeps serving other groups. The group counts
+/// as bootstrapped only once its membership is on disk. Otherwise a power loss would leave it
+/// empty, with no node to bootstrap it.
 #[tokio::test(start_paused = true)]
-async fn a_group_whose_log_hangs_holds_up_no_other() {
+async fn hanging_log_does_not_block_other_groups() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = cluster.node(2).manager.clone();
     let log = cluster.node(1).opener.log(GroupId::new(9));
@@ -150,14 +163,16 @@ async fn a_group_whose_log_hangs_holds_up_no_other() {
     log.lose_power();
     cluster.crash(1);
     cluster.begin(1).await;
-    create(&manager, hanging).await.expect("founded in the end");
+    create(&manager, hanging)
+        .await
+        .expect("the group is eventually bootstrapped");
     write(&cluster, 1, "a").await;
 }
 
-/// A node still opens a group as it is cut off, and does not hear that the group is deleted. It does not
-/// found it: writes there would be taken, and lost.
+/// A node is partitioned while opening a group, and misses the group's deletion. It must not
+/// bootstrap the group, or it would accept writes that are then lost.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_cut_off_founds_no_group() {
+async fn partitioned_node_does_not_bootstrap_a_group() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = &cluster.node(1).manager;
     cluster.node(3).opened.delay(&queue(), 12 * SECOND);
@@ -179,10 +194,10 @@ async fn a_node_that_is_cut_off_founds_no_group() {
     cluster.until(LIMIT, "it is closed", nowhere).await;
 }
 
-/// A node cannot delete what it stored. It tries again, says why meanwhile, and does not open another
-/// group of that name on the old log.
+/// A node fails to delete a group's data. It retries, reports the reason in the meantime, and does
+/// not open a new group of the same name on the old log.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_cannot_be_destroyed_is_not_forgotten() {
+async fn failed_deletion_of_group_data_is_retried() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = &cluster.node(1).manager;
     let group = NewGroup::new(queue(), [1, 2]);
@@ -193,8 +208,10 @@ async fn a_group_that_cannot_be_destroyed_is_not_forgotten() {
     cluster.node(2).opened.refuse(&queue());
     let deleted = manager.delete_group(&queue(), deadline()).await;
     deleted.expect("deleted");
-    // At once, so that the node may see only the new one.
-    create(manager, group).await.expect("founded by the other");
+    // Recreate the group immediately, so that the node may only ever see the new one.
+    create(manager, group)
+        .await
+        .expect("node 1 bootstraps the group");
     let first = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [1];
     cluster.until(LIMIT, "the old one is closed", first).await;
     let node = &cluster.node(2).manager;
@@ -209,13 +226,13 @@ async fn a_group_that_cannot_be_destroyed_is_not_forgotten() {
     cluster.until(LIMIT, "it is open on both", both).await;
     write(&cluster, 2, "new").await;
     let machine = cluster.members(&queue())[&2].machine.clone();
-    assert_eq!(machine.applied().len(), 1, "nothing of the old one");
+    assert_eq!(machine.applied().len(), 1, "no data from the deleted group");
 }
 
-/// The node ends before it could delete what it stored. Its next run does not take that for the group
-/// to which the name was given meanwhile.
+/// A node crashes before it can delete a group's data. After restarting, it does not use that data
+/// for a new group of the same name.
 #[tokio::test(start_paused = true)]
-async fn what_is_left_of_a_deleted_group_is_no_part_of_the_next() {
+async fn leftover_data_of_a_deleted_group_is_not_reused() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let group = NewGroup::new(queue(), [1, 2]);
     let both = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [1, 2];
@@ -229,7 +246,9 @@ async fn what_is_left_of_a_deleted_group_is_no_part_of_the_next() {
     let nowhere = |cluster: &ManagedCluster| hosts(cluster, &queue()).is_empty();
     cluster.until(LIMIT, "it is closed", nowhere).await;
     cluster.crash(2);
-    create(&manager, group).await.expect("founded by the other");
+    create(&manager, group)
+        .await
+        .expect("node 1 bootstraps the group");
     cluster.begin(2).await;
     cluster.until(LIMIT, "it is open on both", both).await;
     write(&cluster, 2, "new").await;
@@ -238,10 +257,10 @@ async fn what_is_left_of_a_deleted_group_is_no_part_of_the_next() {
     }
 }
 
-/// A node leaves a group whose data it cannot delete at once. Who took it out does not wait for that;
-/// the node tries again by itself.
+/// A node leaves a group but cannot delete the data yet. The caller does not wait for the deletion,
+/// and the node retries by itself.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_was_left_is_destroyed_in_the_end() {
+async fn group_data_is_eventually_deleted_after_leaving() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     let node = cluster.node(3);
     node.opened.refuse(&orders(0));
@@ -256,9 +275,10 @@ async fn a_group_that_was_left_is_destroyed_in_the_end() {
     cluster.until(LIMIT, "it is destroyed", destroyed).await;
 }
 
-/// A node is cut off while it is taken out of a group, so nobody can tell it. It finds out when it is back.
+/// A node is removed from a group during a partition, so it cannot be notified. It finds out once
+/// the partition heals.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_was_left_unheard_is_ended_later() {
+async fn node_removed_during_a_partition_closes_the_group_later() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     let host = |node: u64| cluster.address(node).ip();
     cluster.switch.partition(&[host(3)], &[host(1), host(2)]);
@@ -270,14 +290,16 @@ async fn a_group_that_was_left_unheard_is_ended_later() {
     cluster.switch.heal();
     let ended =
         |it: &ManagedCluster| hosts(it, &orders(0)) == [1, 2] && it.node(3).opener.stored() == 1;
-    cluster.until(LIMIT, "it is ended there", ended).await;
+    cluster
+        .until(LIMIT, "node 3 has closed the group", ended)
+        .await;
     assert_eq!(hosts(&cluster, &orders(1)), [1, 2, 3]);
 }
 
-/// A node needs longer to open a group than a change may take. It is not begun anew, and other groups do
-/// not wait for it.
+/// Opening a group takes longer than `change_timeout`. The attempt is not restarted, and other
+/// groups do not wait for it.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_opens_slowly_is_opened_and_holds_up_no_other() {
+async fn slowly_opening_group_opens_without_blocking_others() {
     let mut spec = ManagedSpec::new([1, 2, 3], 1);
     spec.manager.change_timeout = 5 * SECOND;
     let cluster = ManagedCluster::formed(spec).await;
@@ -296,9 +318,9 @@ async fn a_group_that_opens_slowly_is_opened_and_holds_up_no_other() {
     assert!(begun.elapsed() < 13 * SECOND, "{:?}", begun.elapsed());
 }
 
-/// One that does not open within the time of a change gives its turn to the next.
+/// A group that does not open within `change_timeout` gives up its slot to the next group.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_never_opens_holds_up_no_other() {
+async fn group_that_never_opens_does_not_block_others() {
     let mut spec = ManagedSpec::new([1, 2, 3], 1);
     (spec.manager.change_timeout, spec.manager.parallelism) = (5 * SECOND, 1);
     let cluster = ManagedCluster::formed(spec).await;
@@ -313,10 +335,10 @@ async fn a_group_that_never_opens_holds_up_no_other() {
     assert_eq!(hosts(&cluster, &queue()), [1, 2]);
 }
 
-/// A node is taken out of a group that it still opens, and is given it again meanwhile. What it opens is
-/// kept: it would have to begin anew, and others might count on it already.
+/// A node is removed from a group and added back while it is still opening the group. It keeps that
+/// replica, because opening would otherwise start over and other members may already depend on it.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_is_given_again_while_it_opens_is_kept() {
+async fn group_reassigned_while_opening_is_kept() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = &cluster.node(1).manager;
     cluster.node(3).opened.delay(&queue(), 12 * SECOND);
@@ -333,10 +355,11 @@ async fn a_group_that_is_given_again_while_it_opens_is_kept() {
     assert!(begun.elapsed() < 15 * SECOND, "{:?}", begun.elapsed());
 }
 
-/// A node leaves a group while its machine still applies what is queued, for longer than a shutdown may
-/// take. What is stored is deleted when the machine has ended, so that nothing is written there any more.
+/// A node leaves a group while its state machine has a backlog that takes longer than
+/// `shutdown_timeout` to apply. The data is deleted only after the state machine stops, so that
+/// nothing is written afterwards.
 #[tokio::test(start_paused = true)]
-async fn a_group_is_destroyed_behind_the_last_entry_that_it_applies() {
+async fn group_data_is_deleted_after_the_last_entry_is_applied() {
     const WRITES: usize = 15;
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     assert!(cluster.spec().manager.shutdown_timeout < 15 * SECOND);
@@ -362,10 +385,10 @@ async fn a_group_is_destroyed_behind_the_last_entry_that_it_applies() {
     assert_eq!(machine.applied().len(), applied);
 }
 
-/// A group is placed from any node, also by the very one that is to have it: its own part, which it opens at
-/// once, knows no member yet.
+/// A node can request its own placement in a group, even though the replica that it immediately
+/// opens knows no members yet.
 #[tokio::test(start_paused = true)]
-async fn a_node_asks_for_its_own_place_in_a_group() {
+async fn node_can_add_itself_to_a_group() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let group = NewGroup::new(queue(), [1]);
     let created = create(&cluster.node(1).manager, group).await;
@@ -393,7 +416,8 @@ async fn a_node_asks_for_its_own_place_in_a_group() {
     write(&cluster, 2, "b").await;
 }
 
-/// Whether every node of the cluster has the group's log, and these nodes learn it without a vote.
+/// Returns whether every replica of `group` has applied `writes` commands and lists exactly these
+/// learners.
 fn learned(cluster: &ManagedCluster, group: &GroupName, learners: &[u64], writes: usize) -> bool {
     cluster.members(group).values().all(|member| {
         let status = member.group.status();
@@ -401,7 +425,7 @@ fn learned(cluster: &ManagedCluster, group: &GroupName, learners: &[u64], writes
     })
 }
 
-/// Learners get the log of a group that was created with them.
+/// Learners named when a group is created receive its log.
 #[tokio::test(start_paused = true)]
 async fn a_new_group_has_its_learners() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 0)).await;
@@ -416,9 +440,9 @@ async fn a_new_group_has_its_learners() {
     cluster.until(LIMIT, "both have its log", learned).await;
 }
 
-/// Whoever founds the cluster may be a learner of its groups as well.
+/// The cluster's bootstrap node may be a learner in the data groups.
 #[tokio::test(start_paused = true)]
-async fn the_founder_learns_the_groups_in_which_it_does_not_vote() {
+async fn bootstrap_node_is_a_learner_where_it_does_not_vote() {
     let mut spec = ManagedSpec::new([1, 2, 3], 2);
     spec.learners = vec![1];
     let cluster = ManagedCluster::formed(spec).await;
@@ -428,23 +452,25 @@ async fn the_founder_learns_the_groups_in_which_it_does_not_vote() {
     }
 }
 
-/// As when a cluster is scaled in that has just started.
+/// This happens when a cluster is scaled in just after it starts.
 #[tokio::test(start_paused = true)]
-async fn a_node_leaves_when_it_has_founded_its_groups() {
+async fn node_is_removed_only_after_bootstrapping_its_groups() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     cluster.node(3).opened.delay(&queue(), 3 * SECOND);
     let manager = &cluster.node(1).manager;
     let created = create(manager, NewGroup::new(queue(), [1, 2, 3]).founded_by(3));
     let removed = async {
         let is_noted = |it: &ManagedCluster| it.node(1).state().groups.contains_key(&queue());
-        cluster.until(LIMIT, "the group is noted", is_noted).await;
+        cluster
+            .until(LIMIT, "the group is recorded in meta", is_noted)
+            .await;
         assert!(!cluster.node(1).state().groups[&queue()].founded);
         let options = ChangeOptions::until(deadline());
         manager.remove_node(3, &options).await
     };
     let (created, removed) = tokio::join!(created, removed);
     created.expect("created");
-    removed.expect("removed once the group was founded");
+    removed.expect("removed once the group was bootstrapped");
     let moved = |it: &ManagedCluster| hosts(it, &queue()) == [1, 2];
     cluster
         .until(LIMIT, "it is open on the others", moved)

@@ -1,4 +1,4 @@
-//! A node that hosts nothing reaches every group.
+//! Remote groups: a node can reach any group without hosting it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -30,7 +30,7 @@ fn remote(managed: &Managed, node: u64, members: &[u64]) -> RemoteGroup<TypeConf
     manager.remote_group(name("orders/0"), GroupId::new(1), move || members.clone())
 }
 
-/// The first request may have to look for the leader; the next ones know it.
+/// The first request may have to search for the leader. Later requests go straight to it.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_hosts_nothing_proposes() {
     let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
@@ -49,9 +49,9 @@ async fn a_node_that_hosts_nothing_proposes() {
     assert_eq!(applied, ["0", "1", "2", "3", "4"].map(Vec::from));
 }
 
-/// A leader that is gone is forgotten, and the next one found.
+/// A cached leader that becomes unreachable is replaced by its successor.
 #[tokio::test(start_paused = true)]
-async fn it_finds_the_next_leader() {
+async fn remote_group_finds_the_next_leader() {
     let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     let leader = managed.led().await;
     let remote = remote(&managed, 4, &[1, 2, 3]);
@@ -68,13 +68,13 @@ async fn it_finds_the_next_leader() {
     assert_ne!(next.expect("another one leads").leader, leader);
 }
 
-/// The Raft of a member has died of its disk, and its process lives on. The others serve what is asked,
-/// also a command that may be run only once, and also what that process itself asks.
+/// A disk failure stops one member's Raft instance while its process keeps running. The other
+/// members still serve requests, including non-idempotent commands and requests from that process.
 #[tokio::test(start_paused = true)]
-async fn a_member_that_has_failed_keeps_nobody_from_the_others() {
+async fn failed_member_does_not_block_requests_to_the_others() {
     let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     let failed = managed.fail_leader().await;
-    // It is the first that is asked as long as nobody has served.
+    // The first member in the list is tried first until some member has served a request.
     let members = [failed, failed % 3 + 1, (failed + 1) % 3 + 1];
     for node in [4, failed] {
         let proposer = remote(&managed, node, &members);
@@ -83,14 +83,14 @@ async fn a_member_that_has_failed_keeps_nobody_from_the_others() {
         let reader = remote(&managed, node, &members);
         let deadline = Instant::now() + LIMIT;
         let session = ClientSession::open_remote(&reader, SessionLimits::default(), deadline);
-        session.await.expect("it reads where the group goes on");
+        session.await.expect("the remaining members serve the read");
     }
 }
 
-/// Whoever knows a group by its name need not know who hosts it: its leader finds it as well, also one that
-/// has no other member to ask.
+/// Looking up a group by name works on every node, including its leader, even if the leader is the
+/// only member.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_leads_a_group_finds_it_as_all_others_do() {
+async fn lookup_by_name_works_on_the_leader_too() {
     for founders in [vec![1], vec![1, 2, 3]] {
         let cluster = ManagedCluster::formed(ManagedSpec::new(founders, 1)).await;
         for node in cluster.nodes() {
@@ -100,14 +100,14 @@ async fn a_node_that_leads_a_group_finds_it_as_all_others_do() {
             written.unwrap_or_else(|error| panic!("node {}: {error}", node.id));
             let deadline = Instant::now() + LIMIT;
             let session = ClientSession::open_remote(&group, SessionLimits::default(), deadline);
-            session.await.expect("it is read as well");
+            session.await.expect("the read succeeds");
         }
     }
 }
 
-/// A host may ask before it has opened the group that only it has.
+/// The application may send a request before it has opened a group that only this node hosts.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_opens_here_meanwhile_is_found() {
+async fn request_finds_a_group_opened_locally_in_the_meantime() {
     let managed = Managed::start(&[2, 3], RaftManagerConfig::default()).await;
     let manager = &managed.managers[&1];
     let group = manager.remote_group::<TypeConfig>(name("orders/1"), GroupId::new(2), || vec![1]);
@@ -123,10 +123,10 @@ async fn a_group_that_opens_here_meanwhile_is_found() {
     assert_eq!(written.expect("it is open by then").leader, 1);
 }
 
-/// An operator on it sees the group, moves its leadership and changes its members, and its members
-/// may change while it is asked.
+/// A node that does not host a group can inspect it, transfer its leadership and change its
+/// membership. The member list may change between requests.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_hosts_nothing_operates() {
+async fn node_that_hosts_nothing_can_administer_a_group() {
     let mut managed = Managed::start_of(5, &[1, 2, 3], RaftManagerConfig::default()).await;
     let leader = managed.led().await;
     let members = Arc::new(Mutex::new(vec![5, 1, 2, 3]));
@@ -156,16 +156,17 @@ async fn a_node_that_hosts_nothing_operates() {
     }
     assert!(steps.contains("promote"), "{steps:?}");
     managed.settled(&[1, 2, 3, 4], &[]).await;
-    // All it knew are gone but one.
+    // Replace all previously known members with a single new one.
     far.transfer(4, deadline()).await.expect("it moves");
     *members.lock().expect("whole") = vec![4];
     let progress = far.progress(deadline()).await.expect("it is led");
     assert_eq!(progress.leader, 4);
 }
 
-/// Nobody has the group: that is said at the deadline, by name, with what was met last.
+/// If no node has the group, the request fails at its deadline with an error that names the group
+/// and the last failure.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_nobody_has_is_not_there() {
+async fn request_for_an_unknown_group_fails_at_the_deadline() {
     let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     let manager = &managed.managers[&4];
     for members in [vec![], vec![1, 2, 3], vec![4]] {
@@ -184,7 +185,7 @@ async fn a_group_that_nobody_has_is_not_there() {
     }
 }
 
-/// One request more than the bound is refused at once.
+/// A request beyond `requests_max` is refused immediately.
 #[tokio::test(start_paused = true)]
 async fn requests_are_bounded() {
     let mut config = RaftManagerConfig::default();
@@ -203,7 +204,7 @@ async fn requests_are_bounded() {
     propose("4").await.expect("there is room again");
 }
 
-/// In the place of a group: counts what it is asked, and always answers the same.
+/// A stand-in for a group that counts requests and always returns the same response.
 struct Counted {
     asked: AtomicUsize,
     answer: Result<Bytes, Refusal>,
@@ -216,7 +217,8 @@ impl Service for Counted {
     }
 }
 
-/// Proposes once to a leader that gives this answer, and returns how often it was asked, and the error.
+/// Proposes once to a mock leader that responds with `answer`. Returns the number of requests that
+/// the leader received, and the error.
 async fn refused(
     managed: &Managed,
     answer: Result<Bytes, Refusal>,
@@ -230,16 +232,16 @@ async fn refused(
     let remote: RemoteGroup<TypeConfig> =
         managed.managers[&2].remote_group(name("orders/9"), id, || vec![1]);
     let proposed = remote.propose(Command::new("once"), options).await;
-    let error = proposed.expect_err("no answer reaches it");
+    let error = proposed.expect_err("the proposal fails");
     (leader.asked.load(Ordering::Relaxed), error)
 }
 
-/// A member whose Raft fails under a command may have run it: only one that may be run twice is then
-/// proposed to another member.
+/// A member whose Raft instance fails during a command may have run it, so only an idempotent
+/// command is retried on another member.
 #[tokio::test(start_paused = true)]
-async fn a_command_under_which_a_member_failed_is_run_again_only_if_it_may_be() {
+async fn only_idempotent_commands_are_retried_after_a_member_fails() {
     let managed = Managed::start_of(4, &[2, 3], RaftManagerConfig::default()).await;
-    // M2: failed, and why.
+    // M2: a failure response with its reason.
     let failing = Arc::new(Counted {
         asked: AtomicUsize::new(0),
         answer: Ok(Bytes::from_static(&[4, 1, b'x'])),
@@ -256,10 +258,10 @@ async fn a_command_under_which_a_member_failed_is_run_again_only_if_it_may_be() 
     assert_eq!(managed.members[&leader].applied(), [b"again".to_vec()]);
 }
 
-/// The answer is over the frame limit, so only a refusal comes back. The command was run all the same,
-/// and its answer would be as large the next time.
+/// The response exceeds the frame limit, so the caller only gets a refusal. The command did run,
+/// and a retry would produce an equally large response.
 #[tokio::test(start_paused = true)]
-async fn a_command_whose_answer_is_too_large_is_sent_once() {
+async fn command_with_an_oversized_response_is_not_retried() {
     let managed = Managed::start(&[3], RaftManagerConfig::default()).await;
     let answer = Bytes::from(vec![0; FRAME_BODY_BYTES_MAX + 1]);
     for options in [until(), until().idempotent()] {
@@ -274,9 +276,9 @@ async fn a_command_whose_answer_is_too_large_is_sent_once() {
     }
 }
 
-/// R3: after some refusals a command may have been run, and then it is not sent again.
+/// R3: some refusals mean that the command may have run, and it is then not sent again.
 #[tokio::test(start_paused = true)]
-async fn a_refusal_that_may_come_after_the_command_was_run_ends_it() {
+async fn command_is_not_retried_if_a_refusal_means_it_may_have_run() {
     let managed = Managed::start(&[3], RaftManagerConfig::default()).await;
     for (code, may_have_run) in [
         (RefusalCode::HandlerPanicked, true),
@@ -292,7 +294,7 @@ async fn a_refusal_that_may_come_after_the_command_was_run_ends_it() {
         let answer = Err(Refusal::new(code, "no"));
         let (asked, error) = refused(&managed, answer, until()).await;
         assert_eq!(asked == 1, may_have_run, "{code:?}: asked {asked} times");
-        // The last attempt of many may be cut by the deadline.
+        // The deadline may interrupt the last of several attempts.
         assert!(error.is_unknown() || !may_have_run, "{code:?}: {error}");
     }
 }

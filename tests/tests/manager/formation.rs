@@ -1,5 +1,5 @@
-//! A cluster is founded once, by all its members together, whatever happens to them meanwhile; and
-//! whoever waits for it is told the truth.
+//! Cluster formation. A cluster is bootstrapped exactly once, with all its members, despite crashes
+//! and delays. Callers that wait for formation get an accurate report.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What every node says of a group: who votes in it and who learns.
+/// Asserts that every node reports exactly these voters, and no learners, for `group`.
 fn assert_members(cluster: &ManagedCluster, group: &GroupName, voters: &[u64]) {
     for node in cluster.nodes() {
         let known = node.manager.operations(group);
@@ -22,7 +22,7 @@ fn assert_members(cluster: &ManagedCluster, group: &GroupName, voters: &[u64]) {
     }
 }
 
-/// One cluster, of which all running nodes are members, and all groups on all of them.
+/// Asserts that all running nodes are members of one cluster and host every group.
 async fn assert_formed(cluster: &ManagedCluster, nodes: &[u64]) {
     cluster.all_formed(LIMIT).await;
     let uid = cluster.node(nodes[0]).transport.cluster_uid();
@@ -65,10 +65,10 @@ async fn three_nodes_form_in_any_order() {
     }
 }
 
-/// The founder of a group campaigns at once, when the others may still be opening it. It must not wait for
-/// an election timeout before it does so again.
+/// A group's bootstrap node campaigns immediately, while other nodes may still be opening the
+/// group. It must retry without waiting for an election timeout.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_others_open_late_has_its_first_leader_soon() {
+async fn first_leader_is_elected_quickly_when_others_open_the_group_late() {
     let mut spec = ManagedSpec::new([1, 2, 3], 1);
     spec.raft.election_timeout_min = 60_000;
     spec.raft.election_timeout_max = 90_000;
@@ -85,7 +85,7 @@ async fn a_group_that_others_open_late_has_its_first_leader_soon() {
         let groups = &cluster.node(1).state().groups;
         groups.get(&group).is_some_and(|group| group.founded)
     };
-    cluster.until(LIMIT, "a founded group", founded).await;
+    cluster.until(LIMIT, "a bootstrapped group", founded).await;
     assert_eq!(cluster.node(1).leader(&group), None);
     for id in [2, 3] {
         cluster.node(id).opened.allow(&group);
@@ -98,9 +98,9 @@ async fn a_group_that_others_open_late_has_its_first_leader_soon() {
     assert_formed(&cluster, &[1, 2, 3]).await;
 }
 
-/// Asking again changes nothing, on whatever node, and after a restart of all.
+/// Initializing again after all nodes restart changes nothing.
 #[tokio::test(start_paused = true)]
-async fn a_formed_cluster_comes_back_as_it_was() {
+async fn formed_cluster_survives_a_full_restart() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     let uid = cluster.node(1).state().uid;
     let load = cluster.load(LIMIT);
@@ -118,10 +118,10 @@ async fn a_formed_cluster_comes_back_as_it_was() {
     cluster.assert_kept(&requests).await;
 }
 
-/// The founder waits for all the members that it is configured with. One that comes minutes later is
-/// a member like the others.
+/// The bootstrap node waits for all configured members. A node that starts minutes later becomes an
+/// ordinary member.
 #[tokio::test(start_paused = true)]
-async fn nobody_founds_before_all_members_have_answered() {
+async fn bootstrap_waits_for_all_members() {
     let mut cluster = ManagedCluster::new(ManagedSpec::new([1, 2, 3], 2));
     cluster.begin(1).await;
     cluster.begin(2).await;
@@ -133,10 +133,10 @@ async fn nobody_founds_before_all_members_have_answered() {
     assert_formed(&cluster, &[1, 2, 3]).await;
 }
 
-/// With the operator's word the founder does not wait. Nor is anybody forgotten: the late node is
-/// taken into every group when it comes, whoever leads then.
+/// A forced bootstrap does not wait for all members. A late node is still added to every group when
+/// it starts, whichever node is then the leader.
 #[tokio::test(start_paused = true)]
-async fn w06_a_late_node_is_taken_in_when_it_comes() {
+async fn w06_late_node_joins_after_a_forced_bootstrap() {
     let mut spec = ManagedSpec::new([1, 2, 3], 2);
     spec.forced = vec![1];
     let mut cluster = ManagedCluster::new(spec);
@@ -147,14 +147,16 @@ async fn w06_a_late_node_is_taken_in_when_it_comes() {
             let mut nodes = cluster.nodes();
             nodes.all(|it| it.state().standing(2) == Some(NodeStanding::Member))
         };
-        cluster.until(LIMIT, "1 and 2 found", founded).await;
+        cluster
+            .until(LIMIT, "nodes 1 and 2 bootstrap", founded)
+            .await;
         cluster.node(1).state().uid
     };
     let uid = uid(&cluster).await;
     sleep(180 * SECOND).await;
     let load = cluster.load(LIMIT);
     load.more(20, LIMIT).await;
-    // The founder is not the one who takes it in.
+    // Restart the bootstrap node, so that adding the late node does not depend on it.
     cluster.crash(1);
     cluster.begin(1).await;
     cluster.begin(3).await;
@@ -164,10 +166,10 @@ async fn w06_a_late_node_is_taken_in_when_it_comes() {
     cluster.assert_kept(&requests).await;
 }
 
-/// A late node also comes in while a node leads that joined later, and knows nothing of it but what the
-/// cluster says.
+/// A late node can join even if the leader was added after the bootstrap and knows the late node
+/// only from the cluster state.
 #[tokio::test(start_paused = true)]
-async fn w06_a_late_node_is_taken_in_while_a_newer_one_leads() {
+async fn w06_late_node_joins_while_a_newer_node_leads() {
     let mut spec = ManagedSpec::new([1, 2, 3], 2);
     spec.forced = vec![1];
     let mut cluster = ManagedCluster::new(spec);
@@ -180,7 +182,9 @@ async fn w06_a_late_node_is_taken_in_while_a_newer_one_leads() {
         state.standing(node) == Some(NodeStanding::Member)
     };
     let second = |cluster: &ManagedCluster| joined(cluster, 2);
-    cluster.until(LIMIT, "1 and 2 found", second).await;
+    cluster
+        .until(LIMIT, "nodes 1 and 2 bootstrap", second)
+        .await;
     cluster.add(1, 4).await;
     let meta = cluster.node(1).manager.operations(&meta_name());
     let meta = meta.expect("here");
@@ -193,9 +197,9 @@ async fn w06_a_late_node_is_taken_in_while_a_newer_one_leads() {
     assert_formed(&cluster, &[1, 2, 3, 4]).await;
 }
 
-/// The operator has forced the founding in the one configuration that all nodes have.
+/// All nodes share one configuration, in which the operator has forced the bootstrap.
 #[tokio::test(start_paused = true)]
-async fn w07_nodes_that_are_all_forced_found_one_cluster() {
+async fn w07_forcing_all_nodes_bootstraps_one_cluster() {
     let mut spec = ManagedSpec::new([1, 2, 3], 2);
     spec.forced = vec![1, 2, 3];
     let mut cluster = ManagedCluster::new(spec);
@@ -205,16 +209,17 @@ async fn w07_nodes_that_are_all_forced_found_one_cluster() {
     assert_formed(&cluster, &[1, 2, 3]).await;
 }
 
-/// The founder dies at many moments of the forming and comes back: there is one cluster at the end.
+/// The bootstrap node crashes and restarts at various points during formation. The result is always
+/// a single cluster.
 #[tokio::test(start_paused = true)]
-async fn w06_a_crash_of_the_founder_is_survived_at_any_moment() {
+async fn w06_formation_survives_a_bootstrap_node_crash_at_any_time() {
     let mut founded_before = 0;
     for moment in 0..12 {
         let mut cluster = ManagedCluster::new(ManagedSpec::new([1, 2, 3], 2));
         for id in [1, 2, 3] {
             cluster.begin(id).await;
         }
-        // The forming takes about a second and a half.
+        // Formation takes about 1.5 seconds.
         sleep(moment * 150 * MS).await;
         cluster.crash(1);
         sleep(SECOND).await;
@@ -225,9 +230,9 @@ async fn w06_a_crash_of_the_founder_is_survived_at_any_moment() {
     assert!((1..12).contains(&founded_before), "{founded_before}");
 }
 
-/// Another node dies while the cluster forms.
+/// A node other than the bootstrap node crashes during formation.
 #[tokio::test(start_paused = true)]
-async fn a_crash_of_a_joiner_is_survived_at_any_moment() {
+async fn formation_survives_a_joining_node_crash_at_any_time() {
     for moment in 0..6 {
         let mut cluster = ManagedCluster::new(ManagedSpec::new([1, 2, 3], 2));
         for id in [1, 2, 3] {
@@ -241,10 +246,10 @@ async fn a_crash_of_a_joiner_is_survived_at_any_moment() {
     }
 }
 
-/// Two nodes are configured to found a cluster with a node that belongs to one already. They found
-/// nothing, and say why; added there, they come in.
+/// Two nodes are configured to bootstrap with a node that already belongs to a cluster. They do not
+/// bootstrap, and report why. They can then be added to the existing cluster.
 #[tokio::test(start_paused = true)]
-async fn w07_no_second_cluster_is_founded_beside_the_first() {
+async fn w07_second_cluster_is_not_bootstrapped_with_an_existing_member() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 6], 1)).await;
     for id in [4, 5] {
         cluster.configure(id, [4, 5, 6]);
@@ -266,9 +271,9 @@ async fn w07_no_second_cluster_is_founded_beside_the_first() {
     assert_formed(&cluster, &[1, 2, 4, 5, 6]).await;
 }
 
-/// Any number of callers wait any number of times; each is told what is missing and why.
+/// Any number of callers can wait repeatedly, and each learns what is still missing and why.
 #[tokio::test(start_paused = true)]
-async fn formation_is_awaited_by_all_and_tells_the_truth() {
+async fn waiting_for_formation_reports_what_is_pending() {
     let mut cluster = ManagedCluster::new(ManagedSpec::new([1, 2, 3], 2));
     cluster.begin(1).await;
     cluster.begin(2).await;
@@ -300,34 +305,35 @@ async fn formation_is_awaited_by_all_and_tells_the_truth() {
         assert_eq!(report.nodes.len(), 3);
         assert_eq!(report.groups.len(), 3);
     }
-    // Node 3 sees it a moment later, when the logs have come there. From then on all are told at once.
+    // Node 3 sees the formation slightly later, once it has the logs. After that, every wait
+    // returns immediately.
     assert_formed(&cluster, &[1, 2, 3]).await;
     let start = Instant::now();
     assert_formed(&cluster, &[1, 2, 3]).await;
     assert_eq!(start.elapsed(), Duration::ZERO);
 }
 
-/// No wait is too long to be asked for.
+/// Even `Duration::MAX` is a valid timeout.
 #[tokio::test(start_paused = true)]
-async fn a_wait_without_end_is_one_like_others() {
+async fn waiting_for_formation_accepts_the_maximum_duration() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1], 0)).await;
     let manager = &cluster.node(1).manager;
     let formed = manager.wait_for_cluster_formation(Duration::MAX).await;
     assert!(formed.expect("it is formed").is_done());
 }
 
-/// A second beginning is no error and changes nothing, whatever it says.
+/// Initializing a second time succeeds and changes nothing, even with different members.
 #[tokio::test(start_paused = true)]
-async fn a_cluster_is_begun_once() {
+async fn second_initialization_is_ignored() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1], 1)).await;
     cluster.configure(1, [1, 2]);
     cluster.initialize(1).await;
     assert_formed(&cluster, &[1]).await;
 }
 
-/// A group that a node cannot open is named with the reason, as long as it is so.
+/// While a node cannot open a group, the error names the group and the reason.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_does_not_open_is_named() {
+async fn formation_error_names_a_group_that_fails_to_open() {
     let mut cluster = ManagedCluster::new(ManagedSpec::new([1, 2, 3], 2));
     for id in [1, 2, 3] {
         cluster.start(id);
@@ -354,7 +360,8 @@ async fn a_group_that_does_not_open_is_named() {
     assert_formed(&cluster, &[1, 2, 3]).await;
 }
 
-/// A single node is the same path. It grows to three, and then does not need the first one.
+/// A single node forms a cluster in the usual way. After growing to three nodes, the cluster no
+/// longer depends on the first.
 #[tokio::test(start_paused = true)]
 async fn w08_a_single_node_forms_alone_and_grows() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1], 2)).await;

@@ -1,4 +1,4 @@
-//! Groups come and go; a name and a number belong to one of them.
+//! Starting and removing local groups. Each name and group ID belongs to at most one group.
 
 use openraft::ReadPolicy;
 use quicraft_manager::{
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::cluster::{Managed, TestGroup, name, start_group};
 
 #[tokio::test(start_paused = true)]
-async fn a_name_and_a_number_are_given_once() {
+async fn duplicate_name_or_group_id_is_refused() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let manager = &managed.managers[&1];
     let raft = &managed.cluster.spec().raft;
@@ -25,16 +25,16 @@ async fn a_name_and_a_number_are_given_once() {
         panic!("{number:?}");
     };
     assert_eq!(holder, name("orders/0"));
-    // Neither left anything behind.
+    // Neither failed attempt reserved its name or ID.
     start_group(manager, "orders/1", 2, raft)
         .await
         .expect("free");
     assert_eq!(manager.group_names(), [name("orders/0"), name("orders/1")]);
 }
 
-/// A group is there with its types, and a query on any node sees what was acknowledged.
+/// A group is looked up by name and type, and a query on any node sees acknowledged writes.
 #[tokio::test(start_paused = true)]
-async fn a_group_is_found_and_asked_with_its_types() {
+async fn group_is_looked_up_and_queried_by_type() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let options = RequestOptions::until(Instant::now() + LIMIT);
@@ -42,7 +42,7 @@ async fn a_group_is_found_and_asked_with_its_types() {
     written.await.expect("written");
 
     let manager = &managed.managers[&follower];
-    let group: TestGroup = manager.group(&name("orders/0")).expect("its types");
+    let group: TestGroup = manager.group(&name("orders/0")).expect("the types match");
     let look = |machine: &Machine<InMemory>| machine.applied().len();
     let deadline = Instant::now() + LIMIT;
     let seen = group.query(ReadPolicy::ReadIndex, deadline, look).await;
@@ -60,9 +60,9 @@ async fn a_group_is_found_and_asked_with_its_types() {
     );
 }
 
-/// A removed group answers nobody, and its name and number are free.
+/// A removed group serves no requests, and its name and ID can be reused.
 #[tokio::test(start_paused = true)]
-async fn a_removed_group_is_gone_for_everybody() {
+async fn removed_group_serves_no_requests() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let manager = &managed.managers[&leader];
@@ -84,7 +84,7 @@ async fn a_removed_group_is_gone_for_everybody() {
         matches!(here, Err(RequestError::Stopped { .. })),
         "{here:?}"
     );
-    // The others elect another leader.
+    // The remaining nodes elect a new leader.
     let there = managed
         .group(follower)
         .propose(Command::new("y"), options())
@@ -96,10 +96,10 @@ async fn a_removed_group_is_gone_for_everybody() {
         .expect("free again");
 }
 
-/// Its disk holds the Raft up for longer than a shutdown may take, and the others are cut off. Whoever still
-/// waits for an answer when the Raft ends is told so.
+/// The leader is partitioned, and its disk stalls for longer than `shutdown_timeout`. Requests
+/// still pending when Raft stops get an error.
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_that_is_cut_panics_in_no_request() {
+async fn shutdown_timeout_fails_pending_requests_without_panicking() {
     let mut config = RaftManagerConfig::default();
     config.shutdown_timeout = 100 * MS;
     let managed = Managed::start(&[1, 2, 3], config).await;
@@ -107,11 +107,11 @@ async fn a_shutdown_that_is_cut_panics_in_no_request() {
     let group = managed.group(leader);
     let options = || RequestOptions::until(Instant::now() + LIMIT);
     let first = group.propose(Command::new("x"), options()).await;
-    first.expect("it takes commands");
+    first.expect("the leader accepts commands");
     managed.members[&leader].log.set_stall(1_000 * MS);
     let writing = group.propose(Command::new("y"), options());
     let removing = async {
-        // The Raft has the command by then.
+        // Wait until Raft has received the command.
         tokio::time::sleep(10 * MS).await;
         for other in (1..=3).filter(|&other| other != leader) {
             managed.cluster.cut(leader, other);
@@ -124,12 +124,12 @@ async fn a_shutdown_that_is_cut_panics_in_no_request() {
         matches!(removed, Err(OperationError::Timeout { .. })),
         "{removed:?}"
     );
-    let error = written.expect_err("nobody else has it");
+    let error = written.expect_err("the command was not replicated");
     assert!(matches!(error, RequestError::Unknown { .. }), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_ends_all_groups_and_starts_none() {
+async fn shutdown_stops_all_groups_and_refuses_new_ones() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let manager = &managed.managers[&1];
     let raft = &managed.cluster.spec().raft;
@@ -155,9 +155,9 @@ async fn a_shutdown_ends_all_groups_and_starts_none() {
     assert_eq!(manager.shut_down().await.len(), 0);
 }
 
-/// As many at a time as the setting says and not one more, and the results in the order of names.
+/// At most `parallelism` groups are processed concurrently, and results are sorted by group name.
 #[tokio::test(start_paused = true)]
-async fn what_is_done_to_all_groups_is_bounded() {
+async fn for_all_groups_limits_concurrency() {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -1,4 +1,5 @@
-//! Nodes come, move and go, wherever the groups are led and whoever is asked.
+//! Adding, moving and removing nodes, regardless of which nodes lead the groups and which node
+//! receives the request.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,14 +22,14 @@ fn until() -> ChangeOptions {
     ChangeOptions::until(Instant::now() + LIMIT)
 }
 
-/// Who leads the groups, as each of them says itself.
+/// Returns the nodes that currently lead a group.
 fn leaders(cluster: &ManagedCluster) -> BTreeSet<u64> {
     let groups = cluster.spec().groups.iter();
     let led = groups.filter_map(|group| cluster.nodes().find_map(|node| node.leader(group)));
     led.collect()
 }
 
-/// All voters of every group, as each running node knows them.
+/// Asserts that each running node in `voters` reports exactly these voters for every group.
 fn assert_voters(cluster: &ManagedCluster, voters: &[u64]) {
     for group in cluster.spec().groups.iter().chain([&meta_name()]) {
         for node in cluster.nodes().filter(|node| voters.contains(&node.id)) {
@@ -39,7 +40,7 @@ fn assert_voters(cluster: &ManagedCluster, voters: &[u64]) {
     }
 }
 
-/// Waits until every running voter knows that these are the voters of all groups.
+/// Waits until each running node in `voters` reports exactly these voters for every group.
 async fn voters(cluster: &ManagedCluster, voters: &[u64]) {
     let settled = |cluster: &ManagedCluster| {
         let groups = cluster.spec().groups.iter().cloned().chain([meta_name()]);
@@ -55,8 +56,8 @@ async fn voters(cluster: &ManagedCluster, voters: &[u64]) {
     assert_voters(cluster, voters);
 }
 
-/// The groups are led by three nodes, and the one that is asked leads only some of them: all the
-/// others are changed as well, without a failed request.
+/// The node that receives the request leads only some of the groups. All groups are changed, and no
+/// client request fails.
 #[tokio::test(start_paused = true)]
 async fn w01_a_node_is_added_while_leaders_are_spread() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 6)).await;
@@ -75,9 +76,9 @@ async fn w01_a_node_is_added_while_leaders_are_spread() {
     cluster.assert_kept(&requests).await;
 }
 
-/// Made again, on any node, a change finds everything done.
+/// Repeating a completed change on any node takes no steps.
 #[tokio::test(start_paused = true)]
-async fn w03_a_change_that_is_made_again_finds_it_made() {
+async fn w03_repeating_a_change_is_a_no_op() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     cluster.begin(4).await;
     let first = cluster.add(1, 4).await;
@@ -100,9 +101,9 @@ async fn w03_a_change_that_is_made_again_finds_it_made() {
     voters(&cluster, &[1, 2, 3]).await;
 }
 
-/// What was added together is a voter together: no change takes another's voter away.
+/// Concurrent additions do not undo each other.
 #[tokio::test(start_paused = true)]
-async fn w04_nodes_that_are_added_at_once_all_vote() {
+async fn w04_concurrently_added_nodes_all_become_voters() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 3)).await;
     cluster.begin(4).await;
     cluster.begin(5).await;
@@ -111,7 +112,7 @@ async fn w04_nodes_that_are_added_at_once_all_vote() {
     voters(&cluster, &[1, 2, 3, 4, 5]).await;
 }
 
-/// A learner has all logs and no vote, until it is promoted.
+/// A learner receives every log but does not vote until it is promoted.
 #[tokio::test(start_paused = true)]
 async fn a_learner_follows_and_votes_once_it_is_promoted() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
@@ -127,7 +128,7 @@ async fn a_learner_follows_and_votes_once_it_is_promoted() {
             known.is_ok_and(|group| group.status().learners == [4])
         })
     };
-    cluster.until(LIMIT, "4 learns", learns).await;
+    cluster.until(LIMIT, "node 4 is a learner", learns).await;
     voters(&cluster, &[1, 2, 3]).await;
     let load = cluster.load(LIMIT);
     load.more(20, LIMIT).await;
@@ -140,10 +141,10 @@ async fn a_learner_follows_and_votes_once_it_is_promoted() {
     voters(&cluster, &[1, 2, 3, 4]).await;
 }
 
-/// A removed node is in no group, is told so by all, and does not come back under its id, with its
-/// disk or without.
+/// A removed node leaves every group, is refused by all peers, and cannot rejoin under the same ID,
+/// with or without its data.
 #[tokio::test(start_paused = true)]
-async fn w05_a_removed_node_is_told_and_stays_out() {
+async fn w05_removed_node_is_notified_and_cannot_rejoin() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3, 4], 3)).await;
     let load = cluster.load(LIMIT);
     load.more(20, LIMIT).await;
@@ -162,13 +163,17 @@ async fn w05_a_removed_node_is_told_and_stays_out() {
                 && (closed == Some(removed) || refusal == Some((true, "REMOVED")))
         })
     };
-    cluster.until(LIMIT, "4 is told by all", refused).await;
+    cluster
+        .until(LIMIT, "all peers refuse node 4", refused)
+        .await;
     assert_eq!(cluster.node(4).opened.names(), []);
-    // The host that waits for it stops the node then.
+    // An application waits for `excluded` to know when to stop the node.
     let excluded = timeout(LIMIT, cluster.node(4).manager.excluded()).await;
-    let why = excluded.expect("it learns it").expect("it is in a cluster");
+    let why = excluded
+        .expect("the node learns of its removal")
+        .expect("it is in a cluster");
     assert!(matches!(why, ClusterError::Gone { node: 4, .. }), "{why}");
-    // No peer would answer, so a proposal does not look for a leader until its deadline.
+    // No peer would respond, so a proposal fails immediately instead of searching for a leader.
     let placed = cluster.node(4).manager.placed::<TypeConfig>(&orders(0));
     let (placed, start) = (placed.expect("it knows the group"), Instant::now());
     let refused_here = placed.propose(Command::new("late"), RequestOptions::until(start + LIMIT));
@@ -186,7 +191,9 @@ async fn w05_a_removed_node_is_told_and_stays_out() {
         } else {
             cluster.begin(4).await;
         }
-        cluster.until(LIMIT, "4 is told again", refused).await;
+        cluster
+            .until(LIMIT, "all peers refuse node 4 again", refused)
+            .await;
         let waited = cluster
             .node(4)
             .manager
@@ -211,9 +218,9 @@ async fn w05_a_removed_node_is_told_and_stays_out() {
     cluster.assert_kept(&requests).await;
 }
 
-/// A host waits in one task for its exclusion, and stops the node in another.
+/// An application may wait for `excluded` in one task and shut down in another.
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_an_exclusion_is_told_of_the_shutdown() {
+async fn excluded_returns_on_shutdown() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = &cluster.node(3).manager;
     let waiting = timeout(LIMIT, manager.excluded());
@@ -222,9 +229,9 @@ async fn who_waits_for_an_exclusion_is_told_of_the_shutdown() {
     assert!(matches!(why, ClusterError::ShuttingDown), "{why}");
 }
 
-/// Whoever removes the node that is asked has an answer, although nothing is replicated to it any more.
+/// A node asked to remove itself still returns a result, even though replication to it has stopped.
 #[tokio::test(start_paused = true)]
-async fn w05_a_node_that_removes_itself_says_so() {
+async fn w05_node_that_removes_itself_reports_success() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3, 4], 3)).await;
     let begun = Instant::now();
     let report = cluster.node(4).manager.remove_node(4, &until()).await;
@@ -233,11 +240,11 @@ async fn w05_a_node_that_removes_itself_says_so() {
     voters(&cluster, &[1, 2, 3]).await;
 }
 
-/// A new node is let in by those that nobody told, finds every leader, and is found by all.
+/// Peers that were not configured with a new node still accept it, and it can reach every leader.
 #[tokio::test(start_paused = true)]
-async fn w09_a_new_node_is_met_by_those_that_nobody_told() {
+async fn w09_new_node_connects_to_peers_not_configured_with_it() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 3)).await;
-    // It is configured with the node that adds it, and with nobody else.
+    // Node 4 is configured only with the node that adds it.
     cluster.configure(4, [1, 4]);
     cluster.begin(4).await;
     cluster.add(1, 4).await;
@@ -246,7 +253,9 @@ async fn w09_a_new_node_is_met_by_those_that_nobody_told() {
         all.copied()
             .all(|other| cluster.node(other).link(4).state == LinkState::Up)
     };
-    cluster.until(LIMIT, "links of all with 4", met).await;
+    cluster
+        .until(LIMIT, "all nodes have a link to node 4", met)
+        .await;
     for group in cluster.spec().groups.clone() {
         for node in cluster.nodes() {
             let hosted = node.opened.get(&group).expect("open");
@@ -261,10 +270,10 @@ async fn w09_a_new_node_is_met_by_those_that_nobody_told() {
     }
 }
 
-/// M6: a node was away while all that it knew were replaced but one. The leader is a stranger to it,
-/// and it comes back all the same.
+/// M6: while a node is down, new nodes are added and all but one of its known peers are removed. It
+/// rejoins even though it does not know the leader.
 #[tokio::test(start_paused = true)]
-async fn w09_a_node_that_was_away_meets_a_leader_that_it_does_not_know() {
+async fn w09_returning_node_accepts_an_unknown_leader() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     cluster.crash(3);
     for id in [4, 5] {
@@ -300,9 +309,9 @@ async fn w09_a_node_that_was_away_meets_a_leader_that_it_does_not_know() {
     cluster.assert_kept(&requests).await;
 }
 
-/// A node moves. Told once, all reach it where it is now, in every group.
+/// After one `change_address` call, every node and group uses the new address.
 #[tokio::test(start_paused = true)]
-async fn w10_a_node_that_moved_is_reached_where_it_is() {
+async fn w10_moved_node_is_reached_at_its_new_address() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     cluster.crash(3);
     cluster.move_to(3, 33);
@@ -323,22 +332,24 @@ async fn w10_a_node_that_moved_is_reached_where_it_is() {
         let mut nodes = cluster.nodes();
         nodes.all(|node| node.state().nodes[&3].record.addresses == moved)
     };
-    cluster.until(LIMIT, "all know where it is", told).await;
+    cluster
+        .until(LIMIT, "all nodes know the new address", told)
+        .await;
     let again = cluster
         .node(2)
         .manager
         .change_address(3, moved, &until())
         .await;
-    let again = again.expect("noted before");
+    let again = again.expect("the change is idempotent");
     assert!(
         again.groups.values().all(|group| group.steps.is_empty()),
         "{again:?}"
     );
 }
 
-/// What cannot be is refused at the door, and nothing of it is noted.
+/// Invalid changes are refused up front and leave the cluster state unchanged.
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_is_refused_by_name() {
+async fn invalid_changes_are_refused_with_specific_errors() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let before = cluster.node(1).state();
     let manager = &cluster.node(1).manager;
@@ -365,7 +376,7 @@ async fn what_cannot_be_is_refused_by_name() {
     let unknown = manager.remove_node(9, &until()).await;
     let told = unknown.expect_err("refused").to_string();
     assert!(told.contains("node 9"), "{told}");
-    // One name of two is wrong; the other group keeps its voter.
+    // One of the two group names is unknown. The valid group must keep its voter.
     let names = [GroupName::single("nowhere").expect("a name")];
     let names = names
         .into_iter()
@@ -378,9 +389,9 @@ async fn what_cannot_be_is_refused_by_name() {
     assert_eq!(cluster.node(1).state(), before);
 }
 
-/// A node that does not run is waited for until the deadline, and no longer; a dead voter is removed.
+/// Adding a node that is down fails at the deadline. Removing a voter that is down succeeds.
 #[tokio::test(start_paused = true)]
-async fn w02_a_dead_node_hangs_no_change() {
+async fn w02_dead_node_does_not_hang_a_change() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     let options = ChangeOptions::until(Instant::now() + 5 * SECOND);
     let start = Instant::now();
@@ -395,7 +406,7 @@ async fn w02_a_dead_node_hangs_no_change() {
     );
     assert!(error.is_retryable());
     assert_eq!(start.elapsed(), 5 * SECOND);
-    // It comes later, and the same call ends what was begun.
+    // Once the node starts, repeating the call completes the change.
     cluster.begin(4).await;
     sleep(SECOND).await;
     cluster.add(2, 4).await;
@@ -406,10 +417,11 @@ async fn w02_a_dead_node_hangs_no_change() {
     voters(&cluster, &[1, 2, 3]).await;
 }
 
-/// A new node has told the cluster of itself, and dies before it hears anything. When it is back, the first
-/// that knows it has lost the others, as one does that was removed while it was down.
+/// A new node registers with the cluster and crashes before it receives anything. When it restarts,
+/// the first peer that knows it is cut off from the others, like a peer that was removed while
+/// down.
 #[tokio::test(start_paused = true)]
-async fn a_new_node_comes_in_past_one_that_has_lost_the_cluster() {
+async fn new_node_joins_despite_an_isolated_peer() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let options = ChangeOptions::until(Instant::now() + SECOND);
     let manager = &cluster.node(2).manager;
@@ -417,7 +429,9 @@ async fn a_new_node_comes_in_past_one_that_has_lost_the_cluster() {
     added.await.expect_err("it does not run");
     cluster.begin(4).await;
     let told = |it: &ManagedCluster| it.node(1).state().nodes[&4].seated;
-    cluster.until(LIMIT, "node 1 has heard of it", told).await;
+    cluster
+        .until(LIMIT, "node 1 sees node 4 as registered", told)
+        .await;
     cluster.crash(4);
     let host = |node: u64| cluster.address(node).ip();
     cluster.switch.partition(&[host(1)], &[host(2), host(3)]);
@@ -425,19 +439,20 @@ async fn a_new_node_comes_in_past_one_that_has_lost_the_cluster() {
     cluster.add(2, 4).await;
 }
 
-/// One of three is dead, and one that lives is to go: those that would be left are no majority without
-/// the dead one. The groups keep it and go on, the call says why, and it is done once the dead one is out.
+/// One of three nodes is dead, so removing a live one would lose the quorum. The groups keep that
+/// voter and stay available, and the error explains why. The removal succeeds after the dead node
+/// is removed.
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_is_needed_stays_until_the_dead_one_is_out() {
+async fn voter_needed_for_quorum_stays_until_the_dead_node_is_removed() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     cluster.crash(3);
-    // By now all groups are led by one that lives, and it has not heard of node 3 for long.
+    // Wait until live nodes lead all groups and node 3 has been silent for a while.
     sleep(10 * SECOND).await;
     let manager = &cluster.node(1).manager;
     let start = Instant::now();
     let options = ChangeOptions::until(start + 10 * SECOND);
     let removed = manager.remove_node(2, &options).await;
-    let error = removed.expect_err("one of two would be left that answers");
+    let error = removed.expect_err("only one of the two remaining voters is alive");
     assert!(start.elapsed() < 11 * SECOND, "{:?}", start.elapsed());
     let load = cluster.load(LIMIT);
     load.more(20, LIMIT).await;
@@ -446,7 +461,7 @@ async fn a_voter_that_is_needed_stays_until_the_dead_one_is_out() {
     let told = error.to_string();
     assert!(told.contains("behind (node 3)"), "{told}");
     assert!(error.is_retryable());
-    // It still counts as what it is: another node in its place would get its votes.
+    // Node 2 is still recorded as a voter, so a replacement would inherit its votes.
     let state = cluster.node(1).state();
     let groups = state.groups.values();
     assert!(groups.into_iter().all(|group| group.voters.contains(&2)));
@@ -459,8 +474,9 @@ async fn a_voter_that_is_needed_stays_until_the_dead_one_is_out() {
     cluster.assert_kept(&requests).await;
 }
 
-/// `meta` has as many voters as it takes, and three nodes wait for a place. Whoever leaves is followed by
-/// the first of them that answers, and by no second one, however often the call is cut off and made again.
+/// `meta` has its maximum number of voters, and three more nodes are available. Each departing
+/// voter is replaced by exactly one node, the first that responds, however often the call is
+/// cancelled and repeated.
 #[tokio::test(start_paused = true)]
 async fn meta_keeps_its_number_of_voters() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new(1..=7, 1)).await;
@@ -478,7 +494,7 @@ async fn meta_keeps_its_number_of_voters() {
     assert_meta(&cluster, [1, 2, 3, 4, 5, 6, 7]);
     let manager = cluster.node(7).manager.clone();
     for moment in 1..8 {
-        // What came of it does not matter: it may even be done.
+        // The result does not matter. The call may even complete.
         drop(timeout(moment * 20 * MS, manager.remove_node(1, &until())).await);
     }
     manager.remove_node(1, &until()).await.expect("removed");
@@ -488,10 +504,10 @@ async fn meta_keeps_its_number_of_voters() {
     assert_meta(&cluster, [3, 4, 5, 6, 7, 8, 10]);
 }
 
-/// A leader may take itself out of its group. After a restart openraft still names it as the leader, and
-/// no other node tells it better.
+/// A leader can remove itself from its group. After a restart, openraft still reports it as the
+/// leader, and no peer corrects that.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_took_itself_out_leads_no_more() {
+async fn self_removed_leader_is_not_reported_as_leader() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let group = cluster.spec().groups[0].clone();
     let leader = cluster.node(1).leader(&group).expect("it is led");
@@ -507,8 +523,8 @@ async fn a_leader_that_took_itself_out_leads_no_more() {
     assert_eq!(known.expect("open").status().leader, None);
 }
 
-/// While the snapshot is on its way, far more is written than the log is to keep. What the node needs after
-/// it stays there, or it would be sent one snapshot after the other.
+/// Far more entries are written during a snapshot transfer than the log normally retains. The
+/// entries after the snapshot must be kept, or the new node would need one snapshot after another.
 #[tokio::test(start_paused = true)]
 async fn a_node_catches_up_while_more_is_written_than_the_log_keeps() {
     let mut spec = ManagedSpec::new([1, 2, 3], 1);

@@ -1,5 +1,5 @@
-//! The simulated host itself: a crash keeps what was on the disks and nothing later, a lost disk is
-//! empty, and the load notices what goes wrong.
+//! Tests of the simulated application itself: a crash keeps only what was already on disk, a lost
+//! disk is empty, and the load generator detects failures.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 const ORDERS: GroupId = GroupId::new(2);
 
-/// Nodes that open `orders/0` by hand.
+/// Starts `nodes` nodes that open `orders/0` manually.
 async fn opened(nodes: u64) -> ManagedCluster {
     let mut cluster = ManagedCluster::new(ManagedSpec::new(1..=nodes, 1));
     for id in 1..=nodes {
@@ -44,12 +44,13 @@ async fn led(cluster: &ManagedCluster) -> u64 {
     cluster
         .until(LIMIT, "a leader", |cluster| agreed(cluster).is_some())
         .await;
-    agreed(cluster).expect("it was there")
+    agreed(cluster).expect("a leader")
 }
 
-/// The leader dies under load twice and comes back: what was acknowledged is everywhere.
+/// The leader crashes and restarts twice under load. Every node ends up with all acknowledged
+/// writes.
 #[tokio::test(start_paused = true)]
-async fn a_load_over_crashes_loses_nothing() {
+async fn crashes_under_load_lose_no_writes() {
     let mut cluster = opened(3).await;
     let load = cluster.load(LIMIT);
     load.more(20, LIMIT).await;
@@ -69,7 +70,7 @@ async fn a_load_over_crashes_loses_nothing() {
     ManagedCluster::assert_applied(&group, &members, acknowledged).await;
 }
 
-/// What is left of a crashed node goes on by itself for a moment; its next run knows nothing of that.
+/// A crashed node's tasks keep running briefly, but the next incarnation does not see their writes.
 #[tokio::test(start_paused = true)]
 async fn a_crash_keeps_what_was_on_the_disks_and_nothing_later() {
     let mut cluster = opened(1).await;
@@ -82,7 +83,7 @@ async fn a_crash_keeps_what_was_on_the_disks_and_nothing_later() {
         .client_write(Command::new("before"))
         .await;
     before.expect("written");
-    // A reader of the meta machine of this run, to see that the next one has its own.
+    // Keep this incarnation's meta state machine, to compare it with the next one's.
     let former = cluster.node(1).meta.clone();
     cluster.crash(1);
     let after = hosted
@@ -90,7 +91,7 @@ async fn a_crash_keeps_what_was_on_the_disks_and_nothing_later() {
         .raft()
         .client_write(Command::new("after"))
         .await;
-    after.expect("what is left of a node alone can still write to where its disk was");
+    after.expect("a crashed single node can still write to its detached disk");
     open(&mut cluster, 1).await;
     led(&cluster).await;
     let hosted = cluster.node(1).opened.get(&orders(0)).expect("opened");
@@ -109,9 +110,9 @@ async fn a_crash_keeps_what_was_on_the_disks_and_nothing_later() {
     assert_eq!(hosted.bodies(), Vec::<String>::new());
 }
 
-/// The host's notes and the cluster's state go through snapshots of the meta group together.
+/// Snapshots of the meta group hold both the application's notes and the cluster state.
 #[tokio::test(start_paused = true)]
-async fn notes_of_the_host_survive_crashes() {
+async fn application_notes_survive_crashes() {
     let mut cluster = ManagedCluster::new(ManagedSpec::new([1], 0));
     for run in 0..3 {
         cluster.start(1);

@@ -1,4 +1,4 @@
-//! Groups in whose openraft the nodes have other ids than in their certificates.
+//! Groups whose openraft node IDs differ from the node IDs in the certificates.
 
 use quicraft_manager::{ChangeOptions, GroupOperations as _};
 use quicraft_tests::managed::{ManagedCluster, ManagedSpec, orders};
@@ -6,9 +6,9 @@ use quicraft_tests::sim::LIMIT;
 use quicraft_transport::openraft_010::NodeIds;
 use tokio::time::Instant;
 
-/// openraft counts the nodes from 0 on, and everybody who asks the manager from 1 on.
+/// openraft numbers the nodes from 0, while the manager's API numbers them from 1.
 #[tokio::test(start_paused = true)]
-async fn a_cluster_grows_and_shrinks_whose_groups_count_from_zero() {
+async fn cluster_grows_and_shrinks_with_zero_based_raft_ids() {
     let mut spec = ManagedSpec::new([1, 2, 3], 2);
     spec.ids = NodeIds::from_zero();
     let mut cluster = ManagedCluster::formed(spec).await;

@@ -1,5 +1,5 @@
-//! The node that runs a change dies before or after any step of it. The same call on another node ends
-//! what was begun, and no acknowledged write is lost.
+//! The node that drives a membership change crashes before or after each step. Repeating the call
+//! on another node completes the change, and no acknowledged write is lost.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,18 +15,19 @@ use quicraft_tests::sim::{LIMIT, MS};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A place in a change at which its node dies: before or after the first step of a kind.
-type Place = (ChangeStep, bool);
+/// A crash point: the first step of a given kind, and whether the crash comes after it (`true`) or
+/// before it.
+type CrashPoint = (ChangeStep, bool);
 
-/// Remembers all places that a change passes, and holds it for ever at one of them.
+/// Records every crash point that a change passes, and blocks the change forever at one of them.
 struct Holder {
-    at: Option<Place>,
-    passed: Mutex<BTreeSet<Place>>,
+    at: Option<CrashPoint>,
+    passed: Mutex<BTreeSet<CrashPoint>>,
     held: watch::Sender<bool>,
 }
 
 impl Holder {
-    fn new(at: Option<Place>) -> Arc<Self> {
+    fn new(at: Option<CrashPoint>) -> Arc<Self> {
         Arc::new(Self {
             at,
             passed: Mutex::default(),
@@ -34,7 +35,7 @@ impl Holder {
         })
     }
 
-    fn passed(&self) -> BTreeSet<Place> {
+    fn passed(&self) -> BTreeSet<CrashPoint> {
         self.passed
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -55,7 +56,7 @@ impl ChangeObserver for Holder {
     }
 }
 
-/// A change of node 4, which is no part of the cluster or one of four, or of its address.
+/// A change that affects node 4. The cluster starts with three nodes for `Add`, and four otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Add,
@@ -94,7 +95,7 @@ impl Kind {
         done.map(drop)
     }
 
-    /// A cluster in which the change is to be made, under load.
+    /// Returns a cluster that is ready for this change.
     async fn cluster(self, seed: u64) -> ManagedCluster {
         let founders = if self == Self::Add { 3 } else { 4 };
         let mut spec = ManagedSpec::new(1..=founders, 2);
@@ -102,7 +103,7 @@ impl Kind {
         let mut cluster = ManagedCluster::formed(spec).await;
         match self {
             Self::Add => cluster.begin(4).await,
-            // It leads a group, so that leadership has to move first.
+            // Make node 4 lead a group, so that the change must transfer leadership first.
             Self::Remove | Self::Demote => {
                 let group = cluster
                     .node(1)
@@ -117,13 +118,13 @@ impl Kind {
             Self::Move => {}
         }
         if self == Self::Remove {
-            // Its clients go elsewhere before it leaves.
+            // Stop sending client requests to node 4 before it leaves.
             cluster.close_door(4);
         }
         cluster
     }
 
-    /// Whether every running node, but for a removed one, knows that the change is made.
+    /// Returns whether every running node, except a removed one, sees the change as complete.
     fn made(self, cluster: &ManagedCluster) -> bool {
         let voters: &[u64] = match self {
             Self::Add | Self::Move => &[1, 2, 3, 4],
@@ -151,8 +152,8 @@ impl Kind {
     }
 }
 
-/// Every place that a change passes which nobody disturbs.
-async fn places(kind: Kind) -> BTreeSet<Place> {
+/// Returns every crash point that an undisturbed change passes.
+async fn places(kind: Kind) -> BTreeSet<CrashPoint> {
     let cluster = kind.cluster(1).await;
     let holder = Holder::new(None);
     let observer: Arc<dyn ChangeObserver> = holder.clone();
@@ -164,14 +165,14 @@ async fn places(kind: Kind) -> BTreeSet<Place> {
     holder.passed()
 }
 
-/// Whether a change passes a place only if a learner happens to lag when it is looked at.
-fn by_chance(place: Place) -> bool {
+/// Returns whether a change reaches `place` only if a learner happens to be lagging when checked.
+fn by_chance(place: CrashPoint) -> bool {
     place.0 == ChangeStep::AwaitLag
 }
 
-/// Node 2 runs the change and dies at the place; node 3 makes the same call. Returns whether the
-/// change came to the place.
-async fn killed_at(kind: Kind, place: Place, seed: u64) -> bool {
+/// Crashes node 2 at `place` while it drives the change, then repeats the call on node 3. Returns
+/// whether the change reached `place`.
+async fn killed_at(kind: Kind, place: CrashPoint, seed: u64) -> bool {
     let mut cluster = kind.cluster(seed).await;
     let load = cluster.load(LIMIT);
     load.more(10, LIMIT).await;
@@ -192,7 +193,7 @@ async fn killed_at(kind: Kind, place: Place, seed: u64) -> bool {
             assert!(reached.is_ok(), "{kind:?} hangs before {place:?}: {:?}", holder.passed());
         }
         ended = &mut running => {
-            let ended = ended.expect("nobody killed it");
+            let ended = ended.expect("the node was not crashed");
             ended.unwrap_or_else(|error| panic!("{kind:?}: {error}"));
             return false;
         }
@@ -222,7 +223,7 @@ async fn killed_everywhere(kind: Kind) {
     assert!(places.len() >= 4, "{kind:?}: {places:?}");
     for place in places {
         let mut reached = false;
-        // A place between two looks at a learner may be missed by one run.
+        // A single run may miss a crash point between two checks of a learner's progress.
         for seed in 1..=3 {
             reached = killed_at(kind, place, seed).await;
             if reached {
@@ -231,36 +232,36 @@ async fn killed_everywhere(kind: Kind) {
         }
         assert!(
             reached || by_chance(place),
-            "{kind:?} never came to {place:?}"
+            "{kind:?} never reached {place:?}"
         );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn w03_an_addition_that_is_killed_anywhere_is_ended_elsewhere() {
+async fn w03_interrupted_addition_is_completed_by_another_node() {
     killed_everywhere(Kind::Add).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn w03_a_removal_that_is_killed_anywhere_is_ended_elsewhere() {
+async fn w03_interrupted_removal_is_completed_by_another_node() {
     killed_everywhere(Kind::Remove).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_demotion_that_is_killed_anywhere_is_ended_elsewhere() {
+async fn interrupted_demotion_is_completed_by_another_node() {
     killed_everywhere(Kind::Demote).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_move_that_is_killed_anywhere_is_ended_elsewhere() {
+async fn interrupted_address_change_is_completed_by_another_node() {
     killed_everywhere(Kind::Move).await;
 }
 
-/// The changes above pass every step that there is, and both sides of it. Two do not come up by
-/// themselves: a joint configuration is left behind only by a leader that dies in the middle of a
-/// change of voters, and whether a learner lags when it is looked at is chance.
+/// The changes above cover the points before and after every step, with two exceptions. `Settle`
+/// requires a leader to crash during a joint configuration, and `AwaitLag` requires a learner to be
+/// lagging when checked.
 #[tokio::test(start_paused = true)]
-async fn no_step_is_left_out() {
+async fn crash_points_cover_every_step() {
     let mut passed = BTreeSet::new();
     for kind in Kind::ALL {
         passed.extend(places(kind).await);
@@ -272,10 +273,10 @@ async fn no_step_is_left_out() {
     assert_eq!(missing, []);
 }
 
-/// All three that could run it die one after the other in the middle of an addition: whoever is left
-/// ends it.
+/// Three nodes in turn drive the same addition and crash partway through. The new node then
+/// completes it.
 #[tokio::test(start_paused = true)]
-async fn a_change_survives_each_of_its_drivers() {
+async fn change_survives_a_crash_of_each_driver() {
     let mut cluster = Kind::Add.cluster(1).await;
     let load = cluster.load(LIMIT);
     for (driver, place) in [
@@ -310,10 +311,10 @@ async fn a_change_survives_each_of_its_drivers() {
     cluster.assert_kept(&requests).await;
 }
 
-/// That a node is to leave a group is noted before it is out. Who takes it out dies in between: the node keeps
-/// its part until the same call ends what was begun.
+/// A node's departure from a group is recorded before the node is removed. If the driver stops in
+/// between, the node keeps its replica until a repeated call completes the change.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_to_leave_keeps_its_part_until_it_is_out() {
+async fn leaving_node_keeps_its_replica_until_it_is_removed() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = &cluster.node(1).manager;
     let leaving = async |options: ChangeOptions| {
@@ -328,7 +329,7 @@ async fn a_node_that_is_to_leave_keeps_its_part_until_it_is_out() {
         reached = held.wait_for(|&held| held) => drop(reached.expect("the holder is here")),
         left = leaving(options) => panic!("it was not held: {left:?}"),
     }
-    // It asks several times meanwhile.
+    // Node 3 checks its membership several times during this wait.
     sleep(LIMIT).await;
     assert_eq!(cluster.members(&orders(0)).len(), 3);
     let left = leaving(ChangeOptions::until(Instant::now() + LIMIT)).await;
@@ -336,17 +337,18 @@ async fn a_node_that_is_to_leave_keeps_its_part_until_it_is_out() {
     assert_eq!(cluster.members(&orders(0)).len(), 2);
 }
 
-/// How far a [`Late`] change is.
+/// The progress of a change observed by [`Late`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Noting {
+enum Recording {
     Before,
-    Waits,
-    May,
+    Waiting,
+    Allowed,
     Done,
 }
 
-/// Lets a change note what it is about when it may, and holds it for ever behind that.
-struct Late(watch::Sender<Noting>);
+/// Delays a change's `NotePlace` step until it is allowed, then blocks the change forever after
+/// that step.
+struct Late(watch::Sender<Recording>);
 
 impl ChangeObserver for Late {
     fn at(&self, point: ChangePoint) -> BoxFuture<'static, ()> {
@@ -354,16 +356,16 @@ impl ChangeObserver for Late {
             return async {}.boxed();
         }
         if point.done {
-            self.0.send_replace(Noting::Done);
+            self.0.send_replace(Recording::Done);
             return pending().boxed();
         }
-        self.0.send_replace(Noting::Waits);
-        let mut noting = self.0.subscribe();
-        async move { drop(noting.wait_for(|&now| now == Noting::May).await) }.boxed()
+        self.0.send_replace(Recording::Waiting);
+        let mut recording = self.0.subscribe();
+        async move { drop(recording.wait_for(|&now| now == Recording::Allowed).await) }.boxed()
     }
 }
 
-/// Has the group take a node back as a voter before it is told that it is out.
+/// Adds a node back as a voter just before the node is told to close the group.
 struct Outdated {
     manager: RaftManager,
     node: NodeRecord,
@@ -389,10 +391,11 @@ impl ChangeObserver for Outdated {
     }
 }
 
-/// Two take steps with node 3 at once, and the one whose goal is outdated comes last: the group counts on a node
-/// that is to end its part. It must not, or neither the group nor anybody who wants to mend it has a majority.
+/// Two concurrent changes affect node 3, and the outdated one finishes last. The group then needs
+/// the vote of a node that was told to close its replica. The node must keep the replica, or the
+/// group would have no quorum, not even for a repair.
 #[tokio::test(start_paused = true)]
-async fn a_node_on_which_its_group_counts_keeps_its_part() {
+async fn node_keeps_a_replica_that_its_group_still_needs() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let load = cluster.load(LIMIT);
     load.more(10, LIMIT).await;
@@ -408,7 +411,7 @@ async fn a_node_on_which_its_group_counts_keeps_its_part() {
     });
     let options = until().observed(outdated);
     let left = manager.place(3, groups(), None, &options);
-    left.await.expect("it was out once");
+    left.await.expect("the first removal succeeds");
     load.more(10, LIMIT).await;
     let options = until();
     let left = manager.place(3, groups(), None, &options);
@@ -425,15 +428,16 @@ async fn a_node_on_which_its_group_counts_keeps_its_part() {
     drop(load.finish().await);
 }
 
-/// One takes node 3 out of the group while another puts it back. The first notes last that it is to leave, and
-/// dies before it is out: the group counts on a vote of a node that is to be in it no more. That node restarts.
+/// One change removes node 3 from a group while another adds it back. The removal is recorded last,
+/// but its driver crashes before carrying it out. Node 3 then restarts while the group still needs
+/// its vote.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_restarts_opens_each_group_that_counts_on_it() {
+async fn restarted_node_opens_every_group_that_needs_its_vote() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let load = cluster.load(LIMIT);
     load.more(10, LIMIT).await;
     let groups = || GroupSelection::Some([orders(0)].into());
-    let late = Arc::new(Late(watch::Sender::new(Noting::Before)));
+    let late = Arc::new(Late(watch::Sender::new(Recording::Before)));
     let observer: Arc<dyn ChangeObserver> = late.clone();
     let options = ChangeOptions::until(Instant::now() + LIMIT).observed(observer);
     let leaving = groups();
@@ -441,23 +445,25 @@ async fn a_node_that_restarts_opens_each_group_that_counts_on_it() {
         let left = manager.place(3, leaving, None, &options).await;
         left.map(drop)
     }));
-    let mut noting = late.0.subscribe();
+    let mut recording = late.0.subscribe();
     let mut comes_to = async |point| {
-        let came = timeout(LIMIT, noting.wait_for(|&now| now == point)).await;
+        let came = timeout(LIMIT, recording.wait_for(|&now| now == point)).await;
         assert!(came.is_ok(), "not {point:?}");
     };
-    comes_to(Noting::Waits).await;
+    comes_to(Recording::Waiting).await;
     let options = ChangeOptions::until(Instant::now() + LIMIT);
     let manager = cluster.node(1).manager.clone();
     let back = manager.place(3, groups(), Some(GroupRole::Voter), &options);
     back.await.expect("it votes again");
-    late.0.send_replace(Noting::May);
-    comes_to(Noting::Done).await;
+    late.0.send_replace(Recording::Allowed);
+    comes_to(Recording::Done).await;
     let needed = |it: &ManagedCluster| {
         let group = it.node(1).manager.operations(&orders(0));
         group.is_ok_and(|group| group.status().voters == [1, 2, 3])
     };
-    cluster.until(LIMIT, "node 1 knows its vote", needed).await;
+    cluster
+        .until(LIMIT, "node 1 sees node 3 as a voter", needed)
+        .await;
     cluster.crash(2);
     cluster.crash(3);
     cluster.begin(3).await;
@@ -472,10 +478,10 @@ async fn a_node_that_restarts_opens_each_group_that_counts_on_it() {
     cluster.assert_kept(&requests).await;
 }
 
-/// Two nodes, of which the second leaves its groups or the cluster, and dies at a place of that instead
-/// of the node that runs it. As long as its vote counts in a group, nothing is decided there without
-/// it. Returns the places that were passed.
-async fn leaver_killed_at(cluster_too: bool, at: Option<Place>) -> BTreeSet<Place> {
+/// Removes the second of two nodes from its groups or, with `cluster_too`, from the cluster. The
+/// leaving node crashes at `at`, instead of the driver. A group cannot commit without that node
+/// while it is still a voter. Returns the crash points that were passed.
+async fn leaver_killed_at(cluster_too: bool, at: Option<CrashPoint>) -> BTreeSet<CrashPoint> {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2], 2)).await;
     cluster.close_door(2);
     let load = cluster.load(LIMIT);
@@ -497,7 +503,7 @@ async fn leaver_killed_at(cluster_too: bool, at: Option<Place>) -> BTreeSet<Plac
         reached = held.wait_for(|&held| held) => drop(reached.expect("the holder is here")),
         left = leaving(options) => {
             left.unwrap_or_else(|error| panic!("{at:?}: {error}"));
-            assert_eq!(at, None, "it was never there");
+            assert_eq!(at, None, "the crash point was never reached");
         }
     }
     if at.is_some() {
@@ -519,7 +525,7 @@ async fn leaver_killed_at(cluster_too: bool, at: Option<Place>) -> BTreeSet<Plac
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_restarts_while_it_leaves_still_has_its_votes() {
+async fn node_that_restarts_while_leaving_still_votes() {
     for cluster_too in [false, true] {
         let places = leaver_killed_at(cluster_too, None).await;
         assert!(places.len() >= 4, "{places:?}");

@@ -1,4 +1,5 @@
-//! Leaders are moved: to whom they should be, one at a time, away from who stops.
+//! Moving leadership: explicit transfers, balancing one group at a time, and draining a node that
+//! stops.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,11 +17,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::{Member, ROUND_TRIP, name, start_group};
 
-/// Three nodes, and groups `orders/0`, `orders/1` and so on, on all of them, all led by node 1.
+/// Three nodes that all host the groups `orders/0`, `orders/1` and so on. Node 1 initially leads
+/// every group.
 struct Shards {
     cluster: SimCluster,
     managers: BTreeMap<u64, RaftManager>,
-    /// Of each group, what each node has.
+    /// The replicas of each group, by node.
     groups: Vec<BTreeMap<u64, Member>>,
 }
 
@@ -58,7 +60,7 @@ impl Shards {
                 s.led() == [(1, s.groups.len())].into()
             })
             .await;
-        // Each follower has acknowledged something.
+        // Make sure that every follower has acknowledged an entry.
         for group in &shards.groups {
             let proposed = group[&1].group.propose(Command::new("first"), options());
             proposed.await.expect("proposed");
@@ -67,7 +69,8 @@ impl Shards {
         shards
     }
 
-    /// How many groups each node leads, where all nodes agree who leads.
+    /// Returns how many groups each node leads, counting only groups whose members agree on the
+    /// leader.
     fn led(&self) -> BTreeMap<u64, usize> {
         let mut led = BTreeMap::new();
         for group in &self.groups {
@@ -81,7 +84,7 @@ impl Shards {
         led
     }
 
-    /// Groups in which nobody leads in the newest term.
+    /// Returns the number of groups that have no leader in their latest term.
     fn leaderless(&self) -> usize {
         let without = self.groups.iter().filter(|group| {
             let states = group.values().map(|member| {
@@ -109,8 +112,8 @@ impl Shards {
         assert!(in_time.is_ok(), "{what}: {:?}", self.led());
     }
 
-    /// The most groups that are without a leader at the same time while something goes on, looked at
-    /// each millisecond.
+    /// Runs `doing`, and returns its output along with the peak number of leaderless groups,
+    /// sampled every millisecond.
     async fn most_leaderless<T>(&self, doing: impl Future<Output = T>) -> (usize, T) {
         let mut doing = std::pin::pin!(doing);
         let mut most = 0;
@@ -136,9 +139,8 @@ fn moved(results: &[GroupResult<LeaderMove>]) -> usize {
     moved.count()
 }
 
-/// Once, a balance left all groups without a leader together. Here each node leads its share, from
-/// whichever node it is asked; no two groups are without a leader at the same time, no more move than
-/// need to, and a second balance moves nothing.
+/// Balancing gives each node its share of leaders, whichever node is asked. At most one group is
+/// leaderless at a time, no more groups move than necessary, and a second call moves nothing.
 #[tokio::test(start_paused = true)]
 async fn w22_a_balance_moves_one_group_at_a_time() {
     let shards = Shards::start(13, RaftManagerConfig::default()).await;
@@ -155,9 +157,9 @@ async fn w22_a_balance_moves_one_group_at_a_time() {
     }
 }
 
-/// Who is not there is given nothing.
+/// An unreachable node is not given any groups to lead.
 #[tokio::test(start_paused = true)]
-async fn a_balance_gives_nothing_to_a_node_that_is_not_there() {
+async fn balance_skips_unreachable_nodes() {
     let shards = Shards::start(4, RaftManagerConfig::default()).await;
     shards.cluster.pause(3);
     sleep(Duration::from_secs(4)).await;
@@ -172,8 +174,8 @@ async fn a_balance_gives_nothing_to_a_node_that_is_not_there() {
         .await;
 }
 
-/// Another node drains one: it leads nothing then, at most four groups were handed over at a time,
-/// the others share what it had, and no proposal failed.
+/// One node drains another. At most four groups are transferred at a time, the other nodes share
+/// them evenly, and no proposal fails.
 #[tokio::test(start_paused = true)]
 async fn a_drained_node_leads_nothing() {
     let shards = Shards::start(12, RaftManagerConfig::default()).await;
@@ -199,7 +201,7 @@ async fn a_drained_node_leads_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_leader_is_moved_where_it_is_wanted() {
+async fn transfer_and_step_down_move_a_single_leader() {
     let shards = Shards::start(1, RaftManagerConfig::default()).await;
     let manager = &shards.managers[&2];
     let group = name("orders/0");
@@ -238,13 +240,13 @@ async fn one_leader_is_moved_where_it_is_wanted() {
     );
 }
 
-/// A shutdown hands over what its node leads, while peers are still served; nothing is accepted from
-/// its host any more.
+/// Shutdown transfers the node's leaderships while it still serves peers, and refuses new requests
+/// from the application.
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_hands_its_groups_over_first() {
+async fn shutdown_transfers_leadership_first() {
     let shards = Shards::start(6, RaftManagerConfig::default()).await;
     let group = &shards.groups[0];
-    // Under way when the shutdown begins.
+    // This proposal is in flight when the shutdown begins.
     let proposing = group[&1].group.propose(Command::new("last"), options());
     let stopping = async {
         sleep(MS).await;
@@ -259,7 +261,7 @@ async fn a_shutdown_hands_its_groups_over_first() {
             .await
     };
     let (proposed, (most, results), late) = tokio::join!(proposing, stopping, late);
-    proposed.expect("it ends before its group");
+    proposed.expect("the proposal completes before the group stops");
     assert!(
         matches!(late, Err(RequestError::Stopped { .. })),
         "{late:?}"
@@ -277,7 +279,7 @@ async fn a_shutdown_hands_its_groups_over_first() {
         (1..=4).contains(&most),
         "{most} groups without a leader at once"
     );
-    // Nobody had to be elected: each group takes a proposal at once.
+    // No election timeout is needed, so every group accepts a proposal immediately.
     for group in &shards.groups {
         let start = Instant::now();
         let proposed = group[&2].group.propose(Command::new("next"), options());
@@ -286,8 +288,8 @@ async fn a_shutdown_hands_its_groups_over_first() {
     }
 }
 
-/// A shutdown that nobody can take over from says so, and is bounded: at once where a node is the only
-/// voter, after the time for a drain where the others are silent.
+/// If no peer can take over, shutdown reports that and still finishes: immediately for a sole
+/// voter, and after `drain_timeout` if the other voters are silent.
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_of_the_last_node_is_bounded() {
     let shards = Shards::start(2, RaftManagerConfig::default()).await;
@@ -320,10 +322,10 @@ async fn a_shutdown_of_the_last_node_is_bounded() {
     }
 }
 
-/// Who stops a cluster, one node after the other, waits for none that has stopped before: no group is handed to it,
-/// and the last node knows that nobody can take over.
+/// When nodes are stopped one by one, none tries to transfer leadership to a node that has already
+/// stopped. The last node knows that no peer can take over.
 #[tokio::test(start_paused = true)]
-async fn a_cluster_stops_without_a_wait_for_those_who_stopped() {
+async fn sequential_shutdown_does_not_wait_for_stopped_nodes() {
     let mut shards = Shards::start(2, RaftManagerConfig::default()).await;
     for node in 1..=3 {
         let start = Instant::now();
@@ -342,8 +344,8 @@ async fn a_cluster_stops_without_a_wait_for_those_who_stopped() {
     }
 }
 
-/// The nodes of a group have one lease, no two groups the same one, and of three groups in a row each
-/// is first campaigned for by another node; unless the setting says otherwise.
+/// With `stagger_elections`, all members of a group use the same lease, each group has a different
+/// lease, and a different node campaigns first in each of three consecutive groups.
 #[tokio::test(start_paused = true)]
 async fn elections_of_groups_are_staggered() {
     for stagger in [true, false] {

@@ -1,4 +1,4 @@
-//! Writes that go on while something else happens, and that all have to be there in the end.
+//! Background writes that run during a test and must all be present at the end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,27 +12,27 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::{Managed, Member, TestGroup};
 
-/// Writes one after the other, each of which has to be acknowledged.
+/// A task that issues sequential writes, each of which must be acknowledged.
 pub(crate) struct Load {
     stop: watch::Sender<bool>,
     running: JoinHandle<Acked>,
 }
 
-/// What was acknowledged, and the longest time that one of the writes took.
+/// The acknowledged writes, and the latency of the slowest one.
 pub(crate) struct Acked {
     pub(crate) bodies: Vec<Vec<u8>>,
     pub(crate) longest: Duration,
 }
 
 impl Load {
-    /// Begins to write on a node, a write each millisecond or as soon as the one before is done.
+    /// Starts writing on node `on`, pausing for a millisecond after each write.
     pub(crate) fn start(managed: &Managed, on: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
         let running = tokio::spawn(write(managed.group(on).clone(), on, stopped));
         Self { stop, running }
     }
 
-    /// Ends after the write that is under way.
+    /// Stops after the write in flight, and returns the acknowledged writes.
     pub(crate) async fn stop(self) -> Acked {
         self.stop.send_replace(true);
         self.running.await.expect("all writes are acknowledged")
@@ -47,7 +47,7 @@ async fn write(group: TestGroup, on: u64, stopped: watch::Receiver<bool>) -> Ack
     while !*stopped.borrow() {
         let body = format!("{on}/{}", acked.bodies.len());
         let start = Instant::now();
-        // A write may be cut with its link; this one may be made twice.
+        // Losing a link can interrupt a write, so allow retries.
         let options = RequestOptions::until(start + LIMIT).idempotent();
         let written = group.propose(Command::new(body.clone()), options).await;
         written.unwrap_or_else(|error| panic!("{body}: {error}"));
@@ -59,7 +59,7 @@ async fn write(group: TestGroup, on: u64, stopped: watch::Receiver<bool>) -> Ack
 }
 
 impl Acked {
-    /// Waits until a member has applied all of it.
+    /// Waits until `member` has applied every acknowledged write.
     pub(crate) async fn are_on(&self, node: u64, member: &Member) {
         assert!(!self.bodies.is_empty());
         let applied = async {

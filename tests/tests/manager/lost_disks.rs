@@ -1,4 +1,5 @@
-//! A node whose disk was lost is another node: it founds nothing, votes for nothing, and is replaced.
+//! A node that has lost its disk must not bootstrap or vote under its old identity, and has to be
+//! replaced.
 
 use std::time::Duration;
 
@@ -27,21 +28,21 @@ async fn assert_lost(cluster: &ManagedCluster, lost: u64) {
     assert!(!error.is_retryable());
 }
 
-/// It is empty in every way: no group runs, so nobody can have its vote.
+/// Asserts that node `lost` has no cluster ID and runs no groups, so it cannot vote.
 fn assert_out(cluster: &ManagedCluster, lost: u64) {
     let node = cluster.node(lost);
     assert_eq!(node.manager.group_names(), []);
     assert_eq!((node.state().uid, node.transport.cluster_uid()), (0, 0));
 }
 
-/// Who votes on changes of the cluster.
+/// Returns the voters of the meta group.
 fn meta_voters(cluster: &ManagedCluster) -> Vec<u64> {
     let meta = cluster.node(2).manager.operations(&meta_name());
     meta.expect("every node has it").status().voters
 }
 
-/// One of three loses its disk, the founder among them. The rest goes on, and another node takes its
-/// place with all its groups.
+/// One of three nodes loses its disk (the bootstrap node in one case). The others stay available,
+/// and a new node replaces it in all its groups.
 #[tokio::test(start_paused = true)]
 async fn w07_a_node_that_lost_its_disk_is_replaced() {
     for lost in [1, 3] {
@@ -77,7 +78,8 @@ async fn w07_a_node_that_lost_its_disk_is_replaced() {
     }
 }
 
-/// `meta` has as many voters as it takes. The eighth node gets the vote of the one that it replaces.
+/// `meta` has its maximum number of voters. The eighth node inherits the vote of the node that it
+/// replaces.
 #[tokio::test(start_paused = true)]
 async fn a_node_is_replaced_among_seven_voters_of_meta() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new(1..=7, 0)).await;
@@ -89,7 +91,7 @@ async fn a_node_is_replaced_among_seven_voters_of_meta() {
     assert_eq!(meta_voters(&cluster), [1, 2, 3, 4, 5, 6, 8]);
 }
 
-/// Creates a group on nodes 1, 2 and 4, of which the last is about to be replaced.
+/// Creates a group on nodes 1, 2 and 4. Node 4 is about to be replaced.
 async fn create_on_the_old(cluster: &ManagedCluster) {
     let group = NewGroup::new(orders(9), [1, 2, 4]);
     let manager = &cluster.node(1).manager;
@@ -97,10 +99,10 @@ async fn create_on_the_old(cluster: &ManagedCluster) {
     created.await.expect("created");
 }
 
-/// The node that is asked to replace another one was cut off when a group was created on that one. Or the
-/// group is created while the new node is waited for. It has three voters in the end.
+/// A group is created on the node being replaced, either while the driver is partitioned or while
+/// it waits for the new node. The group still ends up with three voters.
 #[tokio::test(start_paused = true)]
-async fn who_replaces_a_node_is_in_its_newest_groups() {
+async fn replacement_inherits_recently_created_groups() {
     for cut_off in [true, false] {
         let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3, 4], 1)).await;
         let host = |node: u64| cluster.address(node).ip();
@@ -128,10 +130,10 @@ async fn who_replaces_a_node_is_in_its_newest_groups() {
     }
 }
 
-/// Two of three have lost their disks. What one still holds is not outvoted by the two that know
-/// nothing: they wait, whoever of them is configured to found.
+/// Two of three nodes lose their disks. They must not outvote the node that still has the data,
+/// even though one of them is configured to bootstrap.
 #[tokio::test(start_paused = true)]
-async fn w07_two_empty_disks_do_not_outvote_the_one_that_remembers() {
+async fn w07_two_empty_nodes_do_not_outvote_the_node_with_data() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     let load = cluster.load(LIMIT);
     load.more(20, LIMIT).await;
@@ -156,10 +158,10 @@ async fn w07_two_empty_disks_do_not_outvote_the_one_that_remembers() {
     }
 }
 
-/// A node that lost its disk while nobody of the cluster can be asked founds nothing; as soon as one
-/// answers, it knows what it is.
+/// A node that has lost its disk does not bootstrap while its peers are down. As soon as a peer
+/// responds, the node detects that it has lost its data.
 #[tokio::test(start_paused = true)]
-async fn w07_an_empty_founder_alone_founds_nothing() {
+async fn w07_empty_bootstrap_node_does_not_bootstrap_alone() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     for id in [1, 2, 3] {
         cluster.crash(id);
@@ -177,7 +179,7 @@ async fn w07_an_empty_founder_alone_founds_nothing() {
     cluster.assert_kept(&requests).await;
 }
 
-/// A node that is being added loses its disk before it is a member: it is not let in again either.
+/// A newly added node that loses its disk is not readmitted either.
 #[tokio::test(start_paused = true)]
 async fn w07_a_disk_that_is_lost_while_joining_is_noticed() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
@@ -192,8 +194,8 @@ async fn w07_a_disk_that_is_lost_while_joining_is_noticed() {
     manager.remove_node(4, &until()).await.expect("removed");
 }
 
-/// A new learner dies before anything of `meta` came to its disk, because it did not reach the leader. It has
-/// lost nothing, and comes in when it is back.
+/// A new learner cannot reach the leader, and crashes before it stores any entry of `meta`. It has
+/// not lost any data, so it can join after restarting.
 #[tokio::test(start_paused = true)]
 async fn a_learner_that_dies_before_its_first_entry_comes_back() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
@@ -211,7 +213,7 @@ async fn a_learner_that_dies_before_its_first_entry_comes_back() {
     });
     let added = |_: &ManagedCluster| meta.status().learners == [4];
     cluster.until(LIMIT, "4 is a learner", added).await;
-    // Whoever adds it has the time to call it a member.
+    // Give the driver time to record node 4 as a member.
     sleep(SECOND).await;
     cluster.crash(4);
     cluster.switch.heal();

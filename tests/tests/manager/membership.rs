@@ -1,4 +1,5 @@
-//! Members come and go at the leader of their group, wherever it is asked for, and whoever dies.
+//! Membership changes within one group. They run on the leader, whichever node is asked and
+//! whichever node fails.
 
 use openraft::async_runtime::WatchReceiver as _;
 use quicraft_manager::{
@@ -14,7 +15,8 @@ use super::load::Load;
 const VOTER: Option<GroupRole> = Some(GroupRole::Voter);
 const LEARNER: Option<GroupRole> = Some(GroupRole::Learner);
 
-/// Through a follower, under writes on another one: a learner first, a voter when it has caught up.
+/// A node added through a follower, under load, starts as a learner and becomes a voter once it has
+/// caught up.
 #[tokio::test(start_paused = true)]
 async fn a_node_is_added_under_load_through_a_follower() {
     let mut config = RaftManagerConfig::default();
@@ -22,7 +24,7 @@ async fn a_node_is_added_under_load_through_a_follower() {
     let mut managed = Managed::start_of(4, &[1, 2, 3], config).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let load = Load::start(&managed, follower);
-    // It has something to catch up with.
+    // Build up a log for the new node to catch up on.
     sleep(1_000 * MS).await;
     managed.open(4).await;
     let steps = managed.drive(follower, &managed.goal(4, VOTER)).await;
@@ -35,7 +37,10 @@ async fn a_node_is_added_under_load_through_a_follower() {
     else {
         panic!("{steps:?}");
     };
-    assert!(!waits.is_empty(), "it was promoted before it was heard of");
+    assert!(
+        !waits.is_empty(),
+        "the learner was promoted before it responded"
+    );
     for wait in waits {
         let GroupStep::AwaitLag { entries } = wait else {
             panic!("{steps:?}");
@@ -47,7 +52,7 @@ async fn a_node_is_added_under_load_through_a_follower() {
     for (&node, member) in &managed.members {
         acked.are_on(node, member).await;
     }
-    // The leader was never in doubt.
+    // The leader never changed.
     assert_eq!(managed.led().await, leader);
     assert_eq!(
         managed.drive(follower, &managed.goal(4, VOTER)).await,
@@ -56,7 +61,7 @@ async fn a_node_is_added_under_load_through_a_follower() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_role_leads_to_each_other() {
+async fn node_can_move_between_all_roles() {
     let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     managed.open(4).await;
     let to = async |role| managed.drive(1, &managed.goal(4, role)).await;
@@ -76,9 +81,10 @@ async fn each_role_leads_to_each_other() {
     managed.settled(&[1, 2, 3], &[]).await;
 }
 
-/// The leader that has begun to promote a node is cut off when the others have the joint config.
+/// The leader is partitioned during a promotion, after the followers have received the joint
+/// configuration.
 #[tokio::test(start_paused = true)]
-async fn a_promotion_goes_on_where_the_leader_left_it() {
+async fn new_leader_completes_an_interrupted_promotion() {
     let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     managed.open(4).await;
@@ -108,7 +114,7 @@ async fn a_promotion_goes_on_where_the_leader_left_it() {
     managed.led().await;
 }
 
-/// Under writes, asked on the leader itself: another one takes over before it goes.
+/// A leader asked to remove itself under load transfers leadership first.
 #[tokio::test(start_paused = true)]
 async fn the_leader_is_removed_under_load() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
@@ -132,7 +138,7 @@ async fn the_leader_is_removed_under_load() {
     for node in left {
         acked.are_on(node, &managed.members[&node]).await;
     }
-    // Nobody had to notice that a leader is gone.
+    // No write had to wait for an election timeout.
     assert!(acked.longest < 500 * MS, "{:?}", acked.longest);
 }
 
@@ -157,13 +163,13 @@ async fn the_last_voter_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_that_cannot_be_is_refused_before_anybody_is_asked() {
+async fn invalid_node_record_is_refused_locally() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let start = Instant::now();
     for record in [NodeRecord::new(0, ["a:1"]), NodeRecord::new(4, [""; 0])] {
         let goal = GroupGoal::new(record.clone(), VOTER);
         let error = managed.group(1).change(goal, start + LIMIT).await;
-        let error = error.expect_err("it cannot be");
+        let error = error.expect_err("the record is invalid");
         assert!(
             matches!(error, OperationError::InvalidNode { .. }),
             "{error}"
@@ -178,22 +184,22 @@ async fn a_record_that_cannot_be_is_refused_before_anybody_is_asked() {
     assert_eq!(start.elapsed(), std::time::Duration::ZERO);
 }
 
-/// A second founding changes nothing, whatever it says.
+/// A second bootstrap changes nothing, even with different members.
 #[tokio::test(start_paused = true)]
-async fn a_group_is_founded_once() {
+async fn second_group_bootstrap_is_ignored() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let again = managed.group(1).found(vec![managed.record(1)]).await;
-    again.expect("it is founded");
+    again.expect("bootstrapping is idempotent");
     managed.settled(&[1, 2, 3], &[]).await;
 }
 
-/// A leader that was cut off does not know what was changed since, and does not claim to.
+/// A partitioned leader has an outdated membership, so it must not report a change as done.
 #[tokio::test(start_paused = true)]
-async fn a_former_leader_does_not_call_done_what_the_group_has_changed() {
+async fn stale_leader_does_not_report_a_change_as_done() {
     let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     managed.open(4).await;
-    // It leads without a doubt.
+    // Confirm the leader's leadership first.
     managed.drive(leader, &managed.goal(4, None)).await;
     for node in 1..=4 {
         if node != leader {
@@ -203,8 +209,11 @@ async fn a_former_leader_does_not_call_done_what_the_group_has_changed() {
     managed.drive(follower, &managed.goal(4, VOTER)).await;
     let metrics = managed.group(leader).raft().metrics();
     let seen = metrics.borrow_watched().membership_config.clone();
-    assert!(seen.get_node(&4).is_none(), "it knows already");
-    // In what it sees, node 4 is gone as it should be.
+    assert!(
+        seen.get_node(&4).is_none(),
+        "the old leader already sees node 4"
+    );
+    // In the old leader's membership, node 4 is already absent.
     let goal = managed.goal(4, None);
     let error = managed
         .group(leader)
@@ -223,12 +232,12 @@ async fn a_former_leader_does_not_call_done_what_the_group_has_changed() {
     managed.settled(&[1, 2, 3], &[]).await;
 }
 
-/// How the group stands is known on every node, as the leader sees it.
+/// Every node reports the group's progress as the leader sees it.
 #[tokio::test(start_paused = true)]
-async fn progress_is_the_leaders() {
+async fn every_node_reports_the_leaders_view_of_progress() {
     let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     let leader = managed.led().await;
-    // Nobody opens the group on node 4.
+    // The group is not open on node 4.
     let goal = managed.goal(4, LEARNER);
     let added = managed.group(1).change(goal, Instant::now() + LIMIT).await;
     assert_eq!(added.expect("added").step, GroupStep::AddLearner);
@@ -256,11 +265,11 @@ async fn progress_is_the_leaders() {
     assert_eq!(progress.expect("led").lag[&4], Some(0));
 }
 
-/// A step holds only against the membership that it was planned on. The Raft stands still while a
-/// node is removed, and what it shows meanwhile is older than what it knows: the new address of that
-/// node, planned on it, would bring the node back.
+/// A step is valid only for the membership on which it was planned. Raft stalls while removing a
+/// node, so it reports an outdated membership. An address change planned on that membership would
+/// add the node back.
 #[tokio::test(start_paused = true)]
-async fn a_step_planned_on_a_former_membership_is_planned_again() {
+async fn step_planned_on_an_outdated_membership_is_replanned() {
     let managed = Managed::start_of(4, &[1], RaftManagerConfig::default()).await;
     managed.drive(1, &managed.goal(4, LEARNER)).await;
     let disk = &managed.members[&1].log;
@@ -268,13 +277,13 @@ async fn a_step_planned_on_a_former_membership_is_planned_again() {
     let (group, deadline) = (managed.group(1), Instant::now() + LIMIT);
     let removing = group.change(managed.goal(4, None), deadline);
     let moving = async {
-        // The removal is appended at 0 ms, and committed at 50 ms.
+        // The removal is appended at 0 ms and committed at 50 ms.
         sleep(75 * MS).await;
         let moved = GroupGoal::new(NodeRecord::new(4, ["elsewhere:4000"]), LEARNER);
         group.change(moved, deadline).await
     };
     let (removed, moved) = tokio::join!(removing, moving);
     assert_eq!(removed.expect("removed").step, GroupStep::Remove);
-    // It is not in the group any more, so it would have to be added.
+    // Node 4 is no longer a member, so the replanned step adds it.
     assert_eq!(moved.expect("changed").step, GroupStep::AddLearner);
 }

@@ -1,9 +1,10 @@
-//! Nodes come back at other addresses, with their data and with the new addresses in their configurations.
+//! Nodes restart at new addresses, with their data intact and the new addresses in their
+//! configurations.
 
 use quicraft_tests::managed::{ManagedCluster, ManagedSpec};
 use quicraft_tests::sim::LIMIT;
 
-/// All three end and come back, in this order, each bound where the number says.
+/// Crashes all three nodes and restarts them in `order`, each at the address numbered `to(node)`.
 async fn all_move(order: [u64; 3], to: impl Fn(u64) -> u64) {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     let load = cluster.load(2 * LIMIT);
@@ -24,7 +25,9 @@ async fn all_move(order: [u64; 3], to: impl Fn(u64) -> u64) {
             entries.all(|(&id, entry)| entry.record.addresses == addresses(id))
         })
     };
-    cluster.until(LIMIT, "all know where all are", noted).await;
+    cluster
+        .until(LIMIT, "all nodes know all addresses", noted)
+        .await;
     let requests = load.finish().await;
     cluster.assert_kept(&requests).await;
 }
@@ -36,13 +39,13 @@ async fn nodes_that_have_all_moved_find_each_other() {
     }
 }
 
-/// Each node is where another one was. The cluster never notes two nodes at one address.
+/// Each node takes another node's address. The cluster never records two nodes at the same address.
 #[tokio::test(start_paused = true)]
-async fn nodes_that_have_changed_places_find_each_other() {
+async fn nodes_that_swapped_addresses_find_each_other() {
     all_move([1, 2, 3], |node| node % 3 + 1).await;
 }
 
-/// One moves while the others run, and are not told: they have it in their configurations where it was.
+/// One node moves while the others keep running with its old address in their configurations.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_moves_alone_tells_the_others() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
@@ -56,7 +59,9 @@ async fn a_node_that_moves_alone_tells_the_others() {
         let mut nodes = it.nodes();
         nodes.all(|node| node.state().nodes[&1].record.addresses == moved)
     };
-    cluster.until(LIMIT, "all know it", noted).await;
+    cluster
+        .until(LIMIT, "all nodes know the new address", noted)
+        .await;
     let requests = load.finish().await;
     cluster.assert_kept(&requests).await;
 }

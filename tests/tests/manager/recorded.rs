@@ -1,4 +1,4 @@
-//! What the managers and transports of a test's thread have recorded, of all nodes together.
+//! Captures the metrics that all managers and transports record on the test's thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -8,7 +8,7 @@ use metrics::{
     Metadata, Recorder, SharedString, Unit,
 };
 
-/// All values that a series was given, in order; of a counter, its sums.
+/// Every value of a series, in order. For a counter, these are the running totals.
 #[derive(Debug, Default)]
 struct Series(Mutex<Vec<f64>>);
 
@@ -54,10 +54,10 @@ impl HistogramFn for Series {
     }
 }
 
-/// The name of a metric and its labels.
+/// A metric name and its label names.
 type Labels = (String, Vec<String>);
 
-/// Series by name and labels. Clones are the same series.
+/// Series by name and labels. Clones share the same data.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recorded {
     series: Arc<Mutex<BTreeMap<String, Arc<Series>>>>,
@@ -65,26 +65,26 @@ pub(crate) struct Recorded {
 }
 
 impl Recorded {
-    /// From now on this thread's series are these, as long as the guard is held.
+    /// Records this thread's metrics until the guard is dropped.
     pub(crate) fn here() -> (Self, LocalRecorderGuard<'static>) {
         let recorded = Self::default();
-        // As long as the test's thread.
+        // Leak the recorder so that it outlives the test's thread.
         let recorder: &'static Self = Box::leak(Box::new(recorded.clone()));
         (recorded, metrics::set_default_local_recorder(recorder))
     }
 
-    /// All values of one series, by its name and labels as `name{label=value,...}`.
+    /// Returns all values of a series, given as `name{label=value,...}`.
     pub(crate) fn values(&self, series: &str) -> Vec<f64> {
         let all = self.series.lock().expect("whole");
         all.get(series).map_or_else(Vec::new, |it| it.values())
     }
 
-    /// Its last value; 0 if there is none.
+    /// Returns the last value of a series, or 0 if it has none.
     pub(crate) fn last(&self, series: &str) -> f64 {
         self.values(series).last().copied().unwrap_or_default()
     }
 
-    /// The metrics that have series, and the labels of each series.
+    /// Returns the metric name and label names of every recorded series.
     pub(crate) fn labels(&self) -> BTreeSet<(String, Vec<String>)> {
         self.labels.lock().expect("whole").clone()
     }

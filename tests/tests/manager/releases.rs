@@ -1,5 +1,5 @@
-//! The lowest release of the host in a cluster, as the manager knows it: while nodes are upgraded, come and
-//! leave.
+//! The manager tracks the lowest application release in the cluster as nodes are upgraded, added
+//! and removed.
 
 use quicraft_manager::{ChangeOptions, Event};
 use quicraft_tests::managed::{ManagedCluster, ManagedNode, ManagedSpec};
@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::recorded::Recorded;
 
-/// Waits until a node has this lowest release, and has told so.
+/// Waits until `node` reports `expected` as the lowest release, checking after each event.
 async fn knows(node: &ManagedNode, expected: u64) {
     let mut events = node.manager.events();
     let rising = async {
@@ -23,8 +23,8 @@ async fn knows(node: &ManagedNode, expected: u64) {
     }
 }
 
-/// Waits until an event says that the lowest release is this one now.
-async fn told(events: &mut Receiver<Event>, expected: u64) {
+/// Waits for an event that announces `expected` as the lowest release.
+async fn announced(events: &mut Receiver<Event>, expected: u64) {
     let telling = async {
         loop {
             let event = events.recv().await.expect("none is lost");
@@ -35,7 +35,7 @@ async fn told(events: &mut Receiver<Event>, expected: u64) {
             }
         }
     };
-    timeout(LIMIT, telling).await.expect("it is told");
+    timeout(LIMIT, telling).await.expect("it is announced");
 }
 
 async fn all_know(cluster: &ManagedCluster, expected: u64) {
@@ -44,7 +44,7 @@ async fn all_know(cluster: &ManagedCluster, expected: u64) {
     }
 }
 
-/// Restarts a node with the next release.
+/// Restarts a node with release 2.
 async fn upgrade(cluster: &mut ManagedCluster, node: u64) {
     cluster.release(node, 2);
     cluster.crash(node);
@@ -53,7 +53,7 @@ async fn upgrade(cluster: &mut ManagedCluster, node: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_lowest_release_rises_with_the_last_node_that_the_cluster_has() {
+async fn lowest_release_rises_when_the_last_node_is_upgraded() {
     let (recorded, _guard) = Recorded::here();
     let mut spec = ManagedSpec::new(1..=3, 1);
     spec.releases = (1..=3).map(|node| (node, 1)).collect();
@@ -66,17 +66,17 @@ async fn the_lowest_release_rises_with_the_last_node_that_the_cluster_has() {
     let mut events = cluster.node(1).manager.events();
     upgrade(&mut cluster, 3).await;
     all_know(&cluster, 2).await;
-    // The manager looks once a second: what has passed by then is never told.
-    told(&mut events, 2).await;
+    // The manager checks once a second, so a shorter-lived value is never announced.
+    announced(&mut events, 2).await;
     let shown = recorded.values("quicraft_release");
     assert!(shown.contains(&1.0) && shown.contains(&2.0), "{shown:?}");
 
-    // A node that joins with an earlier release counts, until it has left.
+    // A node that joins with an older release counts until it is removed.
     cluster.release(4, 1);
     cluster.begin(4).await;
     cluster.add(1, 4).await;
     all_know(&cluster, 1).await;
-    told(&mut events, 1).await;
+    announced(&mut events, 1).await;
     let manager = &cluster.node(1).manager;
     let status = manager.status(Instant::now() + LIMIT).await;
     assert_eq!(status.expect("a cluster").lowest_release, Some(1));
@@ -84,5 +84,5 @@ async fn the_lowest_release_rises_with_the_last_node_that_the_cluster_has() {
     manager.remove_node(4, &options).await.expect("removed");
     cluster.crash(4);
     all_know(&cluster, 2).await;
-    told(&mut events, 2).await;
+    announced(&mut events, 2).await;
 }

@@ -1,4 +1,4 @@
-//! Proposals and reads from every node: they find the leader, wait for it, and never run twice.
+//! Proposals and reads on any node find the leader, wait for one if necessary, and never run twice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,13 +25,13 @@ fn side(node: u64) -> std::net::IpAddr {
     host(u8::try_from(node).expect("small"))
 }
 
-/// A proposal is applied once whichever node it is made on, and costs a follower one more round
-/// trip than the leader.
+/// A proposal is applied once, whichever node receives it. It takes one more round trip on a
+/// follower than on the leader.
 #[tokio::test(start_paused = true)]
 async fn any_node_proposes() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let leader = managed.led().await;
-    // The first one waits until the leader knows that it leads.
+    // The first proposal waits until the leader has confirmed its leadership.
     let first = managed
         .group(leader)
         .propose(Command::new("first"), until(LIMIT))
@@ -58,9 +58,9 @@ async fn any_node_proposes() {
     assert_eq!(applied, bodies.map(|body| body.as_bytes().to_vec()));
 }
 
-/// What was acknowledged on one node is seen by a read on every other one that begins afterwards.
+/// A read on any node sees every write that was acknowledged before the read began.
 #[tokio::test(start_paused = true)]
-async fn any_node_reads_what_was_acknowledged_before() {
+async fn read_on_any_node_sees_acknowledged_writes() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     for (number, policy) in [ReadPolicy::ReadIndex, ReadPolicy::LeaseRead]
         .into_iter()
@@ -86,7 +86,7 @@ async fn any_node_reads_what_was_acknowledged_before() {
     }
 }
 
-/// The leader dies. A proposal made meanwhile waits for the next one and is applied once.
+/// A proposal made while there is no leader waits for the next leader and is applied once.
 #[tokio::test(start_paused = true)]
 async fn a_proposal_waits_out_an_election() {
     let mut managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
@@ -98,7 +98,7 @@ async fn a_proposal_waits_out_an_election() {
         .map(side)
         .collect();
     managed.cluster.switch.partition(&[side(leader)], &others);
-    // The follower has noticed: nothing is sent to a leader that is not there.
+    // Wait until the follower loses its link, so that nothing is sent to the old leader.
     let down = managed.cluster.node(follower);
     down.link_until(leader, |link| link.links == 0).await;
     let proposed = managed
@@ -109,7 +109,7 @@ async fn a_proposal_waits_out_an_election() {
     assert_ne!(proposed.leader, leader);
     let applied = managed.members[&proposed.leader].applied();
     assert_eq!(applied, [b"late".to_vec()]);
-    // Alone, the former leader says that nothing was done, at the deadline and not before it.
+    // The isolated leader waits until the deadline, then reports that the command did not run.
     let start = Instant::now();
     let alone = gone.group.propose(Command::new("lost"), until(LIMIT)).await;
     let alone = alone.expect_err("no majority");
@@ -117,11 +117,11 @@ async fn a_proposal_waits_out_an_election() {
     assert!(alone.is_retryable() && !alone.is_unknown(), "{alone}");
 }
 
-/// The group is taken from its leader in order, while a peer waits for its answer. The group has not
-/// failed by that: what may be asked twice is asked of whoever leads next. Those who asked on the node
-/// itself are told at once that it is stopped there.
+/// The group is removed gracefully from its leader while a peer awaits a response. This is not a
+/// group failure, so idempotent requests are retried on the next leader. Local callers immediately
+/// get a `Stopped` error.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_ends_in_order_fails_no_request_of_a_peer() {
+async fn graceful_leader_stop_does_not_fail_peer_requests() {
     let managed = Managed::start_of(5, &[1, 2, 3, 4, 5], RaftManagerConfig::default()).await;
     let leader = managed.led().await;
     let asker = leader % 5 + 1;
@@ -129,7 +129,7 @@ async fn a_leader_that_ends_in_order_fails_no_request_of_a_peer() {
         .group(asker)
         .propose(Command::new("a"), until(LIMIT));
     let first = first.await.expect("it is led").log_id.index;
-    // These two are no majority, so the leader takes requests and cannot answer.
+    // Without a quorum, the leader accepts requests but cannot complete them.
     for other in (1..=5).filter(|other| ![leader, asker].contains(other)) {
         managed.cluster.cut(leader, other);
         managed.cluster.cut(asker, other);
@@ -150,7 +150,7 @@ async fn a_leader_that_ends_in_order_fails_no_request_of_a_peer() {
         }
         let orders = name("orders/0");
         let removed = managed.managers[&leader].remove_group(&orders).await;
-        removed.expect("it ends in order");
+        removed.expect("the group stops gracefully");
         let ended = Instant::now();
         managed.cluster.switch.heal();
         ended
@@ -163,8 +163,9 @@ async fn a_leader_that_ends_in_order_fails_no_request_of_a_peer() {
     assert!(told <= ended + retry, "{:?}", told - ended);
 }
 
-/// The leader dies, and another is elected long before the link to the dead one is lost. What may be
-/// asked twice is asked of the new one as soon as it is known, and of the rest the fate is unknown then.
+/// A new leader is elected long before the link to the old one times out. As soon as the new leader
+/// is known, idempotent requests are retried there, and other requests fail with an unknown
+/// outcome.
 #[tokio::test(start_paused = true)]
 async fn no_request_waits_for_a_leader_that_was_replaced() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
@@ -186,7 +187,7 @@ async fn no_request_waits_for_a_leader_that_was_replaced() {
     let leader = first.await.expect("it is led").leader;
     let follower = leader % 3 + 1;
     let group = &members[&follower].group;
-    // It knows whom to ask.
+    // Make sure that the follower knows the leader.
     let known = group.propose(Command::new("b"), until(LIMIT)).await;
     assert_eq!(known.expect("it is led").leader, leader);
 
@@ -202,18 +203,22 @@ async fn no_request_waits_for_a_leader_that_was_replaced() {
         "{once:?}"
     );
     let link = managed.cluster.node(follower).link(leader);
-    assert_eq!(link.links, 1, "nobody waited for the link to be lost");
+    assert_eq!(
+        link.links, 1,
+        "the requests finished before the link was lost"
+    );
 }
 
-/// Lets the disks of all nodes but one take so long.
+/// Sets the flush delay of every node except `fast`.
 fn slow_down_all_but(managed: &Managed, fast: u64, flush: Duration) {
     for node in [1, 2, 3].into_iter().filter(|&node| node != fast) {
         managed.members[&node].log.set_flush_delay(flush);
     }
 }
 
-/// Waits until the follower has the entry at `index`, and makes it the leader. Other disks take `flush` from then on.
-async fn hand_over_behind(
+/// Waits until `follower` has the entry at `index`, then transfers leadership to it. From then on,
+/// flushes on the other nodes take `flush`.
+async fn transfer_after_index(
     managed: &Managed,
     index: u64,
     leader: u64,
@@ -230,10 +235,11 @@ async fn hand_over_behind(
     moved.await.expect("handed over");
 }
 
-/// A leader hands over and stops while a command waits for slow disks. Only it can say what became of the command,
-/// when its successor has committed; the caller waits for that, and so does the shutdown.
+/// A leader transfers leadership and shuts down while a command waits for slow disks. Only that
+/// leader can report the outcome, once its successor has committed. Both the caller and the
+/// shutdown wait for that.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_stops_in_order_answers_what_was_forwarded() {
+async fn gracefully_stopping_leader_responds_to_forwarded_commands() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let group = managed.group(follower);
@@ -241,7 +247,7 @@ async fn a_leader_that_stops_in_order_answers_what_was_forwarded() {
     let index = before.expect("it is led").log_id.index + 1;
     slow_down_all_but(&managed, follower, 300 * MS);
     let stopping = async {
-        hand_over_behind(&managed, index, leader, follower, 300 * MS).await;
+        transfer_after_index(&managed, index, leader, follower, 300 * MS).await;
         assert_eq!(
             managed.members[&leader].applied().len(),
             1,
@@ -250,14 +256,14 @@ async fn a_leader_that_stops_in_order_answers_what_was_forwarded() {
         managed.managers[&leader].shut_down().await;
     };
     let (proposed, ()) = tokio::join!(group.propose(Command::new("b"), until(LIMIT)), stopping);
-    let proposed = proposed.expect("its fate is known");
+    let proposed = proposed.expect("the outcome is known");
     assert_eq!((proposed.leader, proposed.log_id.index), (leader, index));
 }
 
-/// A leader that has handed over learns the fate of a command from the first commit of its successor. The caller waits
-/// a second for that, and a sign of life, and no longer.
+/// After a transfer, the old leader learns a command's outcome from its successor's first commit.
+/// The caller waits for at most one second plus a liveness check.
 #[tokio::test(start_paused = true)]
-async fn a_replaced_leader_has_a_second_for_its_last_word() {
+async fn replaced_leader_has_one_second_to_report_an_outcome() {
     for (first_commit, is_known) in [(1_000 * MS, true), (1_100 * MS, false)] {
         let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
         let (follower, leader) = managed.follower_and_leader().await;
@@ -265,7 +271,7 @@ async fn a_replaced_leader_has_a_second_for_its_last_word() {
         let before = group.propose(Command::new("a"), until(LIMIT)).await;
         let index = before.expect("it is led").log_id.index + 1;
         slow_down_all_but(&managed, follower, 300 * MS);
-        let handing_over = hand_over_behind(&managed, index, leader, follower, first_commit);
+        let handing_over = transfer_after_index(&managed, index, leader, follower, first_commit);
         let (proposed, ()) =
             tokio::join!(group.propose(Command::new("b"), until(LIMIT)), handing_over);
         match proposed {
@@ -276,9 +282,10 @@ async fn a_replaced_leader_has_a_second_for_its_last_word() {
     }
 }
 
-/// The answer is lost. The caller is told so, unless it said that twice is once.
+/// If the response is lost, the caller gets an unknown outcome, unless the command is marked
+/// idempotent.
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_unknown_and_never_asked_for_again() {
+async fn lost_response_is_retried_only_if_idempotent() {
     for idempotent in [false, true] {
         let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
         let (follower, leader) = managed.follower_and_leader().await;
@@ -290,7 +297,7 @@ async fn a_lost_answer_is_unknown_and_never_asked_for_again() {
             .group(follower)
             .propose(Command::new("once"), options);
         let cut = async {
-            // The command is on its way; the answer never comes back.
+            // The command is in flight, and its response will be dropped.
             sleep(ROUND_TRIP / 4).await;
             managed.cluster.cut_one_way(leader, follower);
             let peer = managed.cluster.node(follower);
@@ -303,7 +310,7 @@ async fn a_lost_answer_is_unknown_and_never_asked_for_again() {
             proposed.expect("asked again");
             assert_eq!(count, 2);
         } else {
-            let error = proposed.expect_err("its answer was lost");
+            let error = proposed.expect_err("the response was lost");
             assert!(matches!(error, RequestError::Unknown { .. }), "{error}");
             assert!(
                 error
@@ -316,7 +323,7 @@ async fn a_lost_answer_is_unknown_and_never_asked_for_again() {
     }
 }
 
-/// One request more than the bound is refused at once, and has no effect.
+/// A request beyond `requests_max` is refused immediately and has no effect.
 #[tokio::test(start_paused = true)]
 async fn requests_are_bounded() {
     let mut config = RaftManagerConfig::default();
@@ -338,10 +345,10 @@ async fn requests_are_bounded() {
     assert!(!applied.contains(&b"3".to_vec()));
 }
 
-/// The disk of the leader has failed, and its process lives on. A proposal made there is served by the
-/// other voters; where there are none, it is told at once that the group has failed.
+/// The leader's disk fails while its process keeps running. A proposal on that node is forwarded to
+/// the other voters, or fails immediately if there are none.
 #[tokio::test(start_paused = true)]
-async fn a_node_whose_part_has_failed_asks_the_others() {
+async fn node_with_a_failed_replica_forwards_to_other_voters() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let failed = managed.fail_leader().await;
     let group = managed.group(failed);
@@ -357,10 +364,10 @@ async fn a_node_whose_part_has_failed_asks_the_others() {
     assert!(start.elapsed() < ROUND_TRIP, "{:?}", start.elapsed());
 }
 
-/// A command under which the leader fails may have been run. One that may be run twice goes to the next
-/// leader.
+/// A command may have run if the leader failed while handling it. An idempotent command is retried
+/// on the next leader.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_fails_under_a_command_fails_none_that_may_be_run_twice() {
+async fn idempotent_command_survives_a_leader_failure() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     managed.members[&leader].log.fail();
@@ -369,10 +376,10 @@ async fn a_leader_that_fails_under_a_command_fails_none_that_may_be_run_twice() 
     assert_ne!(proposed.await.expect("two are left").leader, leader);
 }
 
-/// A command whose entry no follower would take is refused wherever it is proposed: in the log it would
-/// keep the group from committing anything more. The largest one that is not refused is applied.
+/// A command too large for followers to accept is refused on every node, because its entry would
+/// block all later commits. A command exactly at the limit is applied.
 #[tokio::test(start_paused = true)]
-async fn a_command_that_no_log_takes_is_refused() {
+async fn oversized_command_is_refused() {
     let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let (led, following) = (managed.group(leader), managed.group(follower));
@@ -389,7 +396,7 @@ async fn a_command_that_no_log_takes_is_refused() {
         Err(RequestError::TooLarge { size, limit, .. }) if size > ENTRY_BYTES_MAX => limit,
         other => panic!("{other:?}"),
     });
-    // 5 bytes of length stand before those of a command.
+    // The encoding puts a 5-byte length before the command.
     let at = limits[0] - 5;
     let largest = following.propose(Command::new(vec![7_u8; at]), until(LIMIT));
     largest.await.expect("followers take it");
@@ -398,9 +405,10 @@ async fn a_command_that_no_log_takes_is_refused() {
     assert!(matches!(past, RequestError::TooLarge { .. }), "{past}");
 }
 
-/// M1: the leader looks at the size of a command itself; who sent it may have other limits.
+/// M1: the leader checks the size of a command itself, because the sender may have different
+/// limits.
 #[tokio::test(start_paused = true)]
-async fn a_forwarded_command_that_no_log_takes_is_refused() {
+async fn oversized_forwarded_command_is_refused() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let mut body = bytes::BytesMut::new();
@@ -417,13 +425,14 @@ async fn a_forwarded_command_that_no_log_takes_is_refused() {
     }
     let led = managed.group(leader);
     let next = led.propose(Command::new("next"), until(LIMIT)).await;
-    next.expect("nothing is in its way");
+    next.expect("the log is not blocked");
     assert_eq!(managed.members[&leader].applied(), [b"next".to_vec()]);
 }
 
-/// A leader whose lease has run out still leads: its requests wait for it instead of hunting.
+/// A leader with an expired lease is still the leader, so its requests wait instead of searching
+/// for another one.
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_ran_out_is_waited_for() {
+async fn request_waits_for_an_expired_lease_to_be_renewed() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let leader = managed.led().await;
     let others: Vec<_> = [1, 2, 3]
@@ -432,7 +441,7 @@ async fn a_lease_that_ran_out_is_waited_for() {
         .map(side)
         .collect();
     managed.cluster.switch.partition(&[side(leader)], &others);
-    // The lease is as long as the longest election timeout.
+    // The lease lasts as long as the maximum election timeout.
     let lease = managed.lease();
     sleep(Duration::from_millis(lease + 100)).await;
     let proposing = managed

@@ -1,5 +1,4 @@
-//! A whole cluster as it is seen from outside, on any of its nodes: true while nodes come, die and
-//! leave.
+//! The cluster status reported by any node stays accurate as nodes join, crash and leave.
 
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The longest election timeout, one look of the watcher, and two heartbeats.
+/// The maximum election timeout, plus one polling interval of the watcher, plus two heartbeats.
 const SEEN_AFTER: Duration = Duration::from_millis(3_400);
 
 async fn status(cluster: &ManagedCluster, by: u64) -> ClusterStatus {
@@ -22,13 +21,13 @@ async fn status(cluster: &ManagedCluster, by: u64) -> ClusterStatus {
     asked.await.expect("it is in a cluster")
 }
 
-fn told(events: &mut Receiver<Event>) -> Vec<Event> {
+fn received(events: &mut Receiver<Event>) -> Vec<Event> {
     std::iter::from_fn(|| events.try_recv().ok()).collect()
 }
 
-/// A follower dies and then a leader: whoever is asked says so, although nothing is written.
+/// Every node reports a crashed member, even when nothing is being written.
 #[tokio::test(start_paused = true)]
-async fn w23_the_status_of_a_cluster_is_true_when_nodes_die() {
+async fn w23_cluster_status_is_accurate_when_nodes_crash() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     let led = |cluster: &ManagedCluster| {
         let mut leaders = cluster.nodes().map(|node| node.leader(&orders(0)));
@@ -53,7 +52,7 @@ async fn w23_the_status_of_a_cluster_is_true_when_nodes_die() {
     let orders_0 = before.groups.iter().find(|group| group.name == orders(0));
     let leader = orders_0.and_then(|group| group.leader).expect("it is led");
 
-    // The leader dies. Nobody takes it for one any more, also before another is elected.
+    // A crashed leader is no longer reported as the leader, even before a new one is elected.
     cluster.crash(leader);
     let witness = if leader == 1 { 2 } else { 1 };
     sleep(SECOND / 2).await;
@@ -81,9 +80,9 @@ async fn w23_the_status_of_a_cluster_is_true_when_nodes_die() {
     }
 }
 
-/// Each node says what it did in which group; one that is down is named with why.
+/// Each node reports its outcome for each group. A node that is down is listed with the error.
 #[tokio::test(start_paused = true)]
-async fn an_operator_asks_all_nodes_at_once() {
+async fn action_runs_on_all_selected_nodes() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;
     let chosen = GroupSelection::Some([orders(0)].into());
     let snapshots = async |cluster: &ManagedCluster, nodes: Option<[u64; 2]>| {
@@ -117,16 +116,16 @@ async fn an_operator_asks_all_nodes_at_once() {
     assert!(why.contains("node 3"), "{why}");
 }
 
-/// A node is taken in and taken out again: each step, each standing and the end of both are events of
-/// the node that did it, once.
+/// When a node is added and removed, the driver emits one event for each step, each membership
+/// state and each completed change.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_comes_and_goes_is_seen() {
+async fn adding_and_removing_a_node_emits_events() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     cluster.begin(4).await;
     let mut events = cluster.node(1).manager.events();
     let until = || ChangeOptions::until(Instant::now() + LIMIT);
     cluster.add(1, 4).await;
-    // Made again, it adds nothing.
+    // Repeating the call emits nothing.
     cluster.add(1, 4).await;
     let manager = &cluster.node(1).manager;
     let (first, again) = (until(), until());
@@ -135,8 +134,8 @@ async fn a_node_that_comes_and_goes_is_seen() {
     let removed = manager.remove_node(4, &again).await;
     removed.expect("removed before");
     sleep(SEEN_AFTER).await;
-    let told = told(&mut events);
-    let standings = told.iter().filter_map(|event| match event {
+    let received = received(&mut events);
+    let standings = received.iter().filter_map(|event| match event {
         Event::StandingChanged { node, from, to } => Some((*node, *from, *to)),
         _ => None,
     });
@@ -152,11 +151,15 @@ async fn a_node_that_comes_and_goes_is_seen() {
             (4, Some(leaving), gone),
         ]
     );
-    let count = |name: &str| told.iter().filter(|event| event.name() == name).count();
+    let count = |name: &str| received.iter().filter(|event| event.name() == name).count();
     assert_eq!((count("node_added"), count("node_removed")), (1, 1));
-    assert!(count("step_taken") > 6, "{told:?}");
-    assert_eq!(count("peer_dead"), 0, "who left in order has not died");
-    let stages = told.iter().filter_map(|event| match event {
+    assert!(count("step_taken") > 6, "{received:?}");
+    assert_eq!(
+        count("peer_dead"),
+        0,
+        "a removed node is not reported as dead"
+    );
+    let stages = received.iter().filter_map(|event| match event {
         Event::FormationProgress { stage, .. } => Some(*stage),
         _ => None,
     });

@@ -1,4 +1,5 @@
-//! Exactly once: what a leader has run and could not answer is not run again by the next one.
+//! Exactly-once commands: if a leader runs a command but cannot respond, the next leader does not
+//! run it again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,14 +26,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::{ROUND_TRIP, name};
 
-/// A machine that records each command once, however often the log has it.
+/// A state machine that applies each command once, however often it appears in the log.
 #[derive(Clone)]
 struct Once {
     machine: Machine<InMemory>,
     table: Arc<Mutex<SessionTable<Recorded>>>,
 }
 
-/// A command is its id and nothing else.
+/// Returns a command that contains only its ID.
 fn command(id: CommandId) -> Command {
     let mut bytes = bytes::BytesMut::new();
     RaftCodec::encode(&id, &mut bytes).expect("an id has an encoding");
@@ -110,7 +111,7 @@ impl Once {
     }
 }
 
-/// Three nodes with the group, what each has applied, and a fourth one without it.
+/// Three nodes that host the group, their state machines, and a fourth node that does not host it.
 struct Cluster {
     sim: SimCluster,
     managers: BTreeMap<u64, RaftManager>,
@@ -177,10 +178,10 @@ fn side(node: u64) -> IpAddr {
     host(u8::try_from(node).expect("small"))
 }
 
-/// The leader runs a command, cannot answer, and is cut off for ever. The proposer asks the next
-/// leader, which has the command in its log already, and gets the answer of the first time.
+/// The leader runs a command and is partitioned before it can respond. The proposer retries on the
+/// next leader, which already has the command in its log, and gets the original response.
 #[tokio::test(start_paused = true)]
-async fn w13_a_command_is_run_once_through_a_change_of_leaders() {
+async fn w13_command_runs_once_across_a_leader_change() {
     let cluster = Cluster::start().await;
     let known = |cluster: &Cluster| {
         let first = cluster.leader_at(1);
@@ -189,7 +190,7 @@ async fn w13_a_command_is_run_once_through_a_change_of_leaders() {
     cluster.until("a leader", known).await;
     let leader = cluster.leader_at(1).expect("known");
     let mut others = [1, 2, 3].into_iter().filter(|&node| node != leader);
-    let (proposer, heir) = (others.next().expect("one"), others.next().expect("two"));
+    let (proposer, successor) = (others.next().expect("one"), others.next().expect("two"));
     let limits = SessionLimits::default();
     let deadline = Instant::now() + LIMIT;
     let session = ClientSession::open(&cluster.groups[&proposer], limits, deadline);
@@ -197,29 +198,31 @@ async fn w13_a_command_is_run_once_through_a_change_of_leaders() {
     assert_eq!(session.group(), &name("orders/0"));
     let first = session.propose(deadline, command).await.expect("proposed");
 
-    // What the leader says reaches the heir and not the proposer.
+    // The leader can reach its successor but not the proposer.
     cluster.sim.cut_one_way(leader, proposer);
     let proposing = session.propose(deadline, command);
     let failing = async {
-        cluster.until("the command", |c| c.applied(heir) == 2).await;
-        let others = [side(proposer), side(heir)];
+        cluster
+            .until("the command", |c| c.applied(successor) == 2)
+            .await;
+        let others = [side(proposer), side(successor)];
         cluster.sim.switch.partition(&[side(leader)], &others);
     };
     let (proposed, ()) = tokio::join!(proposing, failing);
-    let proposed = proposed.expect("the next leader knows its answer");
-    assert_eq!(proposed.leader, heir);
-    // The log has it twice; the answer is that of the first time.
+    let proposed = proposed.expect("the next leader returns the stored response");
+    assert_eq!(proposed.leader, successor);
+    // The log holds the command twice, and the response comes from the first copy.
     assert!(proposed.log_id.index > proposed.response.index);
     assert_eq!(proposed.response.index, first.log_id.index + 1);
     cluster.until("the log", |c| c.applied(proposer) >= 2).await;
-    for node in [proposer, heir] {
+    for node in [proposer, successor] {
         assert_eq!(cluster.applied(node), 2, "on node {node}");
     }
 }
 
-/// Of commands under way together each is run once, and one past the window is refused.
+/// Concurrent commands each run once, and a command beyond the window is refused.
 #[tokio::test(start_paused = true)]
-async fn as_many_commands_are_under_way_as_the_window_has() {
+async fn commands_in_flight_are_limited_by_the_window() {
     let cluster = Cluster::start().await;
     let deadline = Instant::now() + LIMIT;
     let limits = SessionLimits::new(1, 2);
@@ -234,10 +237,10 @@ async fn as_many_commands_are_under_way_as_the_window_has() {
     assert_eq!(cluster.applied(last.leader), 3);
 }
 
-/// A node that does not host the group has sessions of it too; what it asked and never heard of is
-/// unknown, although it was asked again and again.
+/// A node can open a session with a remote group. If no retry gets a response, the outcome is
+/// reported as unknown.
 #[tokio::test(start_paused = true)]
-async fn a_session_of_a_group_elsewhere_says_what_it_does_not_know() {
+async fn remote_session_reports_an_unknown_outcome() {
     let cluster = Cluster::start().await;
     let far =
         cluster.managers[&4]
@@ -247,7 +250,7 @@ async fn a_session_of_a_group_elsewhere_says_what_it_does_not_know() {
     let session = session.await.expect("opened");
     let first = session.propose(deadline, command).await.expect("proposed");
     let leader = first.leader;
-    // The command arrives, and nothing comes back from anybody.
+    // The command arrives, but every response is dropped.
     for node in 1..=3 {
         cluster.sim.cut_one_way(node, 4);
     }

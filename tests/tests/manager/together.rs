@@ -1,4 +1,5 @@
-//! Proposals that meet go together: they share appends and round trips, and none waits for another one's.
+//! Concurrent proposals are batched. They share appends and round trips instead of waiting for each
+//! other.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,14 +14,14 @@ use tokio::time::Instant;
 
 use super::cluster::Managed;
 
-/// Long enough that a second one shows.
+/// Long enough that an extra round trip is noticeable.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
 const PROPOSALS: usize = 200;
 
-/// Proposes so many commands at once on a node, and returns how long the slowest took. Each is applied once, and
-/// has the answer to itself.
-async fn propose_at_once(managed: &Managed, on: u64, what: &str) -> Duration {
+/// Makes `PROPOSALS` concurrent proposals on node `on`, and returns the latency of the slowest.
+/// Checks that each is applied once and gets its own response.
+async fn propose_concurrently(managed: &Managed, on: u64, what: &str) -> Duration {
     let start = Instant::now();
     let proposed = (0..PROPOSALS).map(|number| async move {
         let body = format!("{what} {number}");
@@ -47,7 +48,7 @@ async fn propose_at_once(managed: &Managed, on: u64, what: &str) -> Duration {
     took
 }
 
-/// The followers are a round trip away: many proposals take no second one for it.
+/// Many concurrent proposals take no more round trips than a single one.
 #[tokio::test(start_paused = true)]
 async fn no_proposal_waits_a_round_trip_for_others() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
@@ -57,7 +58,7 @@ async fn no_proposal_waits_a_round_trip_for_others() {
         .switch
         .set_default(Conditions::delayed(ROUND_TRIP / 2));
     for (node, round_trips) in [(leader, 1), (follower, 2)] {
-        let took = propose_at_once(&managed, node, &format!("on {node}")).await;
+        let took = propose_concurrently(&managed, node, &format!("on {node}")).await;
         assert!(
             took < ROUND_TRIP * round_trips + ROUND_TRIP / 2,
             "{node}: {took:?}"
@@ -65,22 +66,23 @@ async fn no_proposal_waits_a_round_trip_for_others() {
     }
 }
 
-/// Each append costs the leader 5 ms, so one for each proposal would take a second.
+/// Each append takes 5 ms on the leader, so one append per proposal would take a second.
 #[tokio::test(start_paused = true)]
-async fn proposals_that_meet_share_appends() {
+async fn concurrent_proposals_share_appends() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let leader = managed.led().await;
     managed.members[&leader].log.set_stall(5 * MS);
-    let took = propose_at_once(&managed, leader, "together").await;
+    let took = propose_concurrently(&managed, leader, "together").await;
     assert!(took < 150 * MS, "{took:?}");
 }
 
-/// Voters so far from each other whose disks take so long, and their leader.
+/// Starts three voters with the given round-trip time and flush delay. Returns the cluster and its
+/// leader.
 async fn with_disks(round_trip: Duration, flush: Duration) -> (Managed, u64) {
     let spec = SimSpec::new(3, 0, round_trip);
     let managed = Managed::start_in(spec, &[1, 2, 3], RaftManagerConfig::default()).await;
     let leader = managed.led().await;
-    // Both followers replicate after it.
+    // After this write, replication to both followers is running.
     spread(&managed, leader, 1).await;
     for member in managed.members.values() {
         member.log.set_flush_delay(flush);
@@ -88,7 +90,8 @@ async fn with_disks(round_trip: Duration, flush: Duration) -> (Managed, u64) {
     (managed, leader)
 }
 
-/// The time from the first answer to the last, of so many clients that propose at once.
+/// Makes `clients` concurrent proposals, and returns the time between the first response and the
+/// last.
 async fn spread(managed: &Managed, leader: u64, clients: usize) -> Duration {
     let proposing = (0..clients).map(|_| {
         let group = managed.group(leader).clone();
@@ -104,7 +107,8 @@ async fn spread(managed: &Managed, leader: u64, clients: usize) -> Duration {
     answered[clients - 1] - answered[0]
 }
 
-/// Two are under way. The third waits for one of them where voters are near, up to its limit, and hardly where they are far.
+/// With two batches in flight, a third waits for one of them, up to a limit, if the voters are
+/// close. It barely waits if they are distant.
 #[tokio::test(start_paused = true)]
 async fn a_third_batch_waits_only_where_voters_are_near() {
     for (round_trip, flush, waits) in [(0, 10, 10), (0, 100, 25), (10, 100, 1)] {
@@ -117,15 +121,17 @@ async fn a_third_batch_waits_only_where_voters_are_near() {
     }
 }
 
-/// The first two of a crowd go ahead, because nothing tells of the others. When it asks again, it stays together.
+/// The first two proposals of a burst are sent alone, because the others are not yet known. The
+/// next burst forms a single batch.
 #[tokio::test(start_paused = true)]
-async fn clients_that_ask_again_are_not_split() {
+async fn repeated_burst_is_not_split() {
     let (managed, leader) = with_disks(Duration::ZERO, 10 * MS).await;
     assert!(spread(&managed, leader, 16).await >= 10 * MS);
     assert_eq!(spread(&managed, leader, 16).await, Duration::ZERO);
 }
 
-/// The disks take a second. A deadline is kept whether it passes while its proposal waits for a batch, or in one.
+/// Flushes take a second. A proposal times out at its own deadline, whether it is still queued or
+/// already in a batch.
 #[tokio::test(start_paused = true)]
 async fn each_proposal_of_a_batch_has_its_own_deadline() {
     let (managed, leader) = with_disks(Duration::ZERO, 1_000 * MS).await;
@@ -137,7 +143,11 @@ async fn each_proposal_of_a_batch_has_its_own_deadline() {
         (proposed, start.elapsed())
     });
     let mut proposed = join_all(proposed).await;
-    proposed.pop().expect("seven").0.expect("it has the time");
+    proposed
+        .pop()
+        .expect("seven")
+        .0
+        .expect("the last deadline is long enough");
     for ((proposed, took), limit) in proposed.into_iter().zip(limits) {
         assert!(
             matches!(proposed, Err(RequestError::Unknown { .. })),
@@ -161,20 +171,20 @@ async fn a_proposal_whose_deadline_has_passed_is_not_run() {
     assert_eq!(managed.members[&leader].applied(), [b"x", b"x"]);
 }
 
-/// The last batch of the node was large, so it takes itself for the leader until the next one looks.
+/// After a large batch, a node assumes that it is the leader until the next batch checks.
 #[tokio::test(start_paused = true)]
-async fn a_crowd_on_a_former_leader_finds_the_next_one() {
+async fn burst_on_a_former_leader_reaches_the_new_leader() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
-    propose_at_once(&managed, leader, "before").await;
+    propose_concurrently(&managed, leader, "before").await;
     let moved = managed
         .group(leader)
         .transfer(follower, Instant::now() + LIMIT);
     moved.await.expect("handed over");
     assert_eq!(managed.led().await, follower);
-    // Its own Raft is not asked, however slow that is.
+    // The former leader's own Raft instance is bypassed, so its stall has no effect.
     managed.members[&leader].log.set_stall(10_000 * MS);
-    propose_at_once(&managed, follower, "between").await;
-    let took = propose_at_once(&managed, leader, "after").await;
+    propose_concurrently(&managed, follower, "between").await;
+    let took = propose_concurrently(&managed, leader, "after").await;
     assert!(took < 1_000 * MS, "{took:?}");
 }

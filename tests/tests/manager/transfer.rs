@@ -1,4 +1,5 @@
-//! Leadership goes where it is asked to go, or the error says where it went.
+//! A leadership transfer either reaches its target or returns an error that names the actual
+//! leader.
 
 use quicraft_manager::{GroupOperations as _, GroupRefusal, OperationError, RaftManagerConfig};
 use quicraft_tests::sim::{LIMIT, MS};
@@ -7,9 +8,10 @@ use tokio::time::{Instant, sleep};
 use super::cluster::Managed;
 use super::load::Load;
 
-/// Asked on each node in turn, under writes: it has moved when the call returns.
+/// Transfers are requested on each node in turn, under load. Each is complete when the call
+/// returns.
 #[tokio::test(start_paused = true)]
-async fn leadership_is_where_it_was_asked_to_be() {
+async fn transfer_moves_leadership_to_the_target() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let load = Load::start(&managed, 1);
     let mut from = managed.led().await;
@@ -30,7 +32,7 @@ async fn leadership_is_where_it_was_asked_to_be() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_leads_already_has_nothing_to_do() {
+async fn transfer_to_the_current_leader_is_a_no_op() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let start = Instant::now();
@@ -40,9 +42,9 @@ async fn who_leads_already_has_nothing_to_do() {
     assert!(moved.took.is_zero());
 }
 
-/// Refused while leadership is still where it was.
+/// The transfer is refused before the current leader gives up its leadership.
 #[tokio::test(start_paused = true)]
-async fn nobody_leads_who_could_not() {
+async fn transfer_to_a_non_voter_or_silent_voter_is_refused() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let refusal = async |to| {
@@ -60,7 +62,7 @@ async fn nobody_leads_who_could_not() {
         }
     };
     assert_eq!(refusal(9).await, GroupRefusal::NotVoter { node: 9 });
-    // A follower that is not heard of any more.
+    // Make one follower unreachable.
     let gone = 6 - follower - leader;
     managed.cluster.cut(gone, leader);
     managed.cluster.cut(gone, follower);
@@ -75,20 +77,21 @@ async fn nobody_leads_who_could_not() {
     assert_eq!(managed.members[&leader].leader(), Some(leader));
 }
 
-/// The node that should lead is cut off at that moment: the error says who leads in its place.
+/// The target is partitioned just as the transfer starts. The error names the node that became
+/// leader instead.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_fails_says_who_leads() {
+async fn failed_transfer_names_the_actual_leader() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let gone = 6 - follower - leader;
-    // The leader has heard of it.
+    // Let the leader hear from the target first.
     sleep(300 * MS).await;
     managed.cluster.cut(gone, leader);
     managed.cluster.cut(gone, follower);
     let moved = managed
         .group(follower)
         .transfer(gone, Instant::now() + LIMIT);
-    let error = moved.await.expect_err("nobody hears of it");
+    let error = moved.await.expect_err("the target is unreachable");
     let OperationError::Refused {
         refusal:
             GroupRefusal::NotTransferred {
@@ -105,19 +108,19 @@ async fn a_transfer_that_fails_says_who_leads() {
     assert!(error.is_retryable());
 }
 
-/// Nobody leads in its place in time: that is said before the caller's deadline.
+/// If no node takes over in time, the error is returned before the caller's deadline.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_takes_too_long_says_so_in_time() {
+async fn slow_transfer_fails_before_the_deadline() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let gone = 6 - follower - leader;
-    // The leader has heard of it.
+    // Let the leader hear from the target first.
     sleep(300 * MS).await;
     managed.cluster.cut(gone, leader);
     managed.cluster.cut(gone, follower);
     let start = Instant::now();
     let moved = managed.group(follower).transfer(gone, start + 400 * MS);
-    let error = moved.await.expect_err("nobody hears of it");
+    let error = moved.await.expect_err("the target is unreachable");
     assert!(start.elapsed() < 400 * MS, "{:?}", start.elapsed());
     assert!(
         matches!(

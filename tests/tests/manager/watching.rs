@@ -1,5 +1,4 @@
-//! What is seen from outside: events, metrics and reports tell the truth, also when nodes die and
-//! nothing is written.
+//! Events, metrics and reports stay accurate, even when nodes crash in an idle cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cluster::{Managed, ROUND_TRIP, name, start_group};
 use super::recorded::Recorded;
 
-/// The longest election timeout of the simulated hosts.
+/// The maximum election timeout of the simulated nodes.
 const DEAD_AFTER: Duration = Duration::from_secs(2);
 
 const HEARTBEAT: Duration = Duration::from_millis(200);
@@ -27,7 +26,7 @@ fn side(node: u64) -> std::net::IpAddr {
     host(u8::try_from(node).expect("small"))
 }
 
-/// Waits for an event of which `pick` makes something.
+/// Waits for an event for which `pick` returns `Some`, and returns that value.
 async fn event<T>(events: &mut Receiver<Event>, mut pick: impl FnMut(&Event) -> Option<T>) -> T {
     let wanted = async {
         loop {
@@ -37,7 +36,7 @@ async fn event<T>(events: &mut Receiver<Event>, mut pick: impl FnMut(&Event) -> 
             }
         }
     };
-    timeout(LIMIT, wanted).await.expect("it happens")
+    timeout(LIMIT, wanted).await.expect("the event is emitted")
 }
 
 fn seen(events: &mut Receiver<Event>) -> Vec<Event> {
@@ -65,16 +64,16 @@ fn follower(manager: &RaftManager, node: u64) -> FollowerReport {
     followers.find(|it| it.node == node).expect("a follower")
 }
 
-/// Nothing is written, a follower is cut off: within the election timeout and one look it is dead,
-/// for events and for the report, and its lag in seconds grows. When it is back, it is alive.
+/// A partitioned follower of an idle group is reported as dead within the election timeout plus one
+/// watch interval, and its lag in seconds grows. It is reported as alive again once it reconnects.
 #[tokio::test(start_paused = true)]
-async fn w23_a_follower_that_is_cut_off_is_dead_on_an_idle_cluster() {
+async fn w23_partitioned_follower_is_reported_dead_in_an_idle_cluster() {
     let config = RaftManagerConfig::default();
-    let look = config.watch_interval;
+    let interval = config.watch_interval;
     let managed = Managed::start(&[1, 2, 3], config).await;
     let (cut, leader) = managed.follower_and_leader().await;
     let manager = &managed.managers[&leader];
-    sleep(look).await;
+    sleep(interval).await;
     assert_eq!(follower(manager, cut).liveness, Liveness::Alive);
     let mut events = manager.events();
     let others: Vec<_> = [1, 2, 3].into_iter().filter(|&n| n != cut).collect();
@@ -94,12 +93,12 @@ async fn w23_a_follower_that_is_cut_off_is_dead_on_an_idle_cluster() {
     assert!(silent > DEAD_AFTER, "{silent:?}");
     let took = start.elapsed();
     assert!(took > DEAD_AFTER - HEARTBEAT - ROUND_TRIP, "{took:?}");
-    assert!(took < DEAD_AFTER + look + HEARTBEAT, "{took:?}");
+    assert!(took < DEAD_AFTER + interval + HEARTBEAT, "{took:?}");
     let report = follower(manager, cut);
     assert_eq!(report.liveness, Liveness::Dead);
     assert_eq!(report.lag_entries, Some(0), "nothing was written");
     assert!(report.lag >= silent, "{report:?}");
-    // What is written now, it lacks.
+    // The follower misses this write.
     let options = RequestOptions::until(Instant::now() + LIMIT);
     let proposed = managed.group(leader).propose(Command::new("x"), options);
     proposed.await.expect("two of three are left");
@@ -110,17 +109,17 @@ async fn w23_a_follower_that_is_cut_off_is_dead_on_an_idle_cluster() {
         _ => None,
     });
     assert_eq!(back.await, cut);
-    sleep(look).await;
+    sleep(interval).await;
     let report = follower(manager, cut);
     assert_eq!(report.liveness, Liveness::Alive);
     assert_eq!((report.lag_entries, report.lag), (Some(0), Duration::ZERO));
     let told = seen(&mut events);
-    assert_eq!(told, [], "each is told once");
+    assert_eq!(told, [], "each event is emitted once");
 }
 
-/// The change of a leader is seen when it happens, however seldom the watcher looks by itself.
+/// A leader change is reported immediately, however long the watch interval is.
 #[tokio::test(start_paused = true)]
-async fn a_change_of_leader_is_seen_at_once() {
+async fn leader_change_is_reported_immediately() {
     let mut config = RaftManagerConfig::default();
     config.watch_interval = Duration::from_secs(3_600);
     let managed = Managed::start(&[1, 2, 3], config).await;
@@ -144,9 +143,10 @@ async fn a_change_of_leader_is_seen_at_once() {
     assert_eq!((status.leader, status.term), (Some(to), term));
 }
 
-/// A report is the first to look at a new group; its moves are seen at once all the same.
+/// Leader changes are reported immediately even if a report, rather than the watcher, discovered
+/// the group.
 #[tokio::test(start_paused = true)]
-async fn a_group_that_a_report_saw_first_is_followed_as_well() {
+async fn group_first_seen_by_a_report_is_watched() {
     let mut config = RaftManagerConfig::default();
     config.watch_interval = Duration::from_secs(3_600);
     let managed = Managed::start(&[1, 2, 3], config).await;
@@ -164,9 +164,9 @@ async fn a_group_that_a_report_saw_first_is_followed_as_well() {
     assert_eq!(led.await, Some(1));
 }
 
-/// Groups come and go, and each event is raised by the node where it happened.
+/// A node emits an event whenever it opens or closes a group.
 #[tokio::test(start_paused = true)]
-async fn groups_that_come_and_go_are_seen() {
+async fn opening_and_closing_groups_emits_events() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let manager = &managed.managers[&1];
     let mut events = manager.events();
@@ -184,9 +184,9 @@ async fn groups_that_come_and_go_are_seen() {
     assert_eq!(groups, [&name("late"), &name("late"), &name("orders/0")]);
 }
 
-/// The last handle is dropped, and the task that watched is gone with all that it held.
+/// Dropping the last handle stops the watcher task and releases its resources.
 #[tokio::test(start_paused = true)]
-async fn the_watching_ends_with_the_last_handle() {
+async fn watcher_stops_when_the_last_handle_is_dropped() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let manager = managed.managers[&1].clone();
     let mut events = manager.events();
@@ -200,18 +200,20 @@ async fn the_watching_ends_with_the_last_handle() {
     assert!(!matches!(events.try_recv(), Err(TryRecvError::Closed)));
     drop(manager);
     let closed = async { while !matches!(events.recv().await, Err(RecvError::Closed)) {} };
-    timeout(LIMIT, closed).await.expect("nobody raises events");
+    timeout(LIMIT, closed)
+        .await
+        .expect("the event channel closes");
 }
 
-/// A path becomes slow: one warning with the values to set, a line of the report for as long as it
-/// is so, and the all-clear.
+/// A slow path causes one warning with recommended settings, a report entry while it lasts, and an
+/// event when it recovers.
 #[tokio::test(start_paused = true)]
 async fn a_slow_path_makes_the_timing_unsafe() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (slow, leader) = managed.follower_and_leader().await;
     let manager = &managed.managers[&leader];
     let mut events = manager.events();
-    // Twice this is more than the heartbeat interval of 200 ms.
+    // The round-trip time of 120 ms is more than half of the 200 ms heartbeat interval.
     let far = Conditions::delayed(60 * MS);
     let switch = &managed.cluster.switch;
     switch.set_between(side(slow), side(leader), &far);
@@ -242,7 +244,7 @@ async fn a_slow_path_makes_the_timing_unsafe() {
     assert_eq!(manager.report().timing, []);
 }
 
-/// Each series has the labels that the table says.
+/// Asserts that every recorded series has the labels listed in `METRICS.md`.
 fn assert_documented(recorded: &Recorded) {
     const TABLES: &str = include_str!("../../../manager/METRICS.md");
     let mut compared = 0;
@@ -251,23 +253,23 @@ fn assert_documented(recorded: &Recorded) {
             .lines()
             .find(|line| line.starts_with(&format!("| `{metric}` |")));
         let row = row.unwrap_or_else(|| panic!("METRICS.md lacks {metric}"));
-        let told = row.split('|').nth(3).expect("a cell of labels");
-        let told: BTreeSet<_> = told.split('`').skip(1).step_by(2).collect();
+        let documented = row.split('|').nth(3).expect("a cell of labels");
+        let documented: BTreeSet<_> = documented.split('`').skip(1).step_by(2).collect();
         let labels: BTreeSet<_> = labels.iter().map(String::as_str).collect();
-        assert_eq!(labels, told, "{metric}");
+        assert_eq!(labels, documented, "{metric}");
         compared += 1;
     }
     assert!(compared > 15, "{compared}");
 }
 
-/// Commands are counted by what came of them and timed, a follower's lag and silence are shown by
-/// its leader alone, and are unknown as soon as nobody can know.
+/// Commands are timed and counted by outcome. Only the leader reports a follower's lag and silence,
+/// which become NaN once the leader stops.
 #[tokio::test(start_paused = true)]
-async fn metrics_have_their_names_and_say_what_happened() {
+async fn metrics_report_commands_lag_and_links() {
     let (recorded, _guard) = Recorded::here();
     let mut config = RaftManagerConfig::default();
     config.requests_max = 1;
-    let look = config.watch_interval;
+    let interval = config.watch_interval;
     let managed = Managed::start(&[1, 2, 3], config).await;
     let (cut, leader) = managed.follower_and_leader().await;
     let group = managed.group(leader);
@@ -276,7 +278,7 @@ async fn metrics_have_their_names_and_say_what_happened() {
     let second = group.propose(Command::new("b"), until(LIMIT));
     let (first, second) = tokio::join!(first, second);
     first.expect("there is room for one");
-    second.expect_err("and for no other");
+    second.expect_err("the second request exceeds the limit");
     let commands = |outcome: &str| {
         let labels = format!("group=orders/0,operation=propose,outcome={outcome}");
         recorded.last(&format!("quicraft_commands_total{{{labels}}}"))
@@ -289,14 +291,14 @@ async fn metrics_have_their_names_and_say_what_happened() {
     assert_eq!(commands("dropped"), 1.0);
     let seconds = "quicraft_command_seconds{group=orders/0,operation=propose}";
     let took = recorded.values(seconds);
-    assert_eq!(took.len(), 1, "of what was done");
+    assert_eq!(took.len(), 1, "only completed commands are timed");
     assert!(
         took[0] >= ROUND_TRIP.as_secs_f64() && took[0] < 0.1,
         "{took:?}"
     );
     assert!(recorded.last("quicraft_elections_total{group=orders/0}") >= 1.0);
 
-    sleep(look).await;
+    sleep(interval).await;
     let of_peer = |metric: &str| format!("{metric}{{group=orders/0,peer={cut}}}");
     let entries = of_peer("quicraft_replication_lag_entries");
     let lag = of_peer("quicraft_replication_lag_seconds");
@@ -308,7 +310,7 @@ async fn metrics_have_their_names_and_say_what_happened() {
     assert_eq!(recorded.last(&up), 1.0);
     let round_trip = format!("quicraft_link_round_trip_seconds{{peer={cut}}}");
     assert!(recorded.last(&round_trip) >= ROUND_TRIP.as_secs_f64());
-    // Another follower, which sends it nothing there, has this series as well.
+    // The other follower records the same series but sends no appends.
     let sent = format!("quicraft_lane_sent_bytes_total{{peer={cut},lane=append}}");
     assert!(recorded.values(&sent).iter().any(|&bytes| bytes > 0.0));
     assert_eq!(recorded.last("quicraft_formation_state{state=idle}"), 1.0);
@@ -319,18 +321,21 @@ async fn metrics_have_their_names_and_say_what_happened() {
         .map(side)
         .collect();
     managed.cluster.switch.partition(&[side(cut)], &others);
-    sleep(DEAD_AFTER + look).await;
+    sleep(DEAD_AFTER + interval).await;
     let last = recorded.last(&silent);
     assert!(
         last > DEAD_AFTER.as_secs_f64() - HEARTBEAT.as_secs_f64(),
         "{last}"
     );
     let alone = managed.group(cut).propose(Command::new("d"), until(LIMIT));
-    // It does not know yet that it is alone: its command left, and no answer came.
+    // The node has not noticed the partition yet, so it sends the command and gets no response.
     alone.await.expect_err("alone");
     assert_eq!(commands("unknown"), 1.0);
     assert_eq!(recorded.last("quicraft_events_total{event=peer_dead}"), 1.0);
     drop(managed.managers[&leader].shut_down().await);
-    assert!(recorded.last(&silent).is_nan(), "nobody can know");
+    assert!(
+        recorded.last(&silent).is_nan(),
+        "the value is unknown without a leader"
+    );
     assert_documented(&recorded);
 }

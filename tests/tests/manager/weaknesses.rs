@@ -1,5 +1,5 @@
-//! What users of an older manager of many Raft groups met, by its number there, and does not happen
-//! here: what concerns members, requests and leadership.
+//! Regression tests for membership, request and leadership bugs in an older multi-Raft manager.
+//! Each test name starts with the bug's number, and its comment describes the old behaviour.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn isolate(managed: &Managed, node: u64) {
     }
 }
 
-/// A node could only be added where one node leads every group.
+/// Old bug: a node could be added only if a single node led every group.
 #[tokio::test(start_paused = true)]
 async fn w01_a_node_is_added_to_groups_that_others_lead() {
     let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
@@ -55,7 +55,7 @@ async fn w01_a_node_is_added_to_groups_that_others_lead() {
         let goal = managed.goal(4, VOTER);
         loop {
             let changed = group.change(goal.clone(), Instant::now() + LIMIT).await;
-            let changed = changed.expect("its leader does it");
+            let changed = changed.expect("the leader runs the change");
             assert_eq!(changed.leader, leader);
             if changed.step == GroupStep::Done {
                 assert_eq!(changed.voters, [1, 2, 3, 4]);
@@ -65,11 +65,11 @@ async fn w01_a_node_is_added_to_groups_that_others_lead() {
     }
 }
 
-/// Adding a node that is dead never ended, and held up everything behind it.
+/// Old bug: adding a dead node never finished, and blocked all later changes.
 #[tokio::test(start_paused = true)]
 async fn w02_a_dead_node_is_not_waited_for_and_not_promoted() {
     let mut managed = Managed::start_of(5, &[1, 2, 3], RaftManagerConfig::default()).await;
-    // Node 4 hosts nothing yet; node 5 was there once and is gone.
+    // Node 4 does not host the group yet. Node 5 joins and then becomes unreachable.
     managed.open(5).await;
     managed.drive(1, &managed.goal(5, LEARNER)).await;
     sleep(1_000 * MS).await;
@@ -82,7 +82,7 @@ async fn w02_a_dead_node_is_not_waited_for_and_not_promoted() {
         for _ in 0..5 {
             let start = Instant::now();
             let changed = group.change(goal.clone(), start + LIMIT).await;
-            let step = changed.expect("it is told").step;
+            let step = changed.expect("the step succeeds").step;
             assert!(start.elapsed() < 5 * ROUND_TRIP, "{:?}", start.elapsed());
             let waits = GroupStep::AwaitLag { entries: None };
             assert!(step == waits || step == GroupStep::AddLearner, "{step}");
@@ -101,7 +101,7 @@ async fn w02_a_dead_node_is_not_waited_for_and_not_promoted() {
     managed.settled(&[1, 2, 3, 4, 5], &[]).await;
 }
 
-/// Under steady writes a new node was never quite there.
+/// Old bug: under steady writes, a new node never counted as caught up.
 #[tokio::test(start_paused = true)]
 async fn w02_a_node_is_promoted_under_steady_writes() {
     let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
@@ -119,9 +119,9 @@ async fn w02_a_node_is_promoted_under_steady_writes() {
     }
 }
 
-/// An addition that failed in the middle could neither be taken up again nor taken back.
+/// Old bug: an addition that failed partway could be neither resumed nor undone.
 #[tokio::test(start_paused = true)]
-async fn w03_an_addition_that_was_cut_is_taken_up_elsewhere() {
+async fn w03_interrupted_addition_resumes_on_another_node() {
     for steps in 0..4 {
         let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
         managed.open(4).await;
@@ -132,7 +132,7 @@ async fn w03_an_addition_that_was_cut_is_taken_up_elsewhere() {
                 .change(goal.clone(), Instant::now() + LIMIT);
             changed.await.expect("a step");
         }
-        // The next one is dropped while it is under way.
+        // Drop the next step while it is in flight.
         let dropped = managed
             .group(1)
             .change(goal.clone(), Instant::now() + LIMIT);
@@ -145,9 +145,9 @@ async fn w03_an_addition_that_was_cut_is_taken_up_elsewhere() {
     }
 }
 
-/// Of two additions at once, one could take the vote that the other had just given.
+/// Old bug: one of two concurrent additions could remove the voter that the other had just added.
 #[tokio::test(start_paused = true)]
-async fn w04_changes_at_once_lose_no_voter() {
+async fn w04_concurrent_changes_lose_no_voter() {
     let mut managed = Managed::start_of(6, &[1, 2, 3], RaftManagerConfig::default()).await;
     for node in [4, 5, 6] {
         managed.open(node).await;
@@ -167,7 +167,7 @@ async fn w04_changes_at_once_lose_no_voter() {
             managed.drive(1, &goals[0]),
             managed.drive(2, &goals[1]),
             managed.drive(3, &goals[2]),
-            // A second one that adds the same.
+            // A second driver adds the same node.
             managed.drive(2, &goals[0]),
         )
     };
@@ -176,7 +176,7 @@ async fn w04_changes_at_once_lose_no_voter() {
         _ = changing => {}
     }
     managed.settled(&[1, 2, 3, 4, 5, 6], &[]).await;
-    // And away again, one of them adding what another removes.
+    // Remove two nodes concurrently while a third driver keeps node 6 as a voter.
     let goals = [4, 5].map(|node| managed.goal(node, None));
     let stays = managed.goal(6, VOTER);
     tokio::join!(
@@ -187,7 +187,7 @@ async fn w04_changes_at_once_lose_no_voter() {
     managed.settled(&[1, 2, 3, 6], &[]).await;
 }
 
-/// Adding a node again with the right address kept the wrong one.
+/// Old bug: adding a node again with the correct address kept the wrong one.
 #[tokio::test(start_paused = true)]
 async fn w10_a_corrected_address_replaces_the_old_one() {
     let mut managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
@@ -215,12 +215,12 @@ async fn w10_a_corrected_address_replaces_the_old_one() {
     managed.settled(&[1, 2, 3], &[]).await;
 }
 
-/// A node that still believed that it led returned an error instead of forwarding.
+/// Old bug: a node that still believed it was the leader returned an error instead of forwarding.
 #[tokio::test(start_paused = true)]
 async fn w11_a_former_leader_forwards() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
-    // In the middle of a transfer.
+    // Propose during a leadership transfer.
     let moving = managed
         .group(leader)
         .transfer(follower, Instant::now() + LIMIT);
@@ -234,10 +234,10 @@ async fn w11_a_former_leader_forwards() {
     let (moved, by) = tokio::join!(moving, writing);
     moved.expect("it moves");
     assert_eq!(by, follower);
-    // Cut off while another one was elected.
+    // Propose on a leader that was partitioned while another was elected.
     isolate(&managed, follower);
     let other = 6 - follower - leader;
-    // The first attempt may have been on its way to the one that is cut off.
+    // The first attempt may go to the partitioned leader, so allow retries.
     let options = until(LIMIT).idempotent();
     let written = managed.group(other).propose(Command::new("b"), options);
     assert_ne!(written.await.expect("two are left").leader, follower);
@@ -249,7 +249,7 @@ async fn w11_a_former_leader_forwards() {
     assert_ne!(written.await.expect("it is forwarded").leader, follower);
 }
 
-/// Writes were given up sooner than a leader is elected, so every failover failed some.
+/// Old bug: writes gave up before an election could finish, so every failover failed some of them.
 #[tokio::test(start_paused = true)]
 async fn w12_no_write_fails_in_a_failover() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
@@ -269,9 +269,9 @@ async fn w12_no_write_fails_in_a_failover() {
     );
 }
 
-/// Every failure was called "not the leader", and the command was sent again.
+/// Old bug: every failure was reported as "not the leader", and the command was sent again.
 #[tokio::test(start_paused = true)]
-async fn w13_a_command_of_unknown_fate_is_called_so_and_sent_once() {
+async fn w13_command_with_an_unknown_outcome_is_reported_and_not_resent() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let writing = managed
@@ -285,7 +285,7 @@ async fn w13_a_command_of_unknown_fate_is_called_so_and_sent_once() {
         managed.cluster.switch.heal();
     };
     let (written, ()) = tokio::join!(writing, cutting);
-    let error = written.expect_err("its answer was lost");
+    let error = written.expect_err("the response was lost");
     let RequestError::Unknown { asked, reason, .. } = &error else {
         panic!("{error:?}");
     };
@@ -294,7 +294,7 @@ async fn w13_a_command_of_unknown_fate_is_called_so_and_sent_once() {
     assert_eq!(managed.members[&leader].applied().len(), 1);
 }
 
-/// A leader that was cut off served reads of what others had long changed.
+/// Old bug: a partitioned leader served stale reads.
 #[tokio::test(start_paused = true)]
 async fn w14_a_leader_that_is_cut_off_serves_no_read() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
@@ -304,7 +304,7 @@ async fn w14_a_leader_that_is_cut_off_serves_no_read() {
         .propose(Command::new("old"), until(LIMIT));
     written.await.expect("it leads");
     isolate(&managed, leader);
-    // The first attempt may have been on its way to the one that is cut off.
+    // The first attempt may go to the partitioned leader, so allow retries.
     let options = until(LIMIT).idempotent();
     let written = managed
         .group(follower)
@@ -316,12 +316,12 @@ async fn w14_a_leader_that_is_cut_off_serves_no_read() {
             .group(leader)
             .read(policy, Instant::now() + LIMIT)
             .await;
-        let error = read.expect_err("it does not know what the others wrote");
+        let error = read.expect_err("the old leader has stale data");
         assert!(error.is_retryable(), "{error}");
     }
 }
 
-/// A leader did not step down under writes, and said that it had.
+/// Old bug: under load, a leader reported that it had stepped down when it had not.
 #[tokio::test(start_paused = true)]
 async fn w22_a_leader_steps_down_under_writes() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;

@@ -1,4 +1,4 @@
-//! A group of three nodes that call each other in process.
+//! A three-node group that communicates over in-process channels.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use quicraft_tests::raft::{
 use tokio::time::{Instant, timeout};
 
 const MS: Duration = Duration::from_millis(1);
-/// Longer than any election with the harness's settings.
+/// Longer than any election takes with the harness's settings.
 const LIMIT: Duration = Duration::from_secs(20);
 
 async fn start<S: SnapshotStore>(
@@ -28,7 +28,7 @@ async fn start<S: SnapshotStore>(
     node
 }
 
-/// Three nodes that are one group and have a leader, which comes first.
+/// Starts a three-node group and waits for a leader. The leader is the first node in the result.
 async fn group<S: SnapshotStore>(network: &ChannelNetwork<S>, snapshots: &S) -> Vec<RaftNode<S>> {
     let mut nodes = Vec::new();
     for id in 1..=3 {
@@ -56,7 +56,7 @@ async fn stop<S: SnapshotStore>(nodes: Vec<RaftNode<S>>) {
     join_all(nodes.iter().map(RaftNode::stop)).await;
 }
 
-/// Elects, writes, lets one node fall behind a purged log, and sees it catch up by snapshot.
+/// Lets one node fall behind a purged log, and checks that it catches up from a snapshot.
 async fn catch_up_by_snapshot<S: SnapshotStore>(snapshots: S) {
     let network = ChannelNetwork::new();
     let nodes = group(&network, &snapshots).await;
@@ -106,7 +106,7 @@ async fn catch_up_by_snapshot<S: SnapshotStore>(snapshots: S) {
     assert_eq!(lagging.machine.snapshots_installed(), 1);
     assert_eq!(lagging.machine.applied(), leader.machine.applied());
 
-    // After the snapshot, the log goes on.
+    // Log replication resumes after the snapshot.
     leader.write("after").await.unwrap();
     timeout(LIMIT, lagging.machine.wait_for(21)).await.unwrap();
     assert_eq!(lagging.machine.applied()[20].command, "after");
@@ -125,7 +125,7 @@ async fn a_lagging_node_catches_up_by_a_snapshot_in_a_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_rest_elects_a_new_leader_when_the_leader_is_gone() {
+async fn remaining_nodes_elect_a_new_leader() {
     let network = ChannelNetwork::new();
     let nodes = group(&network, &InMemory).await;
     nodes[0].write("before").await.unwrap();
@@ -150,8 +150,8 @@ async fn the_rest_elects_a_new_leader_when_the_leader_is_gone() {
     stop(nodes).await;
 }
 
-/// The ceiling of the promise about pipelining: at 100 ms of round trip a commit takes one round trip, also
-/// when the next write comes at once, and 64 writers do not wait for each other.
+/// The best case for pipelining. With a 100 ms round-trip time, a commit takes one round trip even
+/// if the next write follows immediately, and 64 writers do not wait for each other.
 #[tokio::test(start_paused = true)]
 async fn a_commit_takes_one_round_trip_and_writers_share_it() {
     let network = ChannelNetwork::new();
@@ -176,7 +176,7 @@ async fn a_commit_waits_for_the_flush_of_a_majority() {
     let network = ChannelNetwork::new();
     let nodes = group(&network, &InMemory).await;
     let leader = &nodes[0];
-    // How long a commit takes with the disks of this many nodes slow, the leader's first.
+    // The number of slow disks, starting with the leader's, and the expected commit latency.
     for (slow, expected) in [
         (0, Duration::ZERO),
         (1, Duration::ZERO),
@@ -200,7 +200,7 @@ async fn a_commit_waits_for_the_flush_of_a_majority() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_power_loss_takes_what_was_not_flushed_and_nothing_else() {
+async fn power_loss_discards_only_unflushed_entries() {
     let network = ChannelNetwork::new();
     let nodes = group(&network, &InMemory).await;
     let (leader, victim) = (&nodes[0], &nodes[2]);
@@ -210,7 +210,7 @@ async fn a_power_loss_takes_what_was_not_flushed_and_nothing_else() {
 
     victim.log.set_flush_delay(Duration::from_secs(60));
     leader.write("not flushed").await.unwrap();
-    // The log has it, the disk has not.
+    // Wait until the entry is appended but not yet flushed.
     let appended = async {
         while victim.log.last_index() == flushed {
             tokio::time::sleep(MS).await;

@@ -1,5 +1,5 @@
-//! The Raft nodes of the harness: their stores pass openraft's own suite, and a group of them on
-//! the network that is none elects, writes, catches up by snapshot and survives a power loss.
+//! Tests of the harness's Raft nodes. Their stores pass openraft's test suite, and an in-process
+//! group can elect a leader, write, catch up from a snapshot and survive a power loss.
 
 mod group;
 mod stores;

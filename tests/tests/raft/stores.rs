@@ -1,4 +1,4 @@
-//! The stores by themselves.
+//! Runs openraft's storage test suite against the harness's stores.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use quicraft_tests::raft::{InFiles, InMemory, Machine, MemLog, SnapshotStore, TypeConfig};
 
-/// A fresh log and machine for each test of the suite.
+/// Builds a new log and state machine for each test in the suite.
 struct Fresh<S> {
     snapshots: S,
     flush_delay: Duration,
