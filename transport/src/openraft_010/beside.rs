@@ -1,6 +1,5 @@
-//! Two networks at once, while the nodes of a running cluster come to Quicraft one after the other.
-//!
-//! This room must not know what the other network is.
+//! Runs Quicraft alongside an existing network, so that a live cluster can migrate one node at a
+//! time.
 
 use std::fmt;
 
@@ -24,8 +23,8 @@ use super::network::{RaftNetwork, append_once};
 use crate::link::{LinkState, Peer};
 use crate::raft_common::snapshot::SnapshotIo;
 
-/// Makes clients that reach a peer over Quicraft while there is a link to it, and over the host's own network
-/// otherwise: [`RaftFactory::beside`].
+/// A network factory whose clients use Quicraft while there is a link to the peer, and the
+/// application's own network otherwise. Created by [`RaftFactory::beside`].
 pub struct BesideFactory<C: RaftTypeConfig, S, F> {
     pub(super) quicraft: RaftFactory<C, S>,
     pub(super) own: F,
@@ -76,27 +75,28 @@ impl<C: RaftTypeConfig, S, F> fmt::Debug for BesideFactory<C, S, F> {
     }
 }
 
-/// The connection of one Raft group to one peer over two networks, made by [`BesideFactory`].
+/// One Raft group's client for one peer, which switches between two networks. Created by
+/// [`BesideFactory`].
 pub struct BesideNetwork<C: RaftTypeConfig, S, N> {
     quicraft: RaftNetwork<C, S>,
     own: N,
 }
 
 impl<C: RaftTypeConfig, S: SnapshotIo, N> BesideNetwork<C, S, N> {
-    /// Whether there is a link to the peer.
+    /// Returns whether there is a link to the peer.
     fn linked(&self) -> bool {
         let peer = self.quicraft.client.peer.as_ref();
         peer.is_some_and(|peer| peer.state.phase.borrow().state == LinkState::Up)
     }
 }
 
-/// Waits until the peer is to be reached over the other network.
+/// Waits until the link comes up or goes down, which moves the peer to the other network.
 async fn moved(peer: Option<Peer>, was_linked: bool) {
     let Some(peer) = peer else {
         return std::future::pending().await;
     };
     let mut phases = peer.state.phase.subscribe();
-    // It fails when the transport is gone, and with it the link.
+    // The wait fails if the transport has been dropped, in which case the link is gone too.
     drop(
         phases
             .wait_for(|phase| (phase.state == LinkState::Up) != was_linked)
@@ -125,8 +125,8 @@ where
         append_once(self, &ends, request, option).await
     }
 
-    /// A session ends when the peer comes to the other network; openraft begins the next one there, with what
-    /// was not acknowledged.
+    /// Opens an append session that ends when the peer moves to the other network. openraft then
+    /// opens a new session on that network and resends the unacknowledged entries.
     fn stream_append<'s, In>(
         &'s mut self,
         input: In,

@@ -1,5 +1,5 @@
-//! A door for the fuzz targets, and for the guard of instruction counts, to the messages in `wire/`,
-//! which are nobody else's business.
+//! Exposes the private messages in `wire/` to the fuzz targets and the instruction-count
+//! benchmarks.
 
 use bytes::Bytes;
 use openraft::RaftTypeConfig;
@@ -17,35 +17,35 @@ use crate::raft_common::wire::{
     FrameLimits, SnapshotOfferReply, SnapshotReply, WireError, decode, encode,
 };
 
-/// A message of the Raft wire.
+/// A kind of message in the Raft wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RaftMessage {
-    /// An append frame with entries for nodes of protocol 3.
+    /// An append frame with positionally encoded entries, for nodes on protocol version 3.
     Append,
-    /// An append frame with entries whose fields have names.
+    /// An append frame whose entries are encoded with field names.
     AppendNamed,
-    /// The answer to one.
+    /// The response to an append frame.
     AppendReply,
-    /// A vote or a pre-vote.
+    /// A vote or pre-vote request.
     Vote,
-    /// The answer to one.
+    /// The response to a vote or pre-vote request.
     VoteReply,
-    /// A transfer of leadership.
+    /// A leadership transfer request.
     LeaderTransfer,
-    /// The answer to one.
+    /// The response to a leadership transfer request.
     LeaderTransferReply,
-    /// The head of a snapshot.
+    /// The header of a snapshot transfer.
     SnapshotHead,
-    /// The answer to a snapshot.
+    /// The response to a snapshot transfer.
     SnapshotReply,
-    /// The question for what is kept of a snapshot.
+    /// A request asking how much of a snapshot the receiver already has.
     SnapshotOffer,
-    /// The answer to it.
+    /// The response that reports how much of a snapshot the receiver already has.
     SnapshotOfferReply,
 }
 
-/// Larger than any message, so that one frame takes a whole request.
+/// Returns limits large enough for any request to fit in one frame.
 const fn whole(form: ValueForm) -> FrameLimits {
     FrameLimits {
         frame_bytes: usize::MAX,
@@ -54,7 +54,7 @@ const fn whole(form: ValueForm) -> FrameLimits {
     }
 }
 
-/// An append frame, as [`encoded_again`] has it.
+/// Decodes and re-encodes an append frame for [`encoded_again`].
 fn append_again<C: RaftTypeConfig>(
     bytes: &[u8],
     form: ValueForm,
@@ -65,12 +65,12 @@ fn append_again<C: RaftTypeConfig>(
     })
 }
 
-/// Decodes `bytes` as the node that gets them would, and encodes the message again. `None` if the
-/// bytes are refused.
+/// Decodes `bytes` as a receiving node would, then encodes the message again. Returns `None` if the
+/// bytes are rejected.
 ///
 /// # Errors
 ///
-/// A message that decoded and does not encode.
+/// Fails if the message decodes but cannot be encoded.
 pub fn encoded_again<C: RaftTypeConfig>(
     message: RaftMessage,
     bytes: &[u8],
@@ -108,11 +108,12 @@ pub fn encoded_again<C: RaftTypeConfig>(
     }
 }
 
-/// The one frame of a request, as a leader sends it; nothing if an entry is too large.
+/// Encodes a request as a single frame, as a leader would. Returns `None` if the first entry is too
+/// large.
 ///
 /// # Errors
 ///
-/// An entry that does not encode.
+/// Fails if an entry cannot be encoded.
 pub fn append_frame<C: RaftTypeConfig>(
     request: AppendEntriesRequest<C>,
 ) -> Result<Option<Bytes>, CodecError> {
@@ -120,7 +121,7 @@ pub fn append_frame<C: RaftTypeConfig>(
     Ok(frame.map(|frame| frame.body))
 }
 
-/// The request in a frame, as a follower reads it; `None` if the bytes are refused.
+/// Decodes the request in a frame, as a follower would. Returns `None` if the bytes are rejected.
 pub fn append_request<C: RaftTypeConfig>(body: &[u8]) -> Option<AppendEntriesRequest<C>> {
     decode_append::<C>(body, ValueForm::Named).ok()
 }

@@ -1,17 +1,56 @@
-//! openraft 0.10 on top of the transport: the only place that names it.
+//! The network layer for openraft 0.10.
 //!
-//! We ask: openraft -> [`RaftFactory`] -> [`RaftNetwork`] -> bytes -> a lane of the link. They
-//! answer: bytes -> [`RaftService`] -> openraft. Below this folder the transport moves opaque calls
-//! for a group, so a network for another version of openraft is one more folder beside this one; what
-//! they share is in `raft_common`.
+//! Use [`RaftFactory`] as each group's network, and call [`serve`] to handle incoming RPCs. The
+//! factory creates a [`RaftNetwork`] for each peer, which encodes requests and sends them on a lane
+//! of the link. On the peer, a [`RaftService`] decodes them and passes them to openraft.
 //!
-//! `ReadPolicy::LeaseRead` is linearizable as long as the clocks of the nodes run equally fast, also when a voter
-//! restarts: it elects nobody until the lease that it may have granted is over. openraft may date the
-//! acknowledgements of followers up to a heartbeat interval late, so ask for a lease that is shorter by that:
-//! `LinearizerOption::new(Some(lease - heartbeat), false)`.
+//! # Example
 //!
-//! All of it that names openraft needs the feature `serde` (default), which gives openraft's types
-//! the serde that the codec works with. openraft's `single-threaded` is not supported.
+//! ```no_run
+//! # #[cfg(feature = "openraft-010")]
+//! # mod example {
+//! use std::{error::Error, io::Cursor, sync::Arc};
+//!
+//! use openraft::storage::{RaftLogStorage, RaftStateMachine};
+//! use openraft::{Config, Raft};
+//! use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, serve};
+//! use quicraft_transport::{GroupId, Registration, TransportHandle};
+//!
+//! openraft::declare_raft_types!(Types: D = String, R = String);
+//!
+//! `node_id` must be the ID in this node's certificate.
+//! async fn start_group<SM: RaftStateMachine<Types, SnapshotData = Cursor<Vec<u8>>>>(
+//!     transport: &TransportHandle,
+//!     node_id: u64,
+//!     config: Arc<Config>,
+//!     log: impl RaftLogStorage<Types>,
+//!     state_machine: SM,
+//! ) -> Result<(Raft<Types, SM>, Registration), Box<dyn Error>> {
+//!     let group = GroupId::new(1);
+//!     let network = RaftFactory::new(transport, group, MemorySnapshots::new());
+//!     let raft = Raft::build(node_id, config, network, log, state_machine).await?;
+//!     // Peers can reach the group until the registration is dropped.
+//!     let registration = serve(transport, group, raft.clone(), MemorySnapshots::new())?;
+//!     raft.run();
+//!     Ok((raft, registration))
+//! }
+//! # }
+//! # fn main() {}
+//! ```
+//!
+//! # Lease reads
+//!
+//! `ReadPolicy::LeaseRead` is linearizable as long as all nodes' clocks run at the same rate. This
+//! holds even if a voter restarts, because the voter grants no votes until any lease from before
+//! the restart has expired.
+//!
+//! openraft may timestamp a follower's acknowledgement up to one heartbeat interval too late, so
+//! shorten the lease by that much: `LinearizerOption::new(Some(lease - heartbeat), false)`.
+//!
+//! # Features
+//!
+//! Items that use openraft types require the default feature `openraft-010` (formerly `serde`),
+//! which enables serde for those types. openraft's `single-threaded` feature is not supported.
 
 pub mod limits;
 mod timing;
@@ -61,14 +100,16 @@ pub use crate::raft_common::{
     },
 };
 
-/// The version of the messages in this folder that belongs to the highest version of the protocol. It is
-/// told in the handshake: a peer with another one for the same version of the protocol is refused there.
+/// The Raft message format version that goes with the highest supported protocol version.
+///
+/// It is sent in the handshake. A peer that uses a different format for the same protocol version
+/// is refused.
 pub const RAFT_WIRE_VERSION: u16 = raft_wire_of(PROTOCOL_VERSION);
 
-/// The codec of this build, told in the handshake: a peer with another one is refused there. 0 in a
-/// build without any openraft, which has no Raft messages.
+/// The ID of this build's codec. It is sent in the handshake, and a peer with a different codec is
+/// refused. The ID is 0 in a build without openraft, which has no Raft messages.
 #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
 pub const CODEC_ID: u8 = <RaftCodec as Codec>::ID;
-/// No codec.
+/// The ID of this build's codec, which is 0 because the build includes no openraft version.
 #[cfg(not(any(feature = "openraft-010", feature = "openraft-09")))]
 pub const CODEC_ID: u8 = 0;

@@ -1,9 +1,10 @@
-//! openraft's client for one peer and one group: each RPC to its lane, with its own kind of limit.
+//! openraft's client for one peer and one group, which sends each RPC on the appropriate lane.
 //!
-//! No RPC is retried here; openraft does that. This room must not know how a link is made or kept.
+//! RPCs are never retried here, because openraft retries them itself.
 //!
-//! openraft's time limits are limits where a call is one, for votes and heartbeats. An append session and a
-//! snapshot live as long as they make progress: slow is not dead.
+//! openraft's timeouts apply to single calls, such as votes and heartbeats. Append sessions and
+//! snapshot transfers continue for as long as they make progress, so a slow peer is not treated as
+//! dead.
 
 use std::fmt;
 use std::future::ready;
@@ -39,21 +40,21 @@ use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::snapshot_sending::send_snapshot;
 use crate::raft_common::wire::{FrameLimits, WireError, encode};
 
-/// The connection of one Raft group to one peer, made by [`RaftFactory`](super::RaftFactory).
+/// One Raft group's client for one peer. Created by [`RaftFactory`](super::RaftFactory).
 ///
-/// A cheap handle: it opens nothing before the first call, and dropping it ends nothing that other
-/// clients of the same peer do.
+/// This is a cheap handle. It opens nothing until the first call, and dropping it does not affect
+/// other clients of the same peer.
 pub struct RaftNetwork<C: RaftTypeConfig, S> {
     pub(super) client: Client<C::NodeId, S>,
-    /// Outlives the append sessions of this client.
+    /// The peer's outage state, which persists across this client's append sessions.
     outage: Outage,
-    /// Of a client for heartbeats.
+    /// Set only if this is a heartbeat client.
     heartbeats: Option<HeartbeatClient>,
     config: PhantomData<fn() -> C>,
 }
 
 impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
-    /// For replication, votes and snapshots.
+    /// Creates a client for replication, votes and snapshots.
     pub(super) fn new(client: Client<C::NodeId, S>) -> Self {
         Self {
             outage: Outage::of(client.peer.as_ref()),
@@ -63,7 +64,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         }
     }
 
-    /// Its appends leave with the heartbeats of other groups.
+    /// Creates a client whose appends are batched with the heartbeats of other groups.
     pub(super) fn for_heartbeats(client: Client<C::NodeId, S>) -> Self {
         let (heartbeats, group) = (&client.handle.heartbeats, client.ends.route.group);
         let peer = client.peer.as_ref();
@@ -78,7 +79,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         rpc_error(&self.client.ends, purpose, &failure.into())
     }
 
-    /// One call on the Control lane.
+    /// Makes one call on the Control lane.
     async fn ask<T>(
         &self,
         purpose: Purpose,
@@ -93,7 +94,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
             .map_err(|failure| self.failed(purpose, failure))
     }
 
-    /// One append: a heartbeat leaves with those of other groups.
+    /// Sends one heartbeat, batched with those of other groups, and waits for the response.
     async fn heartbeat(
         &mut self,
         request: AppendEntriesRequest<C>,
@@ -105,7 +106,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
             return Err(self.failed(Purpose::Append, RaftCallError::NoPeer(route)));
         };
         if !request.entries.is_empty() {
-            // openraft sends none here; what has entries is no heartbeat, and goes as any append.
+            // openraft never sends entries here. If it did, they would go out as a regular append.
             let (peer, once) = (heartbeats.peer.clone(), stream::once(ready(request)));
             let reply = self.replicate(&peer, Box::pin(once), limit).next().await;
             let ended = || self.failed(Purpose::Append, RaftCallError::SessionEnded(route));
@@ -115,7 +116,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
             let (prev, mut bytes) = (request.prev_log_id.clone(), BytesMut::with_capacity(32));
             encode_heartbeat(request, &ends.own, &mut bytes).map_err(|error| route.wire(error))?;
             let reply = heartbeats.send(bytes, limit).await?;
-            let reply = reply.ok_or(WireError::Malformed("no frame of answers"));
+            let reply = reply.ok_or(WireError::Malformed("invalid heartbeat response frame"));
             let reply = reply.and_then(|reply| HeartbeatReply::decode(&reply)?.judge(prev));
             Ok::<_, CallFailure>(reply.map_err(|error| route.wire(error))?)
         };
@@ -123,7 +124,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         beaten.map_err(|failure| self.failed(Purpose::Append, failure))
     }
 
-    /// One heartbeat after the other, an answer for each; ends with the first that is not a success.
+    /// Sends heartbeats one at a time and yields each response. Ends after the first failure or
+    /// rejection.
     fn heartbeats<'s, In>(
         &'s mut self,
         input: In,
@@ -144,7 +146,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         ))
     }
 
-    /// A session on the Append lane.
+    /// Opens a replication session on the Append lane.
     fn replicate<In>(
         &self,
         peer: &Peer,
@@ -156,8 +158,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     {
         let (ends, form) = (self.client.ends.clone(), ValueForm::of(peer));
         let group = ends.route.group;
-        // openraft's own limit (the heartbeat interval) is not one: an answer comes after the follower's
-        // disk has it, and slow is not dead.
+        // openraft's timeout (the heartbeat interval) is too short here, because the follower
+        // responds only after flushing to disk. A slow follower must not be treated as dead.
         let limit = self.client.handle.config().append_stall_limit;
         let limit = self.client.stall_limit(limit);
         let (sender, receiver) = peer.append_stream(
@@ -179,7 +181,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         pipeline(input, sender, receiver, context)
     }
 
-    /// Sends a snapshot, or what the peer does not have of it.
+    /// Sends a snapshot, skipping any prefix that the peer already has.
     async fn send_snapshot(
         &self,
         vote: VoteOf<C>,
@@ -196,7 +198,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     }
 }
 
-/// One append over a network that streams them.
+/// Sends a single append request through the network's `stream_append`.
 pub(super) async fn append_once<C, N>(
     network: &mut N,
     ends: &Ends<C::NodeId>,
@@ -251,8 +253,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
     where
         In: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
-        // Never an error here: openraft waits out its backoff inside `input`, so a request must be
-        // taken before anything is reported. Without a peer, every single call says so.
+        // Never fail here. openraft waits out its backoff inside `input`, so a request must be
+        // taken before an error is reported. If there is no peer, each request fails individually.
         let replies = match &self.client.peer {
             Some(peer) if self.heartbeats.is_none() => {
                 self.replicate(peer, input, option.hard_ttl())
@@ -313,8 +315,11 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         .await
     }
 
-    /// For replication: none while the peer is away, because the next request is held until it is
-    /// back; 50 ms to 1 s where it is there and refuses. For a snapshot always the latter.
+    /// Returns the delays between retries.
+    ///
+    /// Replication has no delay while the peer is unreachable, because the next request is held
+    /// until the peer returns. If the peer is reachable but refuses, the delay grows from 50 ms to
+    /// 1 s. Snapshots always use the growing delay.
     fn backoff(&self) -> Option<Backoff> {
         Some(self.outage.backoff())
     }

@@ -1,39 +1,40 @@
-//! What an openraft configuration means for the timing of links.
-//!
-//! This room only computes; it must not know links or settings of the transport.
+//! Derives link timeouts and dial backoff from an openraft configuration.
 
 use std::time::Duration;
 
 #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
 use super::limits::{DERIVED_DIAL_BACKOFF_MAX, DERIVED_IDLE_TIMEOUT, DERIVED_INITIAL_RTT};
 
-/// The settings of a transport that follow from Raft's heartbeat and election timeouts.
+/// Transport settings derived from Raft's heartbeat interval and election timeouts.
 ///
-/// With groups of different configurations on one transport, use the one with the shortest election
-/// timeout: a link serves all of them.
+/// All groups share each link. If their configurations differ, derive from the one with the
+/// shortest election timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftTiming {
-    /// Wait before the first redial of a peer. An eighth of the shortest election timeout.
+    /// Delay before the first redial of a peer. It is one eighth of the minimum election timeout.
     pub dial_backoff_min: Duration,
-    /// Longest wait before a redial, before jitter. Half the shortest election timeout (at most
-    /// 5 s), so that a peer that is back takes part in the next election.
+    /// Maximum delay before a redial, excluding jitter. It is half the minimum election timeout (at
+    /// most 5 s), so that a returning peer can take part in the next election.
     pub dial_backoff_max: Duration,
-    /// Silence after which a link is given up. Twice the longest election timeout, within 1.5 to
-    /// 30 s: Raft elects around a silent peer long before, and a link should outlive one election.
+    /// Time without traffic after which a link is closed.
+    ///
+    /// It is twice the maximum election timeout, clamped to between 1.5 and 30 s. Raft replaces a
+    /// silent leader well before that, and a link should outlast one election.
     pub idle_timeout: Duration,
-    /// Silence after which a link is probed. A quarter of the idle timeout, so that three probes
-    /// may be lost.
+    /// Time without traffic after which a keep-alive is sent. It is a quarter of the idle timeout,
+    /// so that three keep-alives may be lost.
     pub keep_alive: Duration,
-    /// What is assumed of the first round trip. A quarter of the heartbeat interval, within 20 to
-    /// 333 ms: an interval is meant to be at least two round trips, and a first packet that is lost
-    /// is repeated after three times this.
+    /// Initial estimate of the round-trip time.
+    ///
+    /// It is a quarter of the heartbeat interval, clamped to between 20 and 333 ms, because the
+    /// interval should cover at least two round trips. A lost first packet is retransmitted after
+    /// three times this estimate.
     pub initial_rtt: Duration,
 }
 
 impl RaftTiming {
-    /// Derives the settings. Never fails; a configuration that openraft would refuse gives what its
-    /// numbers say.
+    /// Derives the settings from `config`. The configuration is not validated, so this never fails.
     #[cfg(feature = "openraft-010")]
     pub fn derive(config: &openraft::Config) -> Self {
         Self::from_millis(
@@ -43,7 +44,7 @@ impl RaftTiming {
         )
     }
 
-    /// The same from the three numbers, whichever openraft they are for.
+    /// Derives the settings from times in milliseconds, for either openraft version.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
     pub(crate) fn from_millis(heartbeat: u64, election_min: u64, election_max: u64) -> Self {
         let heartbeat = Duration::from_millis(heartbeat);
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_of_this_project() {
+    fn derives_expected_timing_from_project_defaults() {
         let ms = Duration::from_millis;
         assert_eq!(
             derived(200, 1_000, 2_000),
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bounds_hold() {
+    fn derived_values_are_clamped() {
         let fast = derived(50, 150, 300);
         assert_eq!(fast.idle_timeout, DERIVED_IDLE_TIMEOUT.0);
         assert_eq!(fast.initial_rtt, DERIVED_INITIAL_RTT.0);
@@ -104,7 +105,7 @@ mod tests {
         assert_eq!(slow.idle_timeout, DERIVED_IDLE_TIMEOUT.1);
         assert_eq!(slow.initial_rtt, DERIVED_INITIAL_RTT.1);
         assert_eq!(slow.dial_backoff_max, DERIVED_DIAL_BACKOFF_MAX);
-        // A nonsensical configuration must not overflow.
+        // Extreme values must not overflow.
         let absurd = derived(u64::MAX, u64::MAX, u64::MAX);
         assert_eq!(absurd.idle_timeout, DERIVED_IDLE_TIMEOUT.1);
     }

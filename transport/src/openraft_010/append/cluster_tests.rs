@@ -1,4 +1,4 @@
-//! The pipeline between real Rafts in one process.
+//! Tests the append pipeline between real Rafts in one process.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -24,7 +24,7 @@ use crate::raft_common::wire::FrameLimits;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Service};
 use crate::{Refusal, RefusalCode};
 
-/// Limits that nothing here reaches.
+/// Limits that these tests never reach.
 const WIDE: FrameLimits = FrameLimits {
     frame_bytes: 1 << 20,
     entry_bytes: 1 << 20,
@@ -32,10 +32,11 @@ const WIDE: FrameLimits = FrameLimits {
 };
 
 const MS: Duration = Duration::from_millis(1);
-/// More than anything here takes.
+/// A timeout longer than any operation in these tests.
 const LONG: Duration = Duration::from_secs(30);
 
-/// Three nodes in one process with our bytes between them. Node 3 is not reachable at first.
+/// Three nodes in one process, connected through the real wire format. Node 3 is unreachable at
+/// first.
 struct Cluster {
     wiring: Wiring,
     nodes: BTreeMap<u64, (TestRaft, Machine)>,
@@ -46,11 +47,11 @@ impl Cluster {
         let cluster = Self::apart(limits).await;
         cluster.connect(1);
         cluster.connect(2);
-        cluster.found().await;
+        cluster.bootstrap().await;
         cluster
     }
 
-    /// Nodes that reach nobody, and have no members yet.
+    /// Creates disconnected, uninitialized nodes.
     async fn apart(limits: FrameLimits) -> Self {
         let wiring = Wiring::default();
         let mut nodes = BTreeMap::new();
@@ -65,7 +66,7 @@ impl Cluster {
         Self { wiring, nodes }
     }
 
-    async fn found(&self) {
+    async fn bootstrap(&self) {
         let members: BTreeMap<u64, BasicNode> =
             (1..=3).map(|id| (id, BasicNode::default())).collect();
         self.nodes[&1].0.initialize(members).await.unwrap();
@@ -81,7 +82,7 @@ impl Cluster {
         self.wiring.connect(node, self.service(node));
     }
 
-    /// A leader that a quorum has confirmed; without that it takes no writes.
+    /// Waits for a leader that a quorum has confirmed. An unconfirmed leader accepts no writes.
     async fn leader(&self) -> TestRaft {
         let limit = Some(Duration::from_secs(30));
         let known = self.nodes[&1].0.wait(limit);
@@ -96,15 +97,15 @@ impl Cluster {
     }
 }
 
-/// A write that is acknowledged, or the test fails.
+/// Writes `line`, and panics unless the write is acknowledged.
 async fn write(leader: &TestRaft, line: String) {
     let written = timeout(Duration::from_secs(30), leader.client_write(line));
     written.await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn three_rafts_elect_replicate_and_catch_up_over_these_bytes() {
-    // Frames so small that nearly every request is split.
+async fn three_rafts_elect_replicate_and_catch_up_with_small_frames() {
+    // With frames this small, nearly every request is split.
     let cluster = Cluster::start(FrameLimits {
         frame_bytes: 200,
         entry_bytes: 150,
@@ -161,10 +162,10 @@ async fn a_node_that_is_far_behind_gets_a_snapshot() {
     assert_eq!(machine.lines().len(), 50);
 }
 
-/// A peer that is away for half a minute costs a wake-up for each time that a request is held, and the
-/// request leaves the moment it is back.
+/// A peer that is unreachable for 30 s causes one wake-up per hold period, and the held request is
+/// sent as soon as the peer returns.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_is_away_is_asked_once_for_each_hold() {
+async fn unreachable_peer_is_retried_once_per_hold_period() {
     let cluster = Cluster::start(WIDE).await;
     cluster.connect(3);
     let leader = cluster.leader().await;
@@ -208,7 +209,7 @@ async fn a_peer_that_is_away_is_asked_once_for_each_hold() {
     );
 }
 
-/// A node on which the group does not run.
+/// A node that does not run the group.
 struct Elsewhere;
 
 impl Service for Elsewhere {
@@ -234,9 +235,9 @@ impl AnyRaftService for Elsewhere {
     }
 }
 
-/// A peer that is there and refuses is asked at the pace of the backoff.
+/// A reachable peer that refuses appends is retried according to the backoff.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_refuses_is_asked_at_the_pace_of_the_backoff() {
+async fn refusing_peer_is_retried_with_backoff() {
     let cluster = Cluster::start(WIDE).await;
     cluster.wiring.connect(3, Elsewhere);
     let leader = cluster.leader().await;
@@ -248,17 +249,17 @@ async fn a_peer_that_refuses_is_asked_at_the_pace_of_the_backoff() {
     assert!((9..=11).contains(&asked), "{asked} append streams in 10 s");
 }
 
-/// A node whose append sessions with one other can be held up, each way by itself.
+/// A node whose append sessions with node `from` can be paused separately in each direction.
 struct HeldUp<S> {
     node: S,
     from: u64,
-    /// Whether requests of `from` pass.
+    /// Whether requests from node `from` are let through.
     requests: watch::Receiver<bool>,
-    /// Whether the replies to them do.
+    /// Whether responses to node `from` are let through.
     replies: watch::Receiver<bool>,
 }
 
-/// The items of a stream, each as soon as the gate is open.
+/// Delays each item of a stream until `gate` is open.
 fn behind<T: Send + 'static>(
     gate: watch::Receiver<bool>,
     items: impl Stream<Item = T> + Send + 'static,
@@ -308,8 +309,8 @@ impl<S: AnyRaftService> AnyRaftService for HeldUp<S> {
     }
 }
 
-/// A leader is paused until the others have elected another one, and is cut off from them when it goes on.
-/// Replies that they had sent before the pause do not say that it still leads.
+/// A leader is paused until the other nodes elect a new one, and is partitioned from them when it
+/// resumes. Responses sent before the pause must not confirm its leadership.
 #[tokio::test(start_paused = true)]
 async fn a_reply_from_before_a_read_does_not_confirm_it() {
     let cluster = Cluster::apart(WIDE).await;
@@ -326,13 +327,13 @@ async fn a_reply_from_before_a_read_does_not_confirm_it() {
         cluster.wiring.connect(node, held_up);
         replies
     });
-    cluster.found().await;
+    cluster.bootstrap().await;
     let leader = cluster.leader().await;
     assert_eq!(*leader.node_id(), 1);
     write(&leader, "first".to_owned()).await;
     sleep(500 * MS).await;
 
-    // One more entry, which both followers store. The leader is paused before their replies come.
+    // Both followers store one more entry, but the leader is paused before their responses arrive.
     for replies in &replies {
         replies.send_replace(false);
     }
@@ -361,7 +362,7 @@ async fn a_reply_from_before_a_read_does_not_confirm_it() {
     let (next, _, _) = select_all(next).await;
     write(next, "new".to_owned()).await;
 
-    // The leader goes on: a client reads, and then the replies come, one after the other.
+    // The leader resumes. A client starts a read, and then the responses arrive one at a time.
     let read = tokio::spawn(async move { leader.ensure_linearizable(ReadPolicy::ReadIndex).await });
     for replies in &replies {
         sleep(MS).await;

@@ -1,9 +1,12 @@
-//! The frames that have left and are not answered, and how quickly the peer answers.
+//! Tracks unanswered append frames and how quickly the peer responds.
 //!
-//! A reply confirms no read that began after its request. openraft knows replies by their log id alone: the one to
-//! entries also acknowledges a commit that was announced after them, and is dated from that. So only the reply to
-//! the announcement is passed on, or, where a commit still waits for it, the other one within a heartbeat interval;
-//! in that time no other node can lead.
+//! A response must not confirm a read that began after its request was sent. openraft matches
+//! responses by log ID alone, so it takes the response to a frame of entries as also acknowledging
+//! a later commit update, and uses that update's timestamp.
+//!
+//! In that case, only the response to the commit update is passed to openraft. The earlier response
+//! is passed on too if its entries are still uncommitted and the update followed within one
+//! heartbeat interval, because no other node can become leader in that time.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -18,22 +21,22 @@ use crate::link::lock;
 use crate::openraft_010::limits::APPEND_QUICK_MAX;
 use crate::openraft_010::wire::AppendFrame;
 
-/// What a sent frame says about the log; its reply is held against it.
+/// The log range of a sent frame, against which its response is validated.
 pub(super) struct SentFrame<C: RaftTypeConfig> {
     pub(super) prev: Option<LogIdOf<C>>,
     pub(super) last: Option<LogIdOf<C>>,
-    /// Whether the request ends with it, so that openraft gets its acknowledgement.
+    /// Whether this is the last frame of its request, so that its acknowledgement goes to openraft.
     pub(super) closes: bool,
     sent_at: Instant,
-    /// The last commit that was announced without entries since it was sent, at the same end of the log.
+    /// The latest commit update made since this frame was sent whose `prev_log_id` equals `last`.
     announced: Option<Announced>,
 }
 
-/// A request of openraft that has no entries, only a commit.
+/// A commit update, which is a request from openraft that has no entries.
 #[derive(Clone, Copy)]
 struct Announced {
     at: Instant,
-    /// Whether the commit comprises the frame before it.
+    /// Whether the commit covers the entries of the preceding frame.
     commits_frame: bool,
 }
 
@@ -42,12 +45,13 @@ impl<C: RaftTypeConfig> SentFrame<C> {
         self.prev != self.last
     }
 
-    /// Whether openraft gets the reply to a later request instead of the one to this frame.
+    /// Returns whether this frame's response must be withheld from openraft in favour of a later
+    /// request's response.
     ///
-    /// It knows replies by their log id alone. So the one to this frame would also acknowledge the commit
-    /// that was announced since, and confirm every read that began before that. While the entries wait to
-    /// be committed it is passed on all the same, unless it would be dated later by more than
-    /// `postdated_max`.
+    /// openraft matches responses by log ID alone. This response would therefore also acknowledge a
+    /// later commit update, and confirm every read that began before that update. If the entries
+    /// are still uncommitted, the response is passed on anyway, unless its timestamp would be more
+    /// than `postdated_max` too late.
     pub(super) fn is_superseded(&self, postdated_max: Duration) -> bool {
         self.announced.is_some_and(|announced| {
             announced.commits_frame || announced.at > self.sent_at + postdated_max
@@ -55,13 +59,13 @@ impl<C: RaftTypeConfig> SentFrame<C> {
     }
 }
 
-/// Frames in flight, oldest first. Its length is bounded by the window of the session, plus the one
-/// frame that waits for a slot. The lock is never held across an await.
+/// The frames in flight, oldest first. The queue is bounded by the session's window, plus one frame
+/// that is waiting for a slot. The lock is never held across an await.
 pub(super) struct InFlight<C: RaftTypeConfig>(Mutex<Frames<C>>);
 
 struct Frames<C: RaftTypeConfig> {
     frames: VecDeque<SentFrame<C>>,
-    /// Whether a frame with entries was ever answered within [`APPEND_QUICK_MAX`].
+    /// Whether a frame with entries has ever been acknowledged within [`APPEND_QUICK_MAX`].
     quick: bool,
 }
 
@@ -73,7 +77,7 @@ impl<C: RaftTypeConfig> InFlight<C> {
         }))
     }
 
-    /// Notes a request of openraft, which has just made it.
+    /// Records a request that openraft has just created, if it is a commit update.
     pub(super) fn note_made(&self, request: &AppendEntriesRequest<C>) {
         if !request.entries.is_empty() {
             return;
@@ -97,12 +101,12 @@ impl<C: RaftTypeConfig> InFlight<C> {
         self.lock().frames.push_back(sent);
     }
 
-    /// Forgets the frame that was pushed last, because it did not leave.
+    /// Removes the most recently pushed frame, after sending it failed.
     pub(super) fn forget_last(&self) {
         drop(self.lock().frames.pop_back());
     }
 
-    /// The oldest frame, which is answered.
+    /// Removes and returns the oldest frame, whose response has just arrived.
     pub(super) fn pop(&self) -> Option<SentFrame<C>> {
         let mut this = self.lock();
         let sent = this.frames.pop_front()?;
@@ -110,7 +114,8 @@ impl<C: RaftTypeConfig> InFlight<C> {
         Some(sent)
     }
 
-    /// The index of the first entry that is not answered, if there is one.
+    /// Returns the index of the first entry in the oldest unanswered frame, if that frame has
+    /// entries.
     pub(super) fn next_entry(&self) -> Option<u64> {
         let this = self.lock();
         let sent = this.frames.front().filter(|sent| sent.has_entries())?;
@@ -121,7 +126,8 @@ impl<C: RaftTypeConfig> InFlight<C> {
         self.lock().frames.is_empty()
     }
 
-    /// Whether the peer is near, and its disk fast: an answer is a matter of no time, or of load.
+    /// Returns whether the peer is nearby and has a fast disk, so that any slow response is due to
+    /// load.
     pub(super) fn is_quick(&self) -> bool {
         self.lock().quick
     }

@@ -1,14 +1,14 @@
-//! Native pipelining of `stream_append`: requests leave while earlier ones are still unanswered.
+//! Implements `stream_append` with pipelining, so requests are sent while earlier ones are
+//! unanswered.
 //!
-//! Writer and reader are polled in place, inside the stream that openraft polls. There is no task:
-//! when openraft drops the stream, its requests, the session and everything in between are gone at
-//! once, which openraft relies on (its request stream holds a lock while it waits for new entries).
-//! How much may be in flight is the session's business; it stops taking frames, so we stop taking
-//! requests. This room must not know lanes, calls or heartbeats.
+//! The writer and the reader are polled inside the stream that openraft polls, without a separate
+//! task. Dropping the stream therefore drops the requests and the session immediately. openraft
+//! relies on this, because its request stream holds a lock while it waits for new entries. The
+//! session limits the data in flight. When it stops accepting frames, this module stops taking
+//! requests.
 //!
-//! An error is reported to openraft only after a request was taken. openraft waits out its backoff inside the
-//! stream of requests, so a `stream_append` that fails before would be called again at once, at the speed of the
-//! processor.
+//! An error is reported only after a request has been taken. openraft waits out its backoff inside
+//! the request stream, so a `stream_append` that failed earlier would be retried in a busy loop.
 
 mod gathering;
 mod in_flight;
@@ -41,19 +41,21 @@ use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::{FrameLimits, UnsendableEntry, WireError};
 
-/// The sending half of a session.
+/// The sending half of an append session.
 pub(crate) trait FrameSender: Send + 'static {
-    /// Waits for a slot of the window and sends. Dropping the sender ends the requests.
+    /// Waits for a slot in the window, then sends a frame. Dropping the sender ends the request
+    /// stream.
     fn send(&mut self, body: Bytes) -> impl Future<Output = Result<(), CallError>> + Send;
 
-    /// There was nothing to send for a while: gives back what an idle session need not hold.
+    /// Releases resources that an idle session does not need. Called after a period with nothing to
+    /// send.
     fn release_idle(&mut self);
 }
 
-/// The receiving half of a session.
+/// The receiving half of an append session.
 pub(crate) trait ReplyReceiver: Send + 'static {
-    /// The next reply, in the order of the requests; cancel safe. `None` when the sender is gone and
-    /// all replies have come.
+    /// Returns the next response, in request order, or `None` once the sender is dropped and all
+    /// responses have arrived. Cancel safe.
     fn next(&mut self) -> impl Future<Output = Option<Result<Bytes, CallError>>> + Send;
 }
 
@@ -76,34 +78,38 @@ impl ReplyReceiver for AppendStreamReceiver {
 /// One item of the stream that openraft reads.
 pub(crate) type AppendResult<C> = Result<StreamAppendResult<C>, RPCError<C>>;
 
-/// What an append session needs besides its two halves.
+/// The settings and shared state of an append session.
 pub(crate) struct AppendContext<I> {
-    /// Who sends to whom.
+    /// The sending and receiving nodes.
     pub(crate) ends: Ends<I>,
-    /// The limits of the peer. Asked for each request: they are known once there is a link.
+    /// Returns the peer's frame limits. Called for each request, because the limits are known only
+    /// once there is a link.
     pub(crate) limits: Box<dyn Fn() -> FrameLimits + Send + Sync>,
-    /// The form of the entries; the session's method says it.
+    /// The encoding of the entries, which must match the session's method.
     pub(crate) form: ValueForm,
-    /// Told of an entry that the peer cannot take.
+    /// Called with any entry that the peer cannot accept.
     pub(crate) on_unsendable: Arc<dyn Fn(&UnsendableEntry) + Send + Sync>,
-    /// What is known of the peer being away; it outlives the session.
+    /// The peer's outage state, which outlives the session.
     pub(crate) outage: Outage,
-    /// How much later than a frame was sent openraft may date its reply, if a commit waits for it.
+    /// How long after a frame was sent openraft may timestamp its response, if a commit depends on
+    /// that response.
     ///
-    /// The heartbeat interval: the follower elects nobody else for a lease, which is longer, so a read that
-    /// the reply confirms is right. With 0 a commit would take up to two round trips whenever an earlier
-    /// one is announced meanwhile.
+    /// This is the heartbeat interval. The follower votes for no other node during its lease, which
+    /// is longer, so reads confirmed by the response are still correct. With zero, a commit would
+    /// take up to two round trips whenever an earlier commit is announced in the meantime.
     pub(crate) postdated_max: Duration,
 }
 
-/// Sends `input` over a session and yields the acknowledgements in their order. Of those that have
-/// arrived together the last stands for all, and a commit that waited for entries (see [`Gathering`]) is
-/// acknowledged with them. Ends after the first one that is not a success, or an error.
+/// Sends the requests from `input` over a session and yields the acknowledgements in order.
 ///
-/// Whatever is wrong with the session, a request is taken before it is reported: openraft waits out
-/// its backoff inside `input`, so an error without taking a request would come back at once, for
-/// ever, at the speed of the processor. After a peer was reported as away, the next request is held
-/// for it (see [`Outage`]), and no other is taken meanwhile.
+/// If several acknowledgements arrive together, only the last is yielded. A commit update that
+/// waited for entries (see [`Gathering`]) is acknowledged together with them. The stream ends after
+/// the first rejection or error.
+///
+/// A request is always taken before an error is reported. openraft waits out its backoff inside
+/// `input`, so failing without taking a request would cause a busy loop. After the peer has been
+/// reported unreachable, the next request is held until it returns (see [`Outage`]), and no further
+/// request is taken meanwhile.
 ///
 /// # Cancel safety
 ///
@@ -137,7 +143,7 @@ where
     ))
 }
 
-/// Sends every request, frame by frame. Ends when the input does; drops the sender then.
+/// Splits each request into frames and sends them. Drops the sender when `input` ends.
 async fn write<C, In, Tx>(
     input: In,
     mut sender: Tx,
@@ -165,7 +171,8 @@ where
         }
         let limits = (context.limits)();
         if limits.form != context.form {
-            // The peer is back as another release, which wants a session of another method.
+            // The peer reconnected with a different protocol version, which needs a session with
+            // another method.
             return Err(RaftCallError::SessionEnded(route).into());
         }
         let mut frames = AppendSplitter::new(request, limits);
@@ -179,7 +186,7 @@ where
                 in_flight.forget_last();
                 return Err(error.into());
             }
-            // A peer that is stalled gets nothing more before all that is in flight is answered.
+            // Send nothing more to a stalled peer until it has answered every frame in flight.
             until(|| !outage.is_stalled() || in_flight.is_empty()).await;
         }
         if let Some(entry) = frames.unsendable() {
@@ -189,7 +196,8 @@ where
     }
 }
 
-/// Waits for what the other half of the pipeline brings about. Both are polled in one task, so nobody is woken for it.
+/// Waits for a condition that the other half of the pipeline makes true. Both halves are polled by
+/// one task, so no waker is needed.
 async fn until(holds: impl Fn() -> bool) {
     poll_fn(|_| {
         if holds() {
@@ -201,21 +209,23 @@ async fn until(holds: impl Fn() -> bool) {
     .await;
 }
 
-/// Writer and reader, merged.
+/// Drives the writer and reads the responses.
 struct Pipeline<C: RaftTypeConfig, Rx> {
     context: Arc<AppendContext<C::NodeId>>,
-    /// Gone once no reply will be read any more. It goes before the sender, which resets its stream then:
-    /// what the stream still holds is of no use to the peer, and has no share of the lane any more.
+    /// `None` once no more responses will be read. Must be dropped before the sender, so that the
+    /// sender resets its stream. The buffered data is of no use to the peer and no longer has a
+    /// share of the lane's budget.
     receiver: Option<Rx>,
-    /// Gone once it has ended; with it, the sender.
+    /// The future that owns the sender, or `None` once it has finished.
     writer: Option<BoxFuture<'static, Result<(), CallFailure>>>,
     in_flight: Arc<InFlight<C>>,
-    /// Frames of an unfinished request that the peer has acknowledged, as one log id. openraft is
-    /// told of it only if the request does not come to its end.
+    /// The last log ID that the peer acknowledged within an unfinished request. It is reported to
+    /// openraft only if the request does not complete.
     unreported: Option<Option<LogIdOf<C>>>,
-    /// A conflict or a higher vote that came together with acknowledgements, and is told behind them.
+    /// A conflict or higher vote that arrived together with acknowledgements, and is reported after
+    /// them.
     refusal: Option<AppendResult<C>>,
-    /// What the session ends with.
+    /// The error with which the session ends.
     failure: Option<CallFailure>,
 }
 
@@ -223,18 +233,20 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
     async fn next(&mut self) -> Option<AppendResult<C>> {
         while let Some(receiver) = &mut self.receiver {
             if self.writer.is_none() && self.in_flight.is_empty() {
-                // Every request is answered; there is no need to wait for the peer to say so.
+                // Every request has been answered, so there is no need to wait for the peer to end
+                // the stream.
                 self.receiver = None;
                 break;
             }
             let reply = async {
-                // Before that the session is not even asked: a peer that is down would be an error that comes
-                // before a request was taken.
+                // Do not poll the session until a frame is in flight. Otherwise a peer that is down
+                // would cause an error before a request was taken.
                 until(|| !self.in_flight.is_empty()).await;
                 receiver.next().await
             };
             let reply = tokio::select! {
-                // The writer first: it keeps the window full, and stops at the window.
+                // Poll the writer first, so that it keeps the window full. It stops when the window
+                // is full.
                 biased;
                 Some(end) = OptionFuture::from(self.writer.as_mut()) => {
                     self.writer = None;
@@ -250,7 +262,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         if let Some(refusal) = self.refusal.take() {
             return Some(refusal);
         }
-        // What the peer took of a request that was not finished must not be sent again.
+        // Report the accepted part of an unfinished request, so that it is not sent again.
         if let Some(matched) = self.unreported.take() {
             return Some(Ok(Ok(matched)));
         }
@@ -259,13 +271,13 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         if matches!(error, RPCError::Timeout(_)) {
             outage.set_stalled(true);
         }
-        // Whatever else it is, it came from a peer that is there.
+        // Any failure other than an outage shows that the peer is reachable.
         outage.set_reported(is_outage(&failure));
         Some(Err(error))
     }
 
-    /// The last acknowledgement that has arrived behind `item`, or that one. Each that openraft is given costs its
-    /// core two notifications and a report of its metrics.
+    /// Returns the latest acknowledgement that has already arrived, or `item` if there is no later
+    /// one. Each acknowledgement costs openraft's core two notifications and a metrics update.
     fn latest(&mut self, mut item: AppendResult<C>) -> AppendResult<C> {
         while !self.in_flight.is_empty()
             && let Some(receiver) = &mut self.receiver
@@ -279,13 +291,13 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         item
     }
 
-    /// No more requests, no more replies.
+    /// Stops sending requests and reading responses.
     fn close(&mut self) {
         self.receiver = None;
         self.writer = None;
     }
 
-    /// Ends the session with one item for openraft.
+    /// Ends the session with `item` as the final result.
     fn last(&mut self, item: StreamAppendResult<C>) -> Option<AppendResult<C>> {
         self.close();
         self.unreported = None;
@@ -293,14 +305,15 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         Some(Ok(item))
     }
 
-    /// Ends the session with an error, after what is unreported.
+    /// Ends the session with an error, which is reported after any unreported acknowledgement.
     fn fail(&mut self, failure: impl Into<CallFailure>) -> Option<AppendResult<C>> {
         self.close();
         self.failure = Some(failure.into());
         None
     }
 
-    /// What a reply means for openraft. Nothing in the middle of a request.
+    /// Validates a response and converts it to an item for openraft. Returns `None` if there is
+    /// nothing to report yet, for example in the middle of a split request.
     fn judge(&mut self, reply: Option<Result<Bytes, CallError>>) -> Option<AppendResult<C>> {
         let route = self.context.ends.route;
         let bytes = match reply {
@@ -322,7 +335,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
             None => return self.fail(RaftCallError::SessionEnded(route)),
         };
         let Some(frame) = self.in_flight.pop() else {
-            return self.fail(route.wire(WireError::Implausible("a reply to no request")));
+            return self.fail(route.wire(WireError::Implausible("a response without a request")));
         };
         if frame.has_entries() {
             self.context.outage.set_stalled(false);

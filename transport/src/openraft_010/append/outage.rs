@@ -1,17 +1,19 @@
-//! What a client remembers of its peer's outage from one append session to the next, and how long
-//! openraft waits between them; and whether the peer is there but has let a session run into its limit.
+//! Remembers across append sessions whether a peer is unreachable or stalled, and derives
+//! openraft's backoff from that.
 //!
-//! A peer that is away is reported to openraft once. Then the request that openraft makes next is
-//! held until there is a link again, so that a dead peer costs each group one wake-up for each
-//! [`APPEND_HOLD_LIMIT`], and the request leaves the moment the link is back. Waiting out a backoff
-//! would be both more often and later.
+//! An unreachable peer is reported to openraft once. The next request is then held until the link
+//! is back. A dead peer thus costs each group one wake-up per [`APPEND_HOLD_LIMIT`], and the
+//! request is sent as soon as the peer returns. A backoff would wake up more often and react later.
 //!
-//! A held request may be old when it leaves, and is sent as it is. That is right for the reasons that
-//! make a late packet right: an append speaks for its leader's term, in which the leader's log only
-//! grows, so its entries are still those of the log; a follower that has seen a newer term answers
-//! with the higher vote, one whose log has moved on with a match or a conflict; its commit index only
-//! raises the follower's; and openraft dates the lease that an answer renews from before the wait. A
-//! leader that has stepped down meanwhile has dropped the stream, and the request with it.
+//! A held request is sent unchanged even if it is old. This is safe for the same reasons that a
+//! delayed packet is:
+//!
+//! - A leader's log only grows during its term, so the entries are still valid.
+//! - A follower that has seen a newer term responds with the higher vote. One whose log has changed
+//!   responds with a match or a conflict.
+//! - The commit index can only raise the follower's commit index.
+//! - openraft measures the renewed lease from before the wait.
+//! - A leader that has stepped down has dropped the stream, including the request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,10 +28,10 @@ use crate::openraft_010::limits::{
     APPEND_BACKOFF_MAX, APPEND_BACKOFF_MIN, APPEND_ENTRIES_MAX, APPEND_HOLD_LIMIT,
 };
 
-/// Waits until there is a link, at most until an instant; says whether there is one.
+/// A function that waits for a link until a deadline and returns whether there is one.
 type Back = dyn Fn(Instant) -> BoxFuture<'static, bool> + Send + Sync;
 
-/// The outage of one peer, as one client knows it. Clones are the same outage.
+/// One client's view of whether its peer is unreachable or stalled. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Outage {
     reported: Arc<AtomicBool>,
@@ -38,7 +40,7 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
-    /// No outage yet; `back` waits for the end of one.
+    /// Creates the state for a reachable peer. `back` waits for an outage to end.
     pub(crate) fn new(
         back: impl Fn(Instant) -> BoxFuture<'static, bool> + Send + Sync + 'static,
     ) -> Self {
@@ -49,7 +51,8 @@ impl Outage {
         }
     }
 
-    /// For a peer of the transport. Without one there is nothing to wait for.
+    /// Creates the state for a peer of the transport. If `peer` is `None`, waiting fails
+    /// immediately.
     pub(crate) fn of(peer: Option<&Peer>) -> Self {
         let peer = peer.cloned();
         Self::new(move |deadline| {
@@ -60,24 +63,27 @@ impl Outage {
         })
     }
 
-    /// Whether openraft was told last that the peer is away. It is there if it has answered, or failed in another way.
+    /// Records whether the last result given to openraft was an outage. A response or any other
+    /// failure clears the flag.
     pub(super) fn set_reported(&self, reported: bool) {
         set(&self.reported, reported);
     }
 
-    /// Whether a session has run into its limit, and the peer has answered no entries since.
+    /// Records whether a session has timed out and the peer has acknowledged no entries since.
     pub(super) fn set_stalled(&self, stalled: bool) {
         set(&self.stalled, stalled);
     }
 
-    /// Whether no entry was answered since a session ran into its limit. openraft tries again at once, with
-    /// all that it has. The backlogs of a few groups would so hold the whole lane for as long as their
-    /// follower hangs; one entry at a time is enough to see when it goes on.
+    /// Returns whether a session has timed out and the peer has acknowledged no entries since.
+    ///
+    /// After a timeout, openraft immediately resends its whole backlog. A few groups could then
+    /// occupy the entire lane for as long as their follower hangs. One entry at a time is enough to
+    /// detect that the follower has recovered.
     pub(super) fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Acquire)
     }
 
-    /// Entries that the next frame may have.
+    /// Returns the maximum number of entries for the next frame.
     pub(super) fn entries_max(&self) -> usize {
         if self.is_stalled() {
             1
@@ -90,15 +96,15 @@ impl Outage {
         self.reported.load(Ordering::Acquire)
     }
 
-    /// Holds a request while the peer is known to be away. `false` if it is after all that time.
-    /// Cancel safe.
+    /// Waits while the peer is known to be unreachable. Returns `false` if it is still unreachable
+    /// after [`APPEND_HOLD_LIMIT`]. Cancel safe.
     pub(super) async fn hold(&self) -> bool {
         !self.is_reported() || (self.back)(Instant::now() + APPEND_HOLD_LIMIT).await
     }
 
-    /// What openraft waits between `Unreachable` and its next request: nothing while the peer is
-    /// away, because the next request is held instead; growing steps where the peer is there and
-    /// does not want the request.
+    /// Returns the delays that openraft applies after `Unreachable`. The delay is zero during an
+    /// outage, because the next request is held instead. It grows exponentially if the peer is
+    /// reachable but refuses requests.
     pub(crate) fn backoff(&self) -> Backoff {
         let (outage, mut step) = (self.clone(), APPEND_BACKOFF_MIN);
         Backoff::new(std::iter::from_fn(move || {
@@ -114,7 +120,7 @@ impl Outage {
 }
 
 fn set(flag: &AtomicBool, value: bool) {
-    // Nearly always it is so already, and a read does not disturb other threads.
+    // The value rarely changes, and a load avoids contention with other threads.
     if flag.load(Ordering::Acquire) != value {
         flag.store(value, Ordering::Release);
     }
@@ -127,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_backoff_grows_for_a_peer_that_is_there_and_is_none_for_one_that_is_away() {
+    fn backoff_grows_for_a_reachable_peer_and_is_zero_during_an_outage() {
         let outage = Outage::of(None);
         let mut backoff = outage.backoff();
         let mut waits = |count: usize| -> Vec<u128> {
@@ -138,7 +144,7 @@ mod tests {
         outage.set_reported(true);
         assert_eq!(waits(3), [0, 0, 0]);
         outage.set_reported(false);
-        assert_eq!(waits(2), [50, 100], "anew");
+        assert_eq!(waits(2), [50, 100], "the backoff starts over");
     }
 
     #[tokio::test(start_paused = true)]

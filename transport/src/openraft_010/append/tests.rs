@@ -1,4 +1,4 @@
-//! The pipeline against a session that the test plays, and between real Rafts.
+//! Tests the append pipeline against a mock peer.
 
 use std::pin::Pin;
 use std::sync::Mutex;
@@ -18,7 +18,7 @@ use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::OversizedEntry;
 use crate::{NodeId, Refusal, RefusalCode};
 
-/// Limits that nothing here reaches.
+/// Limits that these tests never reach.
 const WIDE: FrameLimits = FrameLimits {
     frame_bytes: 1 << 20,
     entry_bytes: 1 << 20,
@@ -30,7 +30,7 @@ const POSTDATED_MAX: Duration = Duration::from_millis(100);
 type Request = AppendEntriesRequest<TestConfig>;
 type Reply = AppendReply<TestConfig>;
 
-/// A request of entries `from..to`, each with a text of `size` bytes.
+/// Builds a request with entries `from..to`, each containing `size` bytes of text.
 fn request(from: u64, to: u64, size: usize) -> Request {
     Request {
         vote: leader_vote(3, 1),
@@ -42,7 +42,7 @@ fn request(from: u64, to: u64, size: usize) -> Request {
     }
 }
 
-/// Half of a session, and the place where it says that it was dropped.
+/// Wraps one half of a session and records when it is dropped.
 struct Half<T>(T, &'static str, Dropped);
 
 type Dropped = Arc<Mutex<Vec<&'static str>>>;
@@ -69,7 +69,7 @@ impl<T: ReplyReceiver> ReplyReceiver for Half<T> {
     }
 }
 
-/// A pipeline whose peer is the test.
+/// A pipeline for which the test acts as the peer.
 struct Played {
     requests: mpsc::Sender<Request>,
     frames: mpsc::Receiver<Bytes>,
@@ -100,7 +100,7 @@ impl Played {
             limits: Box::new(move || limits),
             form: limits.form,
             on_unsendable: Arc::new(on_unsendable),
-            // The peer is there.
+            // The peer is always reachable.
             outage: Outage::new(|_| Box::pin(std::future::ready(true))),
             postdated_max: POSTDATED_MAX,
         };
@@ -131,8 +131,8 @@ impl Played {
         )
     }
 
-    /// What comes out by itself; `None` if nothing does. It gets far more turns than the 64 requests
-    /// that can wait, because the pipeline gives others a turn between two of them.
+    /// Returns the next item if it needs no further input, or `None` otherwise. Polls many more
+    /// times than the 64 requests that can be queued, because the pipeline yields between requests.
     async fn poll(&mut self) -> Option<Option<AppendResult<TestConfig>>> {
         for _ in 0..200 {
             let item = self.output.next().now_or_never();
@@ -166,7 +166,7 @@ impl Played {
             .unwrap()
     }
 
-    /// The session is over and holds nothing any more.
+    /// Asserts that the session has ended and released its channels.
     async fn assert_over(mut self) {
         assert!(self.next().await.is_none());
         drop(self.output);
@@ -184,7 +184,7 @@ fn acknowledged(item: Option<AppendResult<TestConfig>>) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_leave_before_answers_come_and_answers_keep_their_order() {
+async fn requests_are_pipelined_and_responses_stay_in_order() {
     let mut played = Played::wide();
     for index in 0..40 {
         played.ask(request(index, index + 1, 1)).await;
@@ -193,7 +193,7 @@ async fn requests_leave_before_answers_come_and_answers_keep_their_order() {
     assert_eq!(
         played.sent(),
         40,
-        "in flight at once, without a single answer"
+        "all requests are in flight before the first response"
     );
     for index in 0..40 {
         played.reply(matched(index)).await;
@@ -203,7 +203,7 @@ async fn requests_leave_before_answers_come_and_answers_keep_their_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_acknowledgements_that_arrive_together_openraft_gets_the_last() {
+async fn only_the_last_of_simultaneous_acknowledgements_is_reported() {
     let mut played = Played::wide();
     for index in 0..5 {
         played.ask(request(index, index + 1, 1)).await;
@@ -215,7 +215,7 @@ async fn of_acknowledgements_that_arrive_together_openraft_gets_the_last() {
     assert_eq!(acknowledged(played.next().await), 2);
     assert!(played.poll().await.is_none());
 
-    // One that is no success takes nothing away from those before it.
+    // A rejection does not hide the acknowledgements before it.
     played.reply(matched(3)).await;
     played.reply(Reply::Conflict(log_id(3, 1, 3))).await;
     assert_eq!(acknowledged(played.next().await), 3);
@@ -224,15 +224,15 @@ async fn of_acknowledgements_that_arrive_together_openraft_gets_the_last() {
     played.assert_over().await;
 }
 
-/// openraft dates the reply to a request from the last one at the same end of the log, and takes it for the
-/// confirmation of every read that began before that one.
+/// openraft timestamps a response using the latest request that ends at the same log ID, and treats
+/// it as confirming every read that began before that request.
 #[tokio::test(start_paused = true)]
-async fn a_reply_does_not_speak_for_a_later_request() {
+async fn response_does_not_acknowledge_a_later_request() {
     const US: Duration = Duration::from_micros(1);
     let cases = [
         (POSTDATED_MAX, None, false),
         (POSTDATED_MAX + US, None, true),
-        // Nobody waits for a reply to entries that are committed.
+        // No commit depends on a response for entries that are already committed.
         (Duration::ZERO, Some(log_id(3, 1, 0)), true),
     ];
     for (later, committed, superseded) in cases {
@@ -240,7 +240,8 @@ async fn a_reply_does_not_speak_for_a_later_request() {
         played.ask(request(0, 1, 1)).await;
         assert!(played.poll().await.is_none());
         tokio::time::advance(later).await;
-        // A commit, then entries, and a commit again: all of it before the first reply.
+        // A commit update, entries and another commit update are all sent before the first
+        // response.
         for (from, to) in [(1, 1), (1, 2), (2, 2)] {
             let mut request = request(from, to, 1);
             request.leader_commit = committed;
@@ -269,7 +270,7 @@ async fn a_full_window_stops_taking_requests() {
         played.ask(request(index, index + 1, 1)).await;
     }
     assert!(played.poll().await.is_none());
-    // Three in the window and one that waits for a slot; the others were not even taken.
+    // Three requests are in the window and one is waiting for a slot. The rest have not been taken.
     assert_eq!(
         played.requests.max_capacity() - played.requests.capacity(),
         6
@@ -283,7 +284,7 @@ async fn a_full_window_stops_taking_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_probe_ends_with_its_one_answer() {
+async fn probe_session_ends_after_its_response() {
     let mut played = Played::wide();
     let Played { requests, .. } = &mut played;
     requests.send(request(5, 5, 0)).await.unwrap();
@@ -292,20 +293,20 @@ async fn a_probe_ends_with_its_one_answer() {
     assert_eq!(played.sent(), 1);
     played.reply(matched(4)).await;
     assert_eq!(acknowledged(played.next().await), 4);
-    // The peer has not ended its side.
+    // The peer has not closed its side of the session.
     assert!(!played.replies.as_ref().unwrap().is_closed());
     played.assert_over().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_very_beginning_of_the_log_is_a_success_too() {
+async fn match_at_the_start_of_the_log_is_a_success() {
     let mut played = Played::wide();
     played.ask(request(0, 0, 0)).await;
     played.reply(Reply::Matched(None)).await;
     assert_eq!(played.next().await.unwrap().unwrap(), Ok(None));
 }
 
-/// Four entries of 106 bytes in frames of two.
+/// Returns a pipeline and a request of four 106-byte entries, of which two fit in a frame.
 fn split() -> (Played, Request) {
     let limits = FrameLimits {
         frame_bytes: 256,
@@ -315,7 +316,7 @@ fn split() -> (Played, Request) {
     (Played::start(64, limits), request(10, 14, 100))
 }
 
-/// R7: a long request travels as several frames.
+/// R7: a long request is sent as several frames.
 #[tokio::test(start_paused = true)]
 async fn a_long_request_is_split_and_acknowledged_once() {
     let (mut played, request) = split();
@@ -335,7 +336,7 @@ async fn a_long_request_is_split_and_acknowledged_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_cut_inside_a_split_request_still_reports_what_was_taken() {
+async fn session_aborted_within_a_split_request_reports_the_accepted_part() {
     let (mut played, request) = split();
     played.ask(request).await;
     played.reply(matched(11)).await;
@@ -388,9 +389,9 @@ async fn a_higher_vote_ends_the_session() {
     played.assert_over().await;
 }
 
-/// R8: an answer about what was not sent.
+/// R8: responses that refer to entries that were not sent.
 #[tokio::test(start_paused = true)]
-async fn answers_that_cannot_be_right_are_errors_not_acknowledgements() {
+async fn implausible_responses_are_errors() {
     let bad = [
         matched(14),
         matched(8),
@@ -419,7 +420,7 @@ async fn answers_that_cannot_be_right_are_errors_not_acknowledgements() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_is_down_is_no_error_before_a_request_was_taken() {
+async fn broken_session_fails_only_after_taking_a_request() {
     // openraft waits out its backoff before it yields the request.
     let mut played = Played::wide();
     played.replies = None;
@@ -434,7 +435,7 @@ async fn a_session_that_is_down_is_no_error_before_a_request_was_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_end_early_are_a_network_error() {
+async fn response_stream_ending_early_is_a_network_error() {
     let mut played = Played::wide();
     played.ask(request(10, 14, 1)).await;
     assert!(played.poll().await.is_none());
@@ -447,7 +448,7 @@ async fn answers_that_end_early_are_a_network_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_send_is_reported_after_the_answers_that_still_come() {
+async fn failed_send_is_reported_after_outstanding_responses() {
     let mut played = Played::wide();
     played.ask(request(0, 1, 1)).await;
     assert!(played.poll().await.is_none());
@@ -457,7 +458,7 @@ async fn a_failed_send_is_reported_after_the_answers_that_still_come() {
     played.reply(matched(0)).await;
     assert_eq!(acknowledged(played.next().await), 0);
     played.replies = None;
-    // `TestSender` says that the link was cut.
+    // `TestSender` reports that the link was lost.
     assert!(matches!(
         played.next().await,
         Some(Err(RPCError::Network(_)))
@@ -466,7 +467,7 @@ async fn a_failed_send_is_reported_after_the_answers_that_still_come() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entry_that_is_too_large_ends_the_session_after_what_stands_before_it() {
+async fn oversized_entry_ends_the_session_after_earlier_entries() {
     let limits = FrameLimits {
         frame_bytes: 1_000,
         entry_bytes: 50,
@@ -517,7 +518,7 @@ async fn a_first_entry_that_is_too_large_sends_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_the_stream_drops_everything_at_once() {
+async fn dropping_the_stream_drops_the_input_and_the_session() {
     let mut played = Played::wide();
     played.ask(request(0, 1, 1)).await;
     assert!(played.poll().await.is_none());
@@ -536,9 +537,10 @@ async fn dropping_the_stream_drops_everything_at_once() {
     assert!(matches!(frames.recv().now_or_never(), Some(None)));
 }
 
-/// The sender resets its stream if nobody waits for answers any more, and finishes it if they came.
+/// The sender resets its stream if the responses are no longer wanted, and finishes it if they have
+/// all arrived.
 #[tokio::test(start_paused = true)]
-async fn the_receiver_goes_first_unless_all_was_answered() {
+async fn receiver_is_dropped_first_unless_all_requests_were_answered() {
     let conflict = Reply::Conflict(log_id(3, 1, 4));
     for (reply, ends, expected) in [
         (None, false, ["receiver", "sender"]),
@@ -561,7 +563,7 @@ async fn the_receiver_goes_first_unless_all_was_answered() {
     }
 }
 
-/// Both halves of a session to a peer that is away. It counts what it was asked to send.
+/// Both halves of a session with an unreachable peer. Counts the attempts to send.
 #[derive(Clone, Default)]
 struct Away(Arc<Mutex<usize>>);
 
@@ -588,7 +590,7 @@ impl ReplyReceiver for Away {
 }
 
 impl Away {
-    /// A session with three requests ready.
+    /// Opens a session with three requests queued.
     fn append_stream(
         &self,
         outage: &Outage,
@@ -628,7 +630,7 @@ fn is_unreachable(item: Option<AppendResult<TestConfig>>) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_never_was_is_an_error() {
+async fn session_that_cannot_be_opened_is_unreachable() {
     let (_requests, mut output) = Away::default().append_stream(&Outage::of(None));
     assert!(is_unreachable(output.next().await));
     assert!(output.next().await.is_none());
@@ -650,7 +652,8 @@ async fn an_outage_is_reported_once_and_then_a_request_is_held() {
     assert!(is_unreachable(output.next().await));
     assert_eq!((start.elapsed(), away.asked()), (Duration::ZERO, 1));
 
-    // Held to its limit, without a look at the next request; then it is said again.
+    // The request is held until the limit, without taking the next one. Then the outage is reported
+    // again.
     let (requests, mut output) = away.append_stream(&outage);
     assert!(output.next().now_or_never().is_none());
     assert_eq!(requests.capacity(), 1, "one was taken");
@@ -659,14 +662,14 @@ async fn an_outage_is_reported_once_and_then_a_request_is_held() {
     assert_eq!(requests.capacity(), 3, "the session is over");
     assert!(output.next().await.is_none());
 
-    // Dropped while it is held, everything is gone at once.
+    // Dropping the stream while a request is held releases everything immediately.
     let (requests, mut output) = away.append_stream(&outage);
     assert!(output.next().now_or_never().is_none());
     assert!(!requests.is_closed());
     drop(output);
     assert!(requests.is_closed());
 
-    // It leaves the moment the peer is back.
+    // The held request is sent as soon as the peer returns.
     let (_requests, mut output) = away.append_stream(&outage);
     assert!(output.next().now_or_never().is_none());
     back.send_replace(true);
@@ -674,8 +677,9 @@ async fn an_outage_is_reported_once_and_then_a_request_is_held() {
     assert_eq!((start.elapsed(), away.asked()), (APPEND_HOLD_LIMIT, 2));
 }
 
-/// After a session that ran into its limit one entry goes at a time, until one is answered; then all
-/// that is there. What is no entry says nothing about the peer's log.
+/// After a session times out, entries are sent one at a time until one is acknowledged, and then
+/// the backlog follows. A response to a frame without entries does not show that the peer's log has
+/// recovered.
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_has_stalled_gets_one_entry_until_it_answers() {
     let mut played = Played::wide();
@@ -694,7 +698,7 @@ async fn a_peer_that_has_stalled_gets_one_entry_until_it_answers() {
     let frame = played.frames.try_recv().unwrap();
     let sent = decode_append::<TestConfig>(&frame, ValueForm::Positional).unwrap();
     assert_eq!(sent.entries, [entry(3, 1, 1, "x")]);
-    assert_eq!(played.sent(), 0, "nothing behind the entry");
+    assert_eq!(played.sent(), 0, "nothing is sent after the entry");
 
     played.reply(matched(1)).await;
     assert!(played.poll().await.is_none());
@@ -705,9 +709,9 @@ async fn a_peer_that_has_stalled_gets_one_entry_until_it_answers() {
     }
 }
 
-/// Who answers is not away, also if the answer is no: openraft's backoff holds for it again.
+/// Any response, even a refusal, shows that the peer is reachable, so the backoff applies again.
 #[tokio::test(start_paused = true)]
-async fn an_answer_ends_the_outage_and_so_does_a_refusal() {
+async fn response_or_refusal_ends_the_outage() {
     let refused = Err(Refusal::new(RefusalCode::UnknownGroup, "not here"));
     for reply in [matched(0).encode().map_err(|_| unreachable!()), refused] {
         let mut played = Played::wide();
@@ -722,7 +726,7 @@ async fn an_answer_ends_the_outage_and_so_does_a_refusal() {
     }
 }
 
-/// The stream is polled by openraft's tasks, on any thread.
+/// openraft's tasks may poll the stream on any thread.
 #[test]
 fn the_stream_is_send() {
     fn send<T: Send>(_: &T) {}

@@ -1,10 +1,11 @@
 //! The follower's end of an append stream.
 //!
-//! Frames that have arrived together and continue each other become one request to openraft, for which an append
-//! costs as much as dozens of entries. Each frame still has its own answer, and none waits for another to arrive.
+//! Consecutive frames that arrive together are merged into one openraft request, because each
+//! request costs as much as dozens of entries. Every frame still gets its own response, and no
+//! frame waits for another to arrive.
 //!
-//! All of it is polled by the task that reads and writes the stream: openraft's own `stream_append` has another one,
-//! and wakes both for each request.
+//! Everything here is polled by the task that reads and writes the stream. openraft's own
+//! `stream_append` would add a second task and wake both for every request.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -26,18 +27,20 @@ use crate::raft_common::line::form_of;
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext};
 
-/// One frame, as it is answered.
+/// A received frame that is waiting for its response.
 struct Received<C: RaftTypeConfig> {
-    /// Its entries and those of the frames that have joined it; none if it has joined an earlier one itself.
+    /// The request, including the entries of later frames merged into it. `None` if this frame was
+    /// merged into an earlier one.
     request: Option<AppendEntriesRequest<C>>,
-    /// Up to where the log matches when it is taken.
+    /// The last matching log ID once this frame has been accepted.
     last: Option<LogIdOf<C>>,
 }
 
-/// Frames in their order, up to the first that is refused.
+/// Frames in order of arrival, up to and including the first refused one.
 type Frames<C> = Vec<Result<Received<C>, Refusal>>;
 
-/// Joins the requests of frames, each with its bytes. Nothing is taken behind a refusal: it would leave a gap.
+/// Merges consecutive requests, each given with its size in bytes. Stops at the first refusal,
+/// because accepting later frames would leave a gap.
 fn join<C: RaftTypeConfig>(
     requests: impl ExactSizeIterator<Item = (Result<AppendEntriesRequest<C>, Refusal>, usize)>,
 ) -> Frames<C> {
@@ -85,7 +88,7 @@ where
     SM: RaftStateMachine<C, SnapshotData = S::Data>,
     S: SnapshotIo,
 {
-    /// Answers append frames in their order, while later ones are read and handed over.
+    /// Responds to append frames in order, while later frames are read and passed to openraft.
     pub(super) fn append_session(
         self,
         context: CallContext,
@@ -108,15 +111,15 @@ where
         Box::pin(stream::unfold(Some(answers), async |answers| {
             let mut answers = answers?;
             let answer = answers.next().await?;
-            // Nothing is said behind one that is no success.
+            // The session ends after the first unsuccessful response.
             let more = matches!(answer, Ok(Ok(_))).then_some(answers);
             let reply =
-                answer.and_then(|said| AppendReply::<C>::from(said).encode().map_err(internal));
+                answer.and_then(|result| AppendReply::<C>::from(result).encode().map_err(internal));
             Some((reply, more))
         }))
     }
 
-    /// The request in a frame, if openraft may be given it.
+    /// Decodes the request in a frame and checks that it may be passed to openraft.
     fn decode(
         &self,
         context: &CallContext,
@@ -129,17 +132,18 @@ where
         Ok(request)
     }
 
-    /// What openraft says to a frame.
+    /// Passes a frame's request to openraft and returns the result.
     async fn append(&self, frame: Received<C>) -> Result<StreamAppendResult<C>, Refusal> {
-        // This leaves only behind the success of the frame that it has joined.
+        // This response is sent only after the frame that it was merged into has succeeded.
         let Some(request) = frame.request else {
             return Ok(Ok(frame.last));
         };
         let prev = request.prev_log_id.clone();
         match self.raft.append_entries(request).await.map_err(stopped)? {
-            // openraft takes all or nothing. Were it otherwise, joined frames would be acknowledged wrongly.
+            // openraft accepts all entries or none. A partial success would make the
+            // acknowledgements of merged frames wrong.
             AppendEntriesResponse::PartialSuccess(_) => {
-                Err(internal("a part of an append was taken"))
+                Err(internal("openraft accepted only part of an append"))
             }
             response => Ok(response.into_stream_result(prev, frame.last)),
         }
@@ -153,7 +157,7 @@ mod tests {
 
     type Request = AppendEntriesRequest<TestConfig>;
 
-    /// Entries `from..to` of a leader that has committed those before them.
+    /// Builds a request with entries `from..to`, in which all earlier entries are committed.
     fn request(from: u64, to: u64) -> Request {
         let before = Some(log_id(3, 1, from - 1));
         Request {
@@ -164,20 +168,21 @@ mod tests {
         }
     }
 
-    /// Of each frame: the entries that openraft is given with it, and the index that its answer names.
+    /// Returns, for each frame, the number of entries passed to openraft and the index that is
+    /// acknowledged.
     fn joined(requests: Vec<(Request, usize)>) -> Vec<(Option<usize>, u64)> {
         let frames = join(requests.into_iter().map(|(it, bytes)| (Ok(it), bytes)));
-        let told = |it: Received<_>| {
+        let summarize = |it: Received<_>| {
             (
                 it.request.map(|it| it.entries.len()),
                 it.last.unwrap().index,
             )
         };
-        frames.into_iter().flatten().map(told).collect()
+        frames.into_iter().flatten().map(summarize).collect()
     }
 
     #[test]
-    fn frames_that_continue_each_other_are_one_request_with_the_last_commit() {
+    fn consecutive_frames_merge_into_one_request_with_the_latest_commit() {
         let requests = [request(1, 3), request(3, 4), request(4, 4)];
         let mut frames = join(requests.into_iter().map(|it| (Ok(it), 1)))
             .into_iter()
@@ -193,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_an_overlap_and_another_vote_begin_another_request() {
+    fn gap_overlap_or_different_vote_starts_a_new_request() {
         let mut later_term = request(3, 4);
         later_term.vote = leader_vote(4, 1);
         for (next, last) in [(request(4, 5), 4), (request(2, 3), 2), (later_term, 3)] {
@@ -203,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_join_up_to_the_limit_and_not_one_byte_past_it() {
+    fn frames_merge_only_up_to_the_byte_limit() {
         let sizes = [APPEND_JOINED_BYTES_MAX - 1, 1, 1, 1];
         let frames = joined(
             (1..)

@@ -1,28 +1,30 @@
-//! What a host may hold back from openraft: messages that its node must not answer yet.
+//! Lets an application block Raft messages that its node must not respond to yet.
 
 use openraft::RaftTypeConfig;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use crate::Refusal;
 
-/// Is asked about the Raft messages of peers before openraft is
-/// ([`RaftService::guarded`](super::RaftService::guarded)). What it refuses never reaches openraft, so it
-/// changes neither the vote nor the log; the peer takes the node for unreachable in this group.
+/// A filter that checks incoming Raft messages before they reach openraft.
 ///
-/// It is asked for each message, so it has to be quick.
+/// Install it with [`RaftService::guarded`](super::RaftService::guarded). A refused message changes
+/// neither the vote nor the log, and the peer treats this node as unreachable in this group.
+///
+/// The guard is called for every message, so it must be fast.
 pub trait RaftGuard<C: RaftTypeConfig>: Send + Sync {
-    /// Whether the node may follow a leader: its heartbeats, entries and snapshots, and its wish that this
-    /// node leads.
+    /// Checks whether this node may accept a leader's heartbeats, entries, snapshots and leadership
+    /// transfers.
     ///
     /// # Errors
     ///
-    /// The answer that the leader gets instead.
+    /// Returns the refusal to send to the leader.
     fn leader(&self, vote: &VoteOf<C>) -> Result<(), Refusal>;
 
-    /// Whether the node may vote for a candidate whose log ends with this entry, or say that it would.
+    /// Checks whether this node may grant a vote or pre-vote to a candidate whose log ends at
+    /// `last_log_id`.
     ///
     /// # Errors
     ///
-    /// The answer that the candidate gets instead.
+    /// Returns the refusal to send to the candidate.
     fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal>;
 }

@@ -1,10 +1,10 @@
-//! The lease that a voter had granted before it restarted.
+//! Restores the leader lease that a voter granted before it restarted.
 //!
-//! A follower elects nobody else for `election_timeout_max` after it has heard of its leader, and the leader
-//! answers `LeaseRead` on the strength of that. openraft keeps the lease in memory. So a node that starts
-//! hears once more of the leader in its stored vote, from itself: a heartbeat that says nothing else. For a
-//! lease from then on openraft neither votes for others nor campaigns, as after any heartbeat. A leadership
-//! that is handed over still goes through, and a later leader is followed.
+//! After hearing from its leader, a follower votes for no other node for `election_timeout_max`.
+//! The leader relies on this to serve `LeaseRead`, but openraft keeps the lease only in memory. On
+//! startup, a node therefore sends itself an empty heartbeat from the leader in its stored vote. As
+//! after any heartbeat, openraft then neither votes for others nor campaigns for one lease period.
+//! Leadership transfers still succeed, and the node still follows a newer leader.
 
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
@@ -14,12 +14,13 @@ use tokio::sync::watch;
 
 use crate::raft_common::snapshot::Spawn;
 
-/// The lease while it is renewed and afterwards. Clones are the same one.
+/// A handle for waiting until the lease has been renewed. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(super) struct GrantedLease(watch::Receiver<()>);
 
 impl GrantedLease {
-    /// Renews it as soon as `raft` runs, in a task that ends with the last clone at the latest.
+    /// Spawns a task that renews the lease as soon as `raft` runs. The task is cancelled when the
+    /// last clone is dropped.
     pub(super) fn renew<C, SM>(raft: &Raft<C, SM>, spawn: &Spawn) -> Self
     where
         C: RaftTypeConfig,
@@ -36,9 +37,9 @@ impl GrantedLease {
         Self(renewed)
     }
 
-    /// Waits until it is renewed. No vote may be given before.
+    /// Waits until the lease has been renewed. No vote may be granted before then.
     pub(super) async fn renewed(&self) {
-        // The channel has no news: it ends with the task.
+        // Nothing is ever sent on the channel. It closes when the task ends.
         drop(self.0.clone().changed().await);
     }
 }
@@ -48,11 +49,11 @@ where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
-    // A Raft that has ended gives no vote either.
+    // A stopped Raft grants no votes, so there is nothing to renew.
     let Ok(vote) = raft.with_raft_state(|state| state.vote_ref().clone()).await else {
         return;
     };
-    // Only an elected leader has a lease. That of this node itself ended with its process.
+    // Only an elected leader has a lease. This node's own lease ended with its previous process.
     if !vote.is_committed() || vote.leader_id().node_id() == raft.node_id() {
         return;
     }
@@ -62,7 +63,7 @@ where
         leader_commit: None,
         entries: Vec::new(),
     };
-    // It is refused if a later leader was heard of meanwhile, which has a lease of its own.
+    // This is rejected if a newer leader has appeared meanwhile, but that leader has its own lease.
     drop(raft.append_entries(heartbeat).await);
 }
 
@@ -85,12 +86,12 @@ mod tests {
     use crate::service::Service;
 
     const MS: Duration = Duration::from_millis(1);
-    /// `election_timeout_max` of these Rafts.
+    /// The `election_timeout_max` used in these tests.
     const LEASE: Duration = Duration::from_secs(1);
 
     type Vote = VoteOf<TestConfig>;
 
-    /// A voter on a log with this vote, which has just started.
+    /// Starts a voter whose log contains the vote `stored`.
     async fn restarted(stored: Option<Vote>) -> impl Service {
         let mut log = Log::default();
         if let Some(vote) = stored {
@@ -100,7 +101,7 @@ mod tests {
         service(raft, MemorySnapshots::new(), Arc::new(|_| {}))
     }
 
-    /// Whether it would vote for node 3, or votes for it.
+    /// Returns whether `voter` grants a vote or pre-vote to node 3.
     async fn votes(voter: &impl Service, method: u16) -> bool {
         let request = VoteRequest::<TestConfig>::new(Vote::new(9, 3), None);
         let body = encode(&VoteRequestBody::from(request)).unwrap();
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_voter_that_restarts_keeps_the_lease_that_it_had_granted() {
+    async fn restarted_voter_honours_the_lease_it_granted() {
         for method in [method::PRE_VOTE, method::VOTE] {
             let voter = restarted(Some(leader_vote(3, 1))).await;
             assert!(!votes(&voter, method).await);
@@ -122,9 +123,9 @@ mod tests {
         }
     }
 
-    /// One that is new, that had only voted, and that led itself.
+    /// Covers a new node, a node that only voted for a candidate, and a former leader.
     #[tokio::test(start_paused = true)]
-    async fn who_has_granted_no_lease_votes_at_once() {
+    async fn voter_that_granted_no_lease_votes_immediately() {
         for stored in [None, Some(Vote::new(3, 1)), Some(leader_vote(3, 2))] {
             let voter = restarted(stored).await;
             sleep(MS).await;

@@ -1,9 +1,9 @@
-//! Answers a peer's Raft messages with the group's `Raft`.
+//! Handles incoming Raft messages by passing them to the group's `Raft`.
 //!
-//! The last checks before openraft stand here: a message must decode, must be one that a correct
-//! node could send, and must name the very node that the handshake proved. Group membership is *not*
-//! checked: a follower that lags behind must accept a leader that it does not know yet. This room
-//! must not know links, lanes or frames.
+//! This module performs the last checks before openraft sees a message. The message must decode,
+//! must be one that a correct node could send, and must name the node that was authenticated in the
+//! handshake. Group membership is *not* checked, because a lagging follower must accept a leader
+//! that it does not know yet.
 
 mod append;
 mod guard;
@@ -38,21 +38,21 @@ use crate::{AlreadyRegistered, GroupId, Refusal, RefusalCode, Registration, Tran
 
 pub use guard::RaftGuard;
 
-/// Serves a group on this transport: from now on peers reach this `raft` under `group`.
+/// Registers `raft` to handle incoming RPCs for `group` on this transport.
 ///
-/// Call it after `Raft::build` and before `Raft::run`, so that the node does not campaign before it
-/// can be reached. Groups of different type configs stand side by side.
+/// Call this after `Raft::build` and before `Raft::run`, so that the node does not campaign before
+/// it is reachable. Groups with different type configs can share a transport.
 ///
-/// The id that `raft` was made with has to be that of this node's certificate. If it is not, every message
-/// of a peer is refused, and [`Event::RaftIdMismatch`](crate::Event::RaftIdMismatch) says so at once, also in
-/// the log at `error`.
+/// The node ID of `raft` must match this node's certificate. Otherwise every incoming message is
+/// refused, and [`Event::RaftIdMismatch`](crate::Event::RaftIdMismatch) is raised immediately and
+/// logged at `error`.
 ///
-/// Dropping the registration ends it: peers get `UnknownGroup` from then on. What is being answered goes
-/// on, and with it the append session of a leader, so shut `raft` down too.
+/// Once the registration is dropped, peers receive `UnknownGroup`. Requests in progress continue,
+/// including a leader's append session, so shut down `raft` as well.
 ///
 /// # Errors
 ///
-/// When something is registered for this group already.
+/// Fails if a service is already registered for `group`.
 pub fn serve<C, SM, S>(
     handle: &TransportHandle,
     group: GroupId,
@@ -67,12 +67,12 @@ where
     serve_with_ids(handle, group, raft, snapshots, NodeIds::same())
 }
 
-/// [`serve`] for an application whose nodes have other ids than their certificates: with the `ids` of
-/// [`RaftFactory::with_ids`](super::RaftFactory::with_ids).
+/// Registers `raft` like [`serve`], for an application whose node IDs differ from those in the
+/// certificates. Pass the same `ids` as to [`RaftFactory::with_ids`](super::RaftFactory::with_ids).
 ///
 /// # Errors
 ///
-/// As [`serve`].
+/// Fails if a service is already registered for `group`.
 pub fn serve_with_ids<C, SM, S>(
     handle: &TransportHandle,
     group: GroupId,
@@ -89,8 +89,9 @@ where
     handle.register(group, Arc::new(service))
 }
 
-/// One group's `Raft` as a [`Service`]: appends as sessions, snapshots as transfers, the rest as
-/// calls.
+/// A [`Service`] that passes incoming RPCs to one group's `Raft`.
+///
+/// Appends arrive on append streams, snapshots on snapshot streams, and all other RPCs as calls.
 #[must_use]
 pub struct RaftService<C, SM, S>
 where
@@ -110,8 +111,11 @@ where
     SM: RaftStateMachine<C, SnapshotData = S::Data>,
     S: SnapshotIo,
 {
-    /// A service that answers for `group` with `raft` and receives snapshots as `snapshots` says. Its
-    /// events are raised on the transport of `handle`. [`serve`] makes and registers one.
+    /// Creates a service that handles RPCs for `group` with `raft` and stores incoming snapshots
+    /// with `snapshots`.
+    ///
+    /// Events are raised on the transport behind `handle`. Use [`serve`] to create and register a
+    /// service in one step.
     pub fn new(handle: &TransportHandle, group: GroupId, raft: Raft<C, SM>, snapshots: S) -> Self {
         Self::with_ids(handle, group, raft, snapshots, NodeIds::same())
     }
@@ -123,7 +127,7 @@ where
     SM: RaftStateMachine<C, SnapshotData = S::Data>,
     S: SnapshotIo,
 {
-    /// The same for an application whose nodes have other ids than their certificates.
+    /// Creates a service for an application whose node IDs differ from those in the certificates.
     pub fn with_ids(
         handle: &TransportHandle,
         group: GroupId,
@@ -148,7 +152,7 @@ where
         }
     }
 
-    /// The same, with a guard that is asked before openraft is.
+    /// Sets a guard that checks each message before openraft receives it.
     pub fn guarded(mut self, guard: Arc<dyn RaftGuard<C>>) -> Self {
         self.guard = Some(guard);
         self
@@ -204,7 +208,7 @@ where
             .map_err(internal)
     }
 
-    /// R14: what is kept of a snapshot.
+    /// R14: reports how much of a snapshot this node already has.
     async fn snapshot_offer(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = SnapshotOfferRequest::<C>::decode(body).map_err(undecodable)?;
         self.check_leader(context, &request.vote)?;
@@ -216,7 +220,7 @@ where
         self.dispatcher.offer(context, request, applied).await
     }
 
-    /// R11: a snapshot, or the rest of one.
+    /// R11: receives and installs a snapshot, or the remainder of one.
     async fn receive_snapshot(
         self,
         context: CallContext,
@@ -243,7 +247,8 @@ where
             .await
     }
 
-    /// A message of a leader: it is in its own name, and the node may follow it.
+    /// Checks that a leader's message names its sender, and that the guard allows following that
+    /// leader.
     fn check_leader(&self, context: &CallContext, vote: &VoteOf<C>) -> Result<(), Refusal> {
         self.dispatcher.check_origin(context, vote)?;
         let guard = self.guard.as_ref();
@@ -258,7 +263,8 @@ fn stopped<C: RaftTypeConfig>(error: RaftError<C>) -> Refusal {
     }
 }
 
-/// The details of a storage error stay in the local log; the peer only learns that it is over.
+/// Converts a fatal error to a refusal. Details of a storage error stay in the local log and are
+/// not sent to the peer.
 fn fatal_refusal<C: RaftTypeConfig>(fatal: &Fatal<C>) -> Refusal {
     let text = match fatal {
         Fatal::StorageError(_) => "the group has stopped: its storage failed",
@@ -334,7 +340,7 @@ where
     }
 }
 
-/// A service whose snapshots come from anywhere, because a test has no lane.
+/// A service that accepts snapshots from any reader, for tests that run without a link.
 #[cfg(test)]
 pub(super) trait AnyRaftService: Service {
     fn take_snapshot(

@@ -1,4 +1,4 @@
-//! Bytes of a peer, honest and not, to a real Raft in memory.
+//! Feeds valid and invalid peer messages to a real in-memory Raft.
 
 use std::io::Cursor;
 use std::pin::Pin;
@@ -46,7 +46,7 @@ impl AnyRaftService for TestService {
     }
 }
 
-/// A follower, node 2, and everything that it raised.
+/// A follower (node 2) and the events that it has raised.
 struct Follower {
     service: TestService,
     raft: TestRaft,
@@ -79,7 +79,7 @@ impl Follower {
         self.service.call(context(from, method), body).await
     }
 
-    /// All replies to these frames, then the end of the requests.
+    /// Sends `frames`, ends the request stream and returns all responses.
     async fn append_stream(&self, from: u64, frames: Vec<Bytes>) -> Vec<Result<Bytes, Refusal>> {
         let requests = futures_util::stream::iter(frames).boxed();
         let replies = self
@@ -114,7 +114,7 @@ fn frame(
         .body
 }
 
-/// A heartbeat of node `own`, in the short form where it has one.
+/// Encodes a heartbeat sent by node `own`, in the short form if possible.
 fn heartbeat(vote: VoteOf<TestConfig>, prev: Option<LogIdOf<TestConfig>>, own: u64) -> Bytes {
     let request = AppendEntriesRequest::<TestConfig> {
         vote,
@@ -138,7 +138,7 @@ fn matched(reply: &Result<Bytes, Refusal>) -> AppendReply<TestConfig> {
     AppendReply::decode(reply.as_ref().unwrap()).unwrap()
 }
 
-/// Calls of every method in the name of `named`.
+/// Returns one request for each call method, all claiming to come from node `named`.
 fn calls(named: u64) -> Vec<(u16, Bytes)> {
     let candidate = VoteOf::<TestConfig>::new(5, named);
     let vote = encode(&VoteRequestBody::from(VoteRequest::<TestConfig>::new(
@@ -147,7 +147,7 @@ fn calls(named: u64) -> Vec<(u16, Bytes)> {
     let vote = vote.unwrap();
     let transfer = TransferLeaderRequest::<TestConfig>::new(leader_vote(5, named), 2, None);
     vec![
-        // In the form that says whose it is.
+        // Uses the full form, which includes the leader's ID.
         (method::HEARTBEAT, heartbeat(leader_vote(5, named), None, 0)),
         (method::VOTE, vote.clone()),
         (method::PRE_VOTE, vote),
@@ -162,7 +162,7 @@ fn calls(named: u64) -> Vec<(u16, Bytes)> {
     ]
 }
 
-/// The last log id in every snapshot of these tests.
+/// Returns the last log ID of every snapshot in these tests.
 fn last() -> Option<LogIdOf<TestConfig>> {
     Some(log_id(3, 1, 40))
 }
@@ -196,7 +196,7 @@ impl Follower {
             .await
     }
 
-    /// Takes the first bytes of a transfer, and then its link is gone.
+    /// Delivers the first bytes of a snapshot, then simulates a lost link.
     async fn broken_snapshot(&self, from: u64, head: Bytes, body: &[u8], whole: usize) {
         let context = context(from, method::SNAPSHOT);
         let body = Box::pin(Cursor::new(body.to_vec()));
@@ -216,17 +216,17 @@ impl Follower {
     }
 }
 
-/// R16: the short form names nobody, and counts as its sender's.
+/// R16: the short form has no node ID, so it is attributed to its sender.
 #[tokio::test(start_paused = true)]
-async fn a_short_heartbeat_is_its_senders() {
+async fn short_heartbeat_is_attributed_to_its_sender() {
     let follower = Follower::start().await;
-    // As node 1 would send it, from node 3: no leader but node 3 comes of it.
+    // Node 3 sends the bytes that node 1 would send. Only node 3 can become the leader as a result.
     let short = heartbeat(leader_vote(5, 1), None, 1);
     follower.call(3, method::HEARTBEAT, short).await.unwrap();
     assert_eq!(follower.vote(), leader_vote(5, 3));
 }
 
-/// R13: a message counts only from whom it names.
+/// R13: a message is accepted only from the node that it names.
 #[tokio::test(start_paused = true)]
 async fn a_message_in_the_name_of_another_node_is_refused_and_changes_nothing() {
     let follower = Follower::start().await;
@@ -253,7 +253,7 @@ async fn a_message_in_the_name_of_another_node_is_refused_and_changes_nothing() 
     )));
 }
 
-/// A guard that lets nothing pass.
+/// A guard that refuses everything.
 struct Shut;
 
 impl RaftGuard<TestConfig> for Shut {
@@ -267,7 +267,7 @@ impl RaftGuard<TestConfig> for Shut {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_guard_refuses_changes_nothing() {
+async fn message_refused_by_a_guard_changes_nothing() {
     let mut follower = Follower::start().await;
     follower.service = follower.service.clone().guarded(Arc::new(Shut));
     let before = follower.vote();
@@ -284,10 +284,10 @@ async fn what_a_guard_refuses_changes_nothing() {
     assert_eq!(follower.vote(), before);
 }
 
-/// R13: membership is not asked.
+/// R13: membership is not checked.
 #[tokio::test(start_paused = true)]
-async fn the_same_messages_from_the_node_that_they_name_are_answered() {
-    // Nobody told the follower of node 1: membership is not for the dispatcher to judge.
+async fn messages_from_the_node_they_name_are_accepted() {
+    // The follower has never heard of node 1, but the dispatcher does not check membership.
     for index in 0..calls(1).len() {
         let follower = Follower::start().await;
         let (method, body) = calls(1).swap_remove(index);
@@ -317,7 +317,7 @@ async fn a_session_appends_in_order_and_ends_with_its_requests() {
     assert_eq!(follower.machine.lines(), ["a", "b", "c"]);
 }
 
-/// Frames with one entry each, from an index on.
+/// Builds `frames` consecutive frames with one entry each, starting at index `from`.
 fn run_of_frames(from: u64, frames: usize) -> Vec<Bytes> {
     let one = |index: u64| {
         let prev = index.checked_sub(1).map(|index| log_id(3, 1, index));
@@ -326,9 +326,10 @@ fn run_of_frames(from: u64, frames: usize) -> Vec<Bytes> {
     (from..).take(frames).map(one).collect()
 }
 
-/// R8: frames that openraft has taken as one have an answer each; those that it has not taken have one in all.
+/// R8: merged frames get one response each if openraft accepts them, and a single response if it
+/// rejects them.
 #[tokio::test(start_paused = true)]
-async fn frames_that_arrive_together_are_acknowledged_only_if_they_were_taken() {
+async fn merged_frames_are_acknowledged_only_if_accepted() {
     for frames in [APPEND_JOINED_FRAMES_MAX, APPEND_JOINED_FRAMES_MAX + 1] {
         let follower = Follower::start().await;
         let replies = follower.append_stream(1, run_of_frames(5, frames)).await;
@@ -342,7 +343,7 @@ async fn frames_that_arrive_together_are_acknowledged_only_if_they_were_taken() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_taken_behind_a_refusal_in_frames_that_were_read_before() {
+async fn frames_after_a_refused_batch_are_not_appended() {
     let follower = Follower::start().await;
     let mut frames = vec![Bytes::from_static(b"garbage"); APPEND_JOINED_FRAMES_MAX];
     frames.extend(run_of_frames(0, 1));
@@ -354,7 +355,7 @@ async fn nothing_is_taken_behind_a_refusal_in_frames_that_were_read_before() {
     assert_eq!(reply, HeartbeatReply::Conflict);
 }
 
-/// R8: what ends a session.
+/// R8: the responses that end a session.
 #[tokio::test(start_paused = true)]
 async fn a_conflict_and_a_higher_vote_end_the_session() {
     let follower = Follower::start().await;
@@ -377,7 +378,7 @@ async fn a_conflict_and_a_higher_vote_end_the_session() {
         replies.iter().map(matched).collect::<Vec<_>>(),
         [AppendReply::HigherVote(vote)]
     );
-    // The same two answers to heartbeats.
+    // Heartbeats get the same two responses.
     let answer = |reply: Result<Bytes, Refusal>| {
         HeartbeatReply::<TestConfig>::decode(&reply.unwrap()).unwrap()
     };
@@ -426,10 +427,10 @@ async fn garbage_is_undecodable_and_a_session_leaves_no_gap() {
     assert_eq!(refusal.code, RefusalCode::Undecodable);
 }
 
-/// R19: the next release of an application has a command that this one cannot read. It takes what stands before
-/// it, and both ends are told which entry it is.
+/// R19: a newer version of the application sends a command that this version cannot decode. The
+/// follower accepts the preceding entries, and both ends learn which entry failed.
 #[tokio::test(start_paused = true)]
-async fn a_log_grows_up_to_the_entry_that_the_application_cannot_read() {
+async fn entries_before_an_undecodable_entry_are_appended() {
     let follower = Follower::start().await;
     let vote = leader_vote(3, 1);
     let unreadable = |entries| {
@@ -480,9 +481,9 @@ async fn a_forged_frame_in_the_middle_of_a_session_ends_it() {
     assert_eq!(follower.vote(), leader_vote(3, 1));
 }
 
-/// R4: a method in another shape is unknown.
+/// R4: a method is unknown if it arrives as the wrong kind of request.
 #[tokio::test(start_paused = true)]
-async fn methods_are_served_in_their_own_shape_only() {
+async fn method_sent_as_the_wrong_request_kind_is_unknown() {
     let follower = Follower::start().await;
     for method in [
         0,
@@ -506,11 +507,11 @@ async fn methods_are_served_in_their_own_shape_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_raft_is_a_refusal() {
+async fn stopped_raft_refuses_requests() {
     let follower = Follower::start().await;
     follower.raft.shutdown().await.unwrap();
     for (method, body) in calls(1) {
-        // What is kept of a snapshot is not for the Raft to say.
+        // Offer requests are answered without calling the Raft.
         if method == method::SNAPSHOT_OFFER {
             continue;
         }
@@ -523,7 +524,7 @@ async fn a_stopped_raft_is_a_refusal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_raft_that_stops_under_a_session_is_a_refusal() {
+async fn raft_stopping_during_a_session_refuses_the_next_frame() {
     let follower = Follower::start().await;
     let (frames, mut requests) = mpsc::channel(4);
     let requests = futures_util::stream::poll_fn(move |cx| requests.poll_recv(cx)).boxed();
@@ -542,7 +543,7 @@ async fn a_raft_that_stops_under_a_session_is_a_refusal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_the_replies_ends_the_requests_at_once() {
+async fn dropping_the_reply_stream_drops_the_request_stream() {
     let follower = Follower::start().await;
     let (frames, mut requests) = mpsc::channel::<Bytes>(4);
     let requests = futures_util::stream::poll_fn(move |cx| requests.poll_recv(cx)).boxed();
@@ -556,7 +557,8 @@ async fn dropping_the_replies_ends_the_requests_at_once() {
         .unwrap();
     assert!(replies.next().await.unwrap().is_ok());
     drop(replies);
-    // openraft's task would hold them until the next request, which never comes.
+    // openraft's own task would keep the request stream until the next request, which never
+    // arrives.
     tokio::time::timeout(Duration::from_secs(1), frames.closed())
         .await
         .unwrap();
@@ -583,9 +585,9 @@ async fn a_verified_snapshot_is_installed() {
     ));
 }
 
-/// R11: a higher vote, and nothing is installed.
+/// R11: the response carries the higher vote, and nothing is installed.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_of_a_former_leader_is_not_said_to_be_installed() {
+async fn snapshot_from_a_former_leader_is_not_reported_as_installed() {
     let follower = Follower::start().await;
     let later = heartbeat(leader_vote(4, 3), None, 3);
     follower.call(3, method::HEARTBEAT, later).await.unwrap();
@@ -603,9 +605,9 @@ async fn a_snapshot_of_a_former_leader_is_not_said_to_be_installed() {
     ));
 }
 
-/// R11: another length or hash is corrupt.
+/// R11: a snapshot with the wrong length or hash is corrupt.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_is_not_what_was_sent_is_corrupt_and_not_installed() {
+async fn corrupt_snapshot_is_refused_and_not_installed() {
     let follower = Follower::start().await;
     let (head, body) = snapshot(leader_vote(3, 1), b"one\ntwo");
     let mut flipped = body.clone();
@@ -619,7 +621,7 @@ async fn a_snapshot_that_is_not_what_was_sent_is_corrupt_and_not_installed() {
         let refusal = follower.snapshot(1, head.clone(), bad).await.unwrap_err();
         assert_eq!(refusal.code, RefusalCode::Corrupt);
     }
-    // The right length announced, but the stream ends early.
+    // The announced length is correct, but the stream ends early.
     let announced = body.len() as u64;
     let short = Box::pin(Cursor::new(body[..20].to_vec()));
     let context = context(1, method::SNAPSHOT);
@@ -632,9 +634,9 @@ async fn a_snapshot_that_is_not_what_was_sent_is_corrupt_and_not_installed() {
     assert_eq!(follower.raft.metrics().borrow_watched().last_applied, None);
 }
 
-/// R14: what was kept of a broken transfer is offered, and the rest makes it whole.
+/// R14: the prefix kept from an interrupted transfer is offered, and the remainder completes it.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_is_resumed_where_it_broke() {
+async fn interrupted_snapshot_resumes_at_the_kept_offset() {
     let follower = Follower::start().await;
     let (vote, text) = (leader_vote(3, 1), b"one\ntwo\nthree");
     let length = text.len() as u64;
@@ -666,12 +668,12 @@ async fn a_snapshot_is_resumed_where_it_broke() {
             ] if peer.get() == 1 && group == GROUP
         ));
     }
-    // A leader that has missed the answer need not send it again.
+    // A leader that missed the response does not need to resend the snapshot.
     let metrics = follower.raft.wait(Some(Duration::from_secs(5)));
     metrics.applied_index(Some(40), "installed").await.unwrap();
     for (asks, expected) in [
         (vote, SnapshotOfferReply::Applied(vote)),
-        // Another leader, whom it does not follow yet, does.
+        // A leader that the node does not follow yet must send the snapshot.
         (leader_vote(4, 1), SnapshotOfferReply::Nothing),
     ] {
         let reply = follower.offer(1, question(asks, length, false)).await;
@@ -679,13 +681,13 @@ async fn a_snapshot_is_resumed_where_it_broke() {
     }
 }
 
-/// R14: bytes that are not kept are not built upon.
+/// R14: a transfer cannot resume after bytes that the receiver does not have.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
     let follower = Follower::start().await;
     let (vote, text) = (leader_vote(3, 1), b"one\ntwo\nthree");
     let length = text.len() as u64;
-    // Nothing is kept; then five bytes are, and not six.
+    // At first nothing is kept. Then five bytes are kept, but the transfer resumes at six.
     for offset in [5, 6] {
         let (head, body) = rest_of_snapshot(vote, text, offset);
         let refusal = follower.snapshot(1, head, body).await.unwrap_err();
@@ -695,7 +697,7 @@ async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
             .broken_snapshot(1, head, &body[..5], body.len())
             .await;
     }
-    // The rest of another snapshot: the hash at the end says that it does not fit.
+    // The remainder of a different snapshot fails the final hash check.
     let other = b"ONE\nTWO\nTHREE";
     let (head, body) = rest_of_snapshot(vote, other, 5);
     let refusal = follower.snapshot(1, head, body).await.unwrap_err();
@@ -709,9 +711,9 @@ async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
     follower
         .broken_snapshot(1, head, &body[..5], body.len())
         .await;
-    assert_eq!(offer(true).await, SnapshotOfferReply::Nothing, "disowned");
+    assert_eq!(offer(true).await, SnapshotOfferReply::Nothing, "discarded");
     assert_eq!(offer(false).await, SnapshotOfferReply::Nothing, "gone too");
-    // Behind the end there is nothing to go on behind.
+    // An offset past the end of the snapshot is invalid.
     let meta = SnapshotMetaOf::<TestConfig>::default();
     let beyond = encode(&SnapshotHead::<TestConfig>::new(vote, meta, 13, 14)).unwrap();
     let refusal = follower.snapshot(1, beyond, body).await.unwrap_err();
@@ -719,9 +721,9 @@ async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
     assert_eq!(follower.machine.lines(), Vec::<String>::new());
 }
 
-/// R13, R14: nobody asks, goes on or throws away in the name of another.
+/// R13, R14: a node cannot query, resume or discard a snapshot in another node's name.
 #[tokio::test(start_paused = true)]
-async fn what_is_kept_is_only_for_whom_the_vote_names() {
+async fn partial_snapshot_is_accessible_only_to_the_node_in_the_vote() {
     let follower = Follower::start().await;
     let (vote, text) = (leader_vote(3, 1), b"one\ntwo\nthree");
     let length = text.len() as u64;
@@ -743,14 +745,14 @@ async fn what_is_kept_is_only_for_whom_the_vote_names() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_over_the_hosts_limit_is_refused_before_its_bytes() {
+async fn oversized_snapshot_is_refused_before_its_data_is_read() {
     let (raft, _) = raft(2, WiredFactory::alone(2)).await;
     let snapshots = MemorySnapshots::with_bytes_max(7);
     let service: TestService = service(raft, snapshots, Arc::new(|_| {}));
     for (bytes, fits) in [(&b"seven b"[..], true), (b"eight by", false)] {
         let (head, body) = snapshot(leader_vote(3, 1), bytes);
         let (context, announced) = (context(1, method::SNAPSHOT), body.len() as u64);
-        // A body that never comes: only a refusal can answer before it.
+        // The body is never sent, so the expected refusal must come before it is read.
         let body: Pin<Box<dyn AsyncRead + Send>> = if fits {
             Box::pin(Cursor::new(body))
         } else {
@@ -765,7 +767,8 @@ async fn a_snapshot_over_the_hosts_limit_is_refused_before_its_bytes() {
 }
 
 openraft::declare_raft_types!(
-    /// Another host's types: standard Raft ids, numbers, nodes without an address.
+    /// A second application's types, with standard Raft leader IDs, integer commands and nodes
+    /// without addresses.
     OtherConfig:
         D = u32,
         R = (),
@@ -773,8 +776,8 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<Self::Term, Self::NodeId>,
 );
 
-/// Compiles only if groups of different type configs can stand in one table.
-#[expect(dead_code, reason = "a proof by compiling")]
+/// Compiles only if groups with different type configs can be stored in one table.
+#[expect(dead_code, reason = "only needs to compile")]
 fn any_two_groups<SM>(
     one: TestService,
     other: RaftService<OtherConfig, SM, crate::openraft_010::FileSnapshots>,
@@ -786,8 +789,8 @@ where
 }
 
 #[test]
-fn the_sender_of_a_snapshot_makes_what_the_receiver_takes() {
-    // The trailer of `HashedChunks` and the one of these tests are the same.
+fn snapshot_sender_produces_the_format_the_receiver_expects() {
+    // `HashedChunks` must produce the same trailer that these tests build by hand.
     let bytes = b"the same".to_vec();
     let length = bytes.len() as u64;
     let chunks = ReadChunks::new(&bytes[..], length);

@@ -1,6 +1,4 @@
-//! What openraft 0.10 is told, by the one table of `raft_common/errors`.
-//!
-//! This room must not know lanes or messages.
+//! Converts call failures to openraft 0.10 errors, using the table in `raft_common/errors`.
 
 use std::error::Error;
 
@@ -12,8 +10,8 @@ use crate::raft_common::client::Ends;
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError, Verdict};
 use crate::{CallError, LinkEnd, UnreachableReason};
 
-/// Whether a failure means that there is no link to the peer: trying again makes sense when there is
-/// one, and not before.
+/// Returns whether `failure` means that there is no link to the peer, so retrying is pointless
+/// until there is one.
 pub(crate) fn is_outage(failure: &CallFailure) -> bool {
     match failure {
         CallFailure::Call(CallError::Unreachable { reason, .. }) => {
@@ -25,33 +23,33 @@ pub(crate) fn is_outage(failure: &CallFailure) -> bool {
     }
 }
 
-/// What openraft is told about a call without an answer.
+/// Converts a failed call to the error that openraft receives.
 pub(crate) fn rpc_error<C: RaftTypeConfig>(
     ends: &Ends<C::NodeId>,
     purpose: Purpose,
     failure: &CallFailure,
 ) -> RPCError<C> {
     match failure {
-        CallFailure::Call(error) => told(ends, purpose, failure, error),
-        CallFailure::Raft(error) => told(ends, purpose, failure, error),
-        CallFailure::Unreadable(error) => told(ends, purpose, failure, error),
+        CallFailure::Call(error) => to_rpc_error(ends, purpose, failure, error),
+        CallFailure::Raft(error) => to_rpc_error(ends, purpose, failure, error),
+        CallFailure::Unreadable(error) => to_rpc_error(ends, purpose, failure, error),
     }
 }
 
-fn told<C: RaftTypeConfig>(
+fn to_rpc_error<C: RaftTypeConfig>(
     ends: &Ends<C::NodeId>,
     purpose: Purpose,
     failure: &CallFailure,
     error: &(impl Error + 'static),
 ) -> RPCError<C> {
     match failure.verdict(purpose) {
-        // Only a snapshot can be told that the storage failed.
+        // Only snapshot transfers can report a storage failure.
         Verdict::Unreachable | Verdict::LocalStorage => Unreachable::new(error).into(),
         Verdict::Network => NetworkError::new(error).into(),
         Verdict::Timeout => RPCError::Timeout(Timeout {
             action: match purpose {
                 Purpose::Append => RPCTypes::AppendEntries,
-                // It has no name for a pre-vote.
+                // openraft has no separate RPC type for pre-votes.
                 Purpose::Vote => RPCTypes::Vote,
                 Purpose::TransferLeader => RPCTypes::TransferLeader,
                 Purpose::Snapshot => RPCTypes::InstallSnapshot,
@@ -63,8 +61,9 @@ fn told<C: RaftTypeConfig>(
     }
 }
 
-/// What openraft is told about a snapshot that was not sent. If it cannot be read here, openraft ends this leader, so
-/// that another node leads.
+/// Converts a failed snapshot transfer to the error that openraft receives. If the snapshot cannot
+/// be read locally, returns a storage error, which makes openraft stop this leader so that another
+/// node can take over.
 pub(crate) fn snapshot_error<C: RaftTypeConfig>(
     ends: &Ends<C::NodeId>,
     meta: &SnapshotMetaOf<C>,

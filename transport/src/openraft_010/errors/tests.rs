@@ -1,4 +1,4 @@
-//! What openraft 0.10 is told of every variant.
+//! Checks which openraft 0.10 error each kind of failure maps to.
 
 use std::io;
 use std::time::Duration;
@@ -27,12 +27,12 @@ fn kind(error: &RPCError<TestConfig>) -> Verdict {
     }
 }
 
-/// Down, replaced, late: the three kinds of an end that openraft acts upon differently.
+/// openraft reacts differently to a link that is down, a link that was replaced, and a timeout.
 #[test]
 fn only_a_peer_without_a_link_is_an_outage() {
     let outages = table().into_iter().map(|(error, expected, _)| {
         let outage = is_outage(&error.clone().into());
-        // An outage is always told as one; not all that is told as one is an outage.
+        // Every outage is reported as `Unreachable`, but not every `Unreachable` is an outage.
         assert!(!outage || expected == Verdict::Unreachable, "{error}");
         (error, outage)
     });
@@ -53,7 +53,7 @@ fn only_a_peer_without_a_link_is_an_outage() {
 }
 
 #[test]
-fn openraft_is_told_the_verdict() {
+fn openraft_error_kind_matches_the_verdict() {
     for (error, expected) in own_errors() {
         assert_eq!(kind(&rpc(Purpose::Append, error)), expected);
     }
@@ -64,7 +64,7 @@ fn openraft_is_told_the_verdict() {
             "{error}"
         );
         let streaming = match snapshot(error.clone()) {
-            StreamingError::Closed(_) => panic!("only openraft closes"),
+            StreamingError::Closed(_) => panic!("only openraft may report `Closed`"),
             StreamingError::StorageError(_) => Verdict::LocalStorage,
             StreamingError::Timeout(_) => Verdict::Timeout,
             StreamingError::Unreachable(_) => Verdict::Unreachable,
@@ -75,7 +75,7 @@ fn openraft_is_told_the_verdict() {
 }
 
 #[test]
-fn a_failing_source_can_only_be_a_snapshots() {
+fn source_error_outside_a_snapshot_is_unreachable() {
     let source = CallError::Source {
         peer: peer(),
         group: GROUP,
@@ -85,7 +85,7 @@ fn a_failing_source_can_only_be_a_snapshots() {
 }
 
 #[test]
-fn a_timeout_says_who_waited_for_whom_and_how_long() {
+fn timeout_reports_both_nodes_and_the_duration() {
     let expected = [
         (Purpose::Append, RPCTypes::AppendEntries),
         (Purpose::Vote, RPCTypes::Vote),

@@ -1,9 +1,8 @@
-//! The answering side: takes a frame of heartbeats apart, and puts together what is answered
-//! together.
+//! The receiving side, which unpacks a heartbeat frame and batches the responses.
 //!
-//! Each heartbeat is handed to the service of its group, all at the same time; so one group that is
-//! slow or stuck keeps no other's answer back. What is answered within the window leaves as the reply
-//! to the frame, what comes later behind it. This room knows no Raft.
+//! All heartbeats are passed to their groups' services concurrently, so a slow or stuck group does
+//! not delay the others. Responses that are ready within the batching window form the reply to the
+//! frame. Later responses are sent in separate calls.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
@@ -27,14 +26,14 @@ use crate::raft_common::dispatcher::undecodable;
 use crate::service::{CallContext, Service};
 use crate::{Refusal, RefusalCode};
 
-/// The node's own service for heartbeats of all groups.
+/// The node-level service that receives heartbeats for all groups.
 struct HeartbeatService {
     heartbeats: Arc<Heartbeats>,
-    /// The node keeps its services; this one does not keep the node.
+    /// Weak, because the node owns its services.
     local: Weak<LocalNode>,
 }
 
-/// The service of a node. It keeps the node's heartbeats, not the node.
+/// Creates the node's heartbeat service, which keeps `heartbeats` alive but not the node.
 pub(super) fn service(heartbeats: Arc<Heartbeats>, local: &Arc<LocalNode>) -> Arc<dyn Service> {
     Arc::new(HeartbeatService {
         heartbeats,
@@ -58,7 +57,7 @@ impl Service for HeartbeatService {
                 method::BEATS => answer(&local, &heartbeats, context, body).await,
                 method::LATE_ANSWERS => take_late(&heartbeats, &context, &body),
                 unknown => {
-                    let text = format!("method {unknown} is not one of heartbeats");
+                    let text = format!("method {unknown} is not a heartbeat method");
                     Err(Refusal::new(RefusalCode::UnknownMethod, text))
                 }
             }
@@ -66,7 +65,7 @@ impl Service for HeartbeatService {
     }
 }
 
-/// Answers of the peer that come behind its reply.
+/// Handles responses that the peer sent after its reply to the frame.
 fn take_late(
     heartbeats: &Heartbeats,
     context: &CallContext,
@@ -74,12 +73,12 @@ fn take_late(
 ) -> Result<Bytes, Refusal> {
     let (number, rest) = beats::number(body).map_err(undecodable)?;
     let sent = heartbeats.with_peer(context.from.node(), |peer| peer.sent.upgrade());
-    // Nobody waits for it if nothing is sent.
+    // If no sending task exists, no heartbeat is waiting for these responses.
     let taken = sent.map_or(Ok(()), |sent| sent.settle(number, body, rest));
     taken.map(|()| Bytes::new()).map_err(undecodable)
 }
 
-/// Answers a frame of heartbeats.
+/// Dispatches a heartbeat frame and returns the responses that are ready within the window.
 async fn answer(
     local: &Arc<LocalNode>,
     heartbeats: &Heartbeats,
@@ -116,21 +115,21 @@ async fn answer(
                 let late = answers.take_frame(Some(number));
                 let request = Request::new(HEARTBEATS, method::LATE_ANSWERS, late);
                 let (asker, deadline) = (peer.clone(), context.deadline);
-                // Whoever asked gives up at the same deadline, whatever becomes of this.
+                // The sender times out at the same deadline, so a failure can be ignored.
                 let call = async move {
                     drop(asker.call(CallLane::Control, request, deadline).await);
                 };
                 drop(peer.local.spawn(call));
             }
         };
-        // L12: at its deadline a heartbeat that is not answered is forgotten.
+        // L12: an unanswered heartbeat is dropped at its deadline.
         let late = timeout_at(context.deadline, late).map(drop);
         drop(local.spawn(late));
     }
     Ok(reply)
 }
 
-/// Hands a heartbeat to its group.
+/// Passes a heartbeat to its group's service and returns the response.
 async fn ask(
     local: Arc<LocalNode>,
     unanswered: Arc<Semaphore>,
@@ -140,8 +139,8 @@ async fn ask(
     let (peer, group) = (context.from.node(), context.group);
     let answer = async {
         let service = local.service(group).ok_or_else(|| unknown_group(group))?;
-        let _place = unanswered.try_acquire().map_err(|_| {
-            let text = format!("{HEARTBEATS_ANSWERED_MAX} heartbeats of this peer are unanswered");
+        let _permit = unanswered.try_acquire().map_err(|_| {
+            let text = format!("{HEARTBEATS_ANSWERED_MAX} heartbeats from this peer are pending");
             Refusal::new(RefusalCode::Busy, text)
         })?;
         service.call(context, body).await
@@ -149,13 +148,13 @@ async fn ask(
     let answer = AssertUnwindSafe(answer).catch_unwind().await;
     answer.unwrap_or_else(|_| {
         local.events.raise(Event::HandlerPanicked { peer, group });
-        // R3: the heartbeat may have counted.
-        let text = "the handler of the heartbeat panicked";
+        // R3: the heartbeat may have taken effect.
+        let text = "the heartbeat handler panicked";
         Err(Refusal::new(RefusalCode::HandlerPanicked, text))
     })
 }
 
-/// The answers to one frame, each with the place of its heartbeat.
+/// The responses to one frame, each with the position of its heartbeat.
 struct Answers<F> {
     ready: Vec<(u32, BeatAnswer)>,
     running: FuturesUnordered<F>,
@@ -166,7 +165,7 @@ impl<F: Future<Output = (u32, BeatAnswer)>> Answers<F> {
         self.ready.is_empty() && self.running.is_empty()
     }
 
-    /// Waits for an answer, and for those that come within the window behind it.
+    /// Waits for one response, then collects further responses for up to `window`.
     async fn gather(&mut self, window: Duration) {
         let Self { ready, running } = self;
         if ready.is_empty() {
@@ -180,7 +179,8 @@ impl<F: Future<Output = (u32, BeatAnswer)>> Answers<F> {
         drop(timeout(window, others).await);
     }
 
-    /// A frame of what is answered, as far as it has room; behind the number of the heartbeats if it comes late.
+    /// Builds a frame from as many ready responses as fit. For late responses, `number` is the
+    /// number of the heartbeat frame.
     fn take_frame(&mut self, number: Option<u64>) -> Bytes {
         let mut frame = AnswerFrame::new(number, CONTROL_BODY_BYTES_MAX);
         self.ready.sort_unstable_by_key(|(place, _)| *place);
@@ -190,7 +190,7 @@ impl<F: Future<Output = (u32, BeatAnswer)>> Answers<F> {
                 if !frame.is_empty() {
                     break;
                 }
-                let text = format!("the answer is over {CONTROL_BODY_BYTES_MAX} bytes");
+                let text = format!("the response exceeds {CONTROL_BODY_BYTES_MAX} bytes");
                 frame.put(*place, &Err(Refusal::new(RefusalCode::TooLarge, text)));
             }
             taken += 1;

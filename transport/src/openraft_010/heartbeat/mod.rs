@@ -1,12 +1,11 @@
-//! Heartbeats of all groups travel together: one frame out, one frame back.
+//! Batches the heartbeats of all groups into one request frame and one response frame per peer.
 //!
-//! We ask: a group's client hands its heartbeat to the task of the peer, which sends what was gathered as one call
-//! on Control ([`sending`]). They answer: the service of the node takes the frame apart, hands each heartbeat to its
-//! group's own service, and sends back together what is answered together ([`answering`]). An idle group so costs a
-//! few bytes of a frame that leaves anyway. As a call for each it would take 32 bytes more each way, and as many
-//! packets as there are groups.
+//! Each group's client passes its heartbeat to a per-peer task, which sends the batch as one call
+//! on the Control lane ([`sending`]). On the peer, a node-level service passes each heartbeat to
+//! its group and batches the responses ([`answering`]).
 //!
-//! This room must not know what a heartbeat says; that is between a group's client and its service.
+//! An idle group therefore costs a few bytes in a frame that is sent anyway. A separate call per
+//! heartbeat would add 32 bytes in each direction and need one packet per group.
 
 mod answering;
 mod sending;
@@ -27,37 +26,37 @@ use crate::{GroupId, NodeId};
 
 pub(crate) use self::sending::HeartbeatClient;
 
-/// Where frames of heartbeats go: to the node, by a number that no group may have. The one above it
-/// is the manager's.
+/// The reserved group ID to which heartbeat frames are addressed. The next higher ID is reserved
+/// for the manager.
 pub(crate) const HEARTBEATS: GroupId = GroupId::new(u64::MAX - 1);
 
-/// What all groups of a node share for their heartbeats.
+/// Heartbeat state shared by all groups on a node.
 #[derive(Debug)]
 pub(crate) struct Heartbeats {
     window: Duration,
-    /// The number of the next frame, whichever peer it is for.
+    /// The next frame number, shared across all peers.
     next_number: AtomicU64,
-    /// One for each peer that was asked for or that has asked, as long as the node runs: the roster
-    /// bounds them.
+    /// State for each peer that has had a heartbeat client or has sent heartbeats. Entries are
+    /// never removed, but the roster bounds their number.
     peers: Mutex<HashMap<NodeId, PeerHeartbeats>>,
 }
 
-/// The heartbeats between this node and one peer.
+/// Heartbeat state for one peer, in both directions.
 #[derive(Debug)]
 struct PeerHeartbeats {
-    /// To the task that sends them, while a group has a client.
+    /// The queue of the sending task, which runs while any group has a client for this peer.
     queue: Option<mpsc::WeakSender<Heartbeat>>,
-    /// What that task has sent.
+    /// The frames that the sending task has in flight.
     sent: Weak<SentFrames>,
-    /// Places for those of the peer that are not answered.
+    /// Permits for the peer's heartbeats that have not been answered yet.
     unanswered: Arc<Semaphore>,
 }
 
 impl Heartbeats {
-    /// Those of a node, which is ready to answer from now on.
+    /// Creates a node's heartbeat state and registers the service that receives heartbeats.
     pub(crate) fn start(local: &Arc<LocalNode>) -> Arc<Self> {
-        // 48 bits of the boot: an answer to an earlier run names none of this run's frames, and
-        // their numbers still travel in seven bytes.
+        // Start from 48 bits of the boot ID, so that a response meant for an earlier incarnation
+        // matches no current frame, and frame numbers still fit in seven bytes.
         let first_number = u64::try_from(local.boot & 0xffff_ffff_ffff).unwrap_or(0);
         let heartbeats = Arc::new(Self {
             window: local.config.heartbeat_window,
@@ -65,12 +64,12 @@ impl Heartbeats {
             peers: Mutex::default(),
         });
         let service = answering::service(Arc::clone(&heartbeats), local);
-        // Nobody was here before: the node has only just been made.
+        // The node was just created, so no service is registered under this ID yet.
         local.add_service(HEARTBEATS, &service);
         heartbeats
     }
 
-    /// Does something with those to and from one peer.
+    /// Calls `act` with the heartbeat state for `node`, creating it if necessary.
     fn with_peer<T>(&self, node: NodeId, act: impl FnOnce(&mut PeerHeartbeats) -> T) -> T {
         let mut peers = lock(&self.peers);
         act(peers.entry(node).or_insert_with(|| PeerHeartbeats {

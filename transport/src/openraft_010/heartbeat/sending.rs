@@ -1,8 +1,11 @@
-//! The asking side: a client for each group, and a task for each peer that sends what they hand over.
+//! The sending side, with one client per group and one task per peer that batches their heartbeats.
 //!
-//! A heartbeat that finds none sent within the window leaves at once; those made within it leave together. One that
-//! a read waits for leaves as soon as the frame before it is answered, or after the window. An answer names frame
-//! and place, because openraft dates the lease from the heartbeat that was answered.
+//! A heartbeat is sent immediately if no frame was sent within the last window. Otherwise it is
+//! batched until the window ends. A heartbeat that a read is waiting for is sent as soon as the
+//! previous frame is answered, or at the end of the window.
+//!
+//! Each response identifies its frame and position, because openraft measures the lease from the
+//! specific heartbeat that was answered.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,45 +32,46 @@ use crate::openraft_010::wire::method;
 use crate::raft_common::wire::WireError;
 use crate::{CallError, GroupId, UnreachableReason};
 
-/// What became of a heartbeat.
+/// The outcome of one heartbeat.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Answered(BeatAnswer),
-    /// The frame that it was in has failed.
+    /// The call that carried the heartbeat's frame failed.
     Failed(Arc<CallError>),
-    /// The answer is none.
+    /// The response was malformed.
     Unusable,
 }
 
-/// A heartbeat on its way into a frame.
+/// A heartbeat waiting to be added to a frame.
 #[derive(Debug)]
 pub(super) struct Heartbeat {
     pub(super) group: GroupId,
     pub(super) bytes: BytesMut,
     pub(super) deadline: Instant,
-    /// Whether a read waits for its answer.
+    /// Whether a read is waiting for the response.
     pub(super) awaited: bool,
-    /// Closed when it was given up.
+    /// Receives the outcome. The channel is closed if the caller has given up.
     pub(super) outcome: oneshot::Sender<Outcome>,
 }
 
-/// As many as may be gathered, with those that the task has taken for the next frame.
+/// Creates the heartbeat queue. Its capacity plus the batch held by the task equals
+/// [`HEARTBEATS_GATHERED_MAX`].
 pub(super) fn queue() -> (mpsc::Sender<Heartbeat>, mpsc::Receiver<Heartbeat>) {
     mpsc::channel(HEARTBEATS_GATHERED_MAX - HEARTBEATS_PER_FRAME_MAX)
 }
 
-/// A group's way to send heartbeats to one peer.
+/// A handle with which one group sends heartbeats to one peer.
 #[derive(Debug)]
 pub(crate) struct HeartbeatClient {
     pub(crate) peer: Peer,
     pub(super) group: GroupId,
     pub(super) queue: mpsc::Sender<Heartbeat>,
-    /// When the last heartbeat is given up, at the latest.
+    /// The deadline of the most recent heartbeat.
     pub(super) expires: Option<Instant>,
 }
 
 impl HeartbeatClient {
-    /// For the heartbeats of `group`. Touches no network.
+    /// Creates a heartbeat client for `group`. Does no I/O.
     pub(crate) fn new(heartbeats: &Arc<Heartbeats>, peer: &Peer, group: GroupId) -> Self {
         let queue = heartbeats.with_peer(peer.id(), |known| {
             let running = known.queue.as_ref().and_then(mpsc::WeakSender::upgrade);
@@ -89,13 +93,13 @@ impl HeartbeatClient {
         }
     }
 
-    /// Sends a heartbeat and waits for its answer. `None`: the peer's answer is unusable.
+    /// Sends a heartbeat and waits for the response. Returns `None` if the response is malformed.
     ///
-    /// While the peer is down it fails at once, without a trace in any queue.
+    /// While the peer is down, this fails immediately without queueing anything.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future gives the heartbeat up; the peer may still answer it.
+    /// Dropping the future abandons the heartbeat, but the peer may still respond to it.
     pub(crate) async fn send(
         &mut self,
         bytes: BytesMut,
@@ -116,7 +120,8 @@ impl HeartbeatClient {
                 limit: most,
             });
         }
-        // openraft gives a heartbeat up before the next is due. One that is made earlier is there for a read.
+        // Periodic heartbeats time out before the next one is due, so a heartbeat that comes
+        // earlier must be for a read.
         let before = self.expires.replace(deadline);
         let (outcome, coming) = oneshot::channel();
         let heartbeat = Heartbeat {
@@ -126,7 +131,7 @@ impl HeartbeatClient {
             awaited: before.is_some_and(|expires| now < expires),
             outcome,
         };
-        // A queue that is closed drops it, and then nobody answers.
+        // A closed queue drops the heartbeat, which closes the outcome channel.
         if let Err(TrySendError::Full(_)) = self.queue.try_send(heartbeat) {
             return Err(self.full());
         }
@@ -139,7 +144,7 @@ impl HeartbeatClient {
             }),
             Ok(Ok(Outcome::Unusable)) => Ok(None),
             Ok(Ok(Outcome::Failed(error))) => Err(for_group(&error, group)),
-            // The task has ended, which it does before its clients only when this node stops.
+            // The task has ended. It ends before its clients only when this node shuts down.
             Ok(Err(_)) => Err(peer.unreachable(group, UnreachableReason::ShuttingDown)),
             Err(_) => Err(CallError::Timeout {
                 peer: peer.id(),
@@ -163,7 +168,7 @@ impl HeartbeatClient {
     }
 }
 
-/// The failure of a frame as the failure of one group's heartbeat.
+/// Converts the error of a whole frame into the error for one group's heartbeat.
 fn for_group(error: &CallError, of: GroupId) -> CallError {
     let mut error = error.clone();
     match &mut error {
@@ -191,7 +196,8 @@ async fn send_all(
     send_frames(queue, &sent, window, number, call).await;
 }
 
-/// Sends what comes in frames, each with a `call` that has a body and a deadline. Ends with the last client.
+/// Batches queued heartbeats into frames and passes each frame's body and deadline to `call`.
+/// Returns when the last client is dropped.
 pub(super) async fn send_frames<F>(
     mut queue: mpsc::Receiver<Heartbeat>,
     sent: &SentFrames,
@@ -205,10 +211,10 @@ pub(super) async fn send_frames<F>(
     let (mut opens, mut awaited) = (Instant::now(), false);
     loop {
         let room = HEARTBEATS_PER_FRAME_MAX - gathered.len();
-        // Reads gather while others are answered.
+        // Heartbeats for reads are batched only while another frame is in flight.
         let at_once = room == 0 || awaited && calls.is_empty();
         let due = async {
-            // Only for what is not due: a timer takes up to a millisecond more.
+            // Skip the timer if the frame is already due, because a timer adds up to a millisecond.
             if !at_once && opens > Instant::now() {
                 sleep_until(opens).await;
             }
@@ -217,7 +223,7 @@ pub(super) async fn send_frames<F>(
             biased;
             Some((number, reply)) = calls.next() => sent.take(number, reply),
             () = due, if !gathered.is_empty() && calls.len() < HEARTBEAT_FRAMES_MAX => {
-                // Whoever is about to make a heartbeat at this moment gets the chance to join.
+                // Let tasks that are about to send a heartbeat join this frame.
                 tokio::task::yield_now().await;
                 while gathered.len() < HEARTBEATS_PER_FRAME_MAX && let Ok(next) = queue.try_recv() {
                     gathered.push(next);
@@ -242,20 +248,21 @@ pub(super) async fn send_frames<F>(
     }
 }
 
-/// Heartbeats that have left, by the number of their frame and their place in it. Dropping it tells those who
-/// still wait that no answer comes.
+/// Heartbeats in flight, indexed by frame number and position. Dropping this notifies the waiting
+/// callers that no response will arrive.
 #[derive(Debug, Default)]
 pub(super) struct SentFrames(Mutex<BTreeMap<u64, SentFrame>>);
 
 #[derive(Debug)]
 struct SentFrame {
     waiting: Vec<Option<oneshot::Sender<Outcome>>>,
-    /// No deadline in it is later.
+    /// The latest deadline of any heartbeat in the frame.
     deadline: Instant,
 }
 
 impl SentFrames {
-    /// A frame of that number with as many of `gathered` as it has room for, and its deadline.
+    /// Builds and records frame `number` with as many heartbeats from `gathered` as fit. Returns
+    /// its body and deadline.
     fn send(&self, number: u64, gathered: &mut Vec<Heartbeat>) -> (Bytes, Instant) {
         let mut body = BytesMut::with_capacity(1_024);
         beats::begin(&mut body, number);
@@ -273,13 +280,13 @@ impl SentFrames {
             deadline = deadline.max(heartbeat.deadline);
         }
         let mut frames = lock(&self.0);
-        // Of the others nobody waits for an answer any more.
+        // Remove expired frames, whose callers have stopped waiting.
         frames.retain(|_, frame| frame.deadline > now);
         frames.insert(number, SentFrame { waiting, deadline });
         (body.freeze(), deadline)
     }
 
-    /// Takes note of what has come of a call.
+    /// Delivers the result of a frame's call to the heartbeats that are waiting for it.
     fn take(&self, number: u64, reply: Result<Bytes, CallError>) {
         let failure = match reply {
             Ok(answers) => match self.settle(number, &answers, &answers) {
@@ -294,7 +301,7 @@ impl SentFrames {
         }
     }
 
-    /// Hands out answers, in the reply to the frame of that number or behind it.
+    /// Delivers responses for frame `number`, whether they came in its reply or later.
     pub(super) fn settle(
         &self,
         number: u64,
@@ -303,14 +310,15 @@ impl SentFrames {
     ) -> Result<(), WireError> {
         let mut frames = lock(&self.0);
         let Some(frame) = frames.get_mut(&number) else {
-            // Late, for heartbeats that were given up.
+            // The responses are too late, and the heartbeats have been abandoned.
             return Ok(());
         };
         let mut next = 0;
         while !rest.is_empty() {
             let (place, answer) = beats::take_answer(whole, &mut rest, &mut next)?;
             let waiting = frame.waiting.get_mut(place);
-            let waiting = waiting.ok_or(WireError::Malformed("an answer to no heartbeat"))?;
+            let waiting =
+                waiting.ok_or(WireError::Malformed("a response to an unknown heartbeat"))?;
             if let Some(waiting) = waiting.take() {
                 drop(waiting.send(Outcome::Answered(answer)));
             }

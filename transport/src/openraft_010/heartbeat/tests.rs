@@ -1,5 +1,5 @@
-//! The task that sends, with a peer that the test plays: what leaves when, and who is told what. And what a client
-//! hands it.
+//! Tests the sending task against a mock peer, checking when frames are sent and which caller gets
+//! each response. Also tests what a client queues.
 
 use std::net::UdpSocket;
 use std::sync::atomic::AtomicU64;
@@ -28,7 +28,7 @@ const WINDOW: Duration = Duration::from_millis(2);
 const LIMIT: Duration = Duration::from_millis(100);
 const FIRST: u64 = 1_000;
 
-/// A frame that has left.
+/// A frame that the task has sent.
 struct Frame {
     number: u64,
     count: usize,
@@ -42,7 +42,7 @@ impl Frame {
     }
 }
 
-/// A frame of answers from these places.
+/// Builds a response frame with "matched" at the given positions.
 fn matched(places: &[u32]) -> Bytes {
     let mut frame = AnswerFrame::new(None, 1 << 16);
     for place in places {
@@ -53,7 +53,7 @@ fn matched(places: &[u32]) -> Bytes {
 
 type Coming = oneshot::Receiver<Outcome>;
 
-/// The sending side of one peer.
+/// The sending task for one peer, and the channels to drive it.
 struct Bench {
     queue: mpsc::Sender<Heartbeat>,
     sent: Weak<SentFrames>,
@@ -106,7 +106,7 @@ impl Bench {
         self.push(group, false, 4)
     }
 
-    /// The next frame, and after how long it leaves.
+    /// Returns the next frame and how long it took to be sent.
     async fn leaves(&mut self) -> (Frame, Duration) {
         let start = Instant::now();
         let frame = timeout(LIMIT, self.frames.recv()).await;
@@ -115,7 +115,7 @@ impl Bench {
 
     async fn rests(&mut self) {
         let left = timeout(LIMIT, self.frames.recv()).await;
-        assert!(left.is_err(), "nothing leaves");
+        assert!(left.is_err(), "no frame should be sent");
     }
 }
 
@@ -128,7 +128,7 @@ fn waits(coming: &mut Coming) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lone_heartbeat_leaves_at_once_and_those_behind_it_together() {
+async fn first_heartbeat_is_sent_immediately_and_later_ones_are_batched() {
     let mut bench = Bench::start();
     let first = bench.beat(1);
     let (sent, took) = bench.leaves().await;
@@ -139,10 +139,10 @@ async fn a_lone_heartbeat_leaves_at_once_and_those_behind_it_together() {
     let (second, took) = bench.leaves().await;
     assert_eq!((second.number, second.count), (FIRST + 1, 99));
     assert_eq!(took, WINDOW / 2);
-    // The deadline is that of the last of them.
+    // The frame uses the latest deadline of its heartbeats.
     assert_eq!(second.deadline, last);
 
-    // Answers in any order, and each to its own.
+    // Responses may arrive in any order, and each reaches the right caller.
     second.answer(&[3, 98]);
     assert!(is_matched(others.remove(98).await));
     assert!(is_matched(others.remove(3).await));
@@ -155,9 +155,9 @@ async fn a_lone_heartbeat_leaves_at_once_and_those_behind_it_together() {
     assert_eq!((alone.count, took), (1, Duration::ZERO), "alone again");
 }
 
-/// R15: at most 1,024 heartbeats and 64 KiB.
+/// R15: a frame holds at most 1,024 heartbeats and 64 KiB.
 #[tokio::test(start_paused = true)]
-async fn a_frame_that_is_full_leaves_without_its_window() {
+async fn full_frame_is_sent_before_the_window_ends() {
     let mut bench = Bench::start();
     let _first = bench.beat(0);
     let _frames = bench.leaves().await;
@@ -174,7 +174,7 @@ async fn a_frame_that_is_full_leaves_without_its_window() {
         kept.push(frame);
     }
 
-    // The same for bytes: 40 KiB and 30 KiB do not fit one frame.
+    // The byte limit also applies, so 40 KiB and 30 KiB do not fit in one frame.
     let _large = [40 << 10, 30 << 10].map(|size| bench.push(1, false, size));
     for _ in 0..2 {
         let (frame, _) = bench.leaves().await;
@@ -184,11 +184,11 @@ async fn a_frame_that_is_full_leaves_without_its_window() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_heartbeat_for_a_read_waits_for_no_window() {
+async fn heartbeat_for_a_read_skips_the_window() {
     let mut bench = Bench::start();
     let _first = bench.beat(1);
     let (sent, _) = bench.leaves().await;
-    // While another frame is under way, it gathers more of its kind.
+    // While another frame is in flight, heartbeats for reads are batched.
     let _read = bench.push(1, true, 4);
     let (gathered, took) = bench.leaves().await;
     assert_eq!((gathered.count, took), (1, WINDOW));
@@ -199,7 +199,7 @@ async fn a_heartbeat_for_a_read_waits_for_no_window() {
     let (both, took) = bench.leaves().await;
     assert_eq!((both.count, took), (2, Duration::ZERO));
     both.answer(&[0, 1]);
-    // The next on the beat does wait, and goes along.
+    // A periodic heartbeat does wait, and is then sent together with the one for the read.
     let _beat = bench.beat(3);
     yield_now().await;
     let _read = bench.push(1, true, 4);
@@ -208,12 +208,12 @@ async fn a_heartbeat_for_a_read_waits_for_no_window() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_under_way_are_bounded_and_so_is_what_is_gathered_then() {
+async fn in_flight_frames_and_queued_heartbeats_are_bounded() {
     let mut bench = Bench::start();
-    let (mut under_way, mut coming) = (Vec::new(), Vec::new());
+    let (mut in_flight, mut coming) = (Vec::new(), Vec::new());
     for group in 0..HEARTBEAT_FRAMES_MAX as u64 {
         coming.push(bench.beat(group));
-        under_way.push(bench.leaves().await.0);
+        in_flight.push(bench.leaves().await.0);
     }
     for _ in 0..HEARTBEATS_GATHERED_MAX {
         coming.push(bench.beat(1));
@@ -221,13 +221,13 @@ async fn frames_under_way_are_bounded_and_so_is_what_is_gathered_then() {
     }
     bench.rests().await;
     assert_eq!(bench.queue.capacity(), 0, "one more is refused");
-    under_way.remove(0).answer(&[0]);
+    in_flight.remove(0).answer(&[0]);
     let (next, _) = bench.leaves().await;
     assert_eq!(next.count, HEARTBEATS_PER_FRAME_MAX);
 }
 
 #[tokio::test(start_paused = true)]
-async fn heartbeats_that_died_while_they_waited_do_not_leave() {
+async fn heartbeats_abandoned_in_the_queue_are_not_sent() {
     let mut bench = Bench::start();
     let _first = bench.beat(1);
     let _sent = bench.leaves().await;
@@ -238,10 +238,10 @@ async fn heartbeats_that_died_while_they_waited_do_not_leave() {
     assert_eq!(bench.leaves().await.0.count, 1);
 }
 
-/// An answer to a heartbeat that was given up is not taken for one to the next: openraft dates the
-/// leader's lease from when the answered one was made.
+/// A response to an abandoned heartbeat must not count for the next one, because openraft measures
+/// the leader's lease from when the answered heartbeat was created.
 #[tokio::test(start_paused = true)]
-async fn a_late_answer_is_no_answer_to_the_next_heartbeat() {
+async fn late_response_does_not_complete_the_next_heartbeat() {
     let mut bench = Bench::start();
     let first = bench.beat(1);
     let (sent, _) = bench.leaves().await;
@@ -256,7 +256,7 @@ async fn a_late_answer_is_no_answer_to_the_next_heartbeat() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frame_that_fails_fails_for_all_that_wait_on_it_and_for_nobody_else() {
+async fn failed_frame_fails_only_its_own_pending_heartbeats() {
     let mut bench = Bench::start();
     let (one, two) = (bench.beat(1), bench.beat(2));
     let (sent, _) = bench.leaves().await;
@@ -277,7 +277,7 @@ async fn a_frame_that_fails_fails_for_all_that_wait_on_it_and_for_nobody_else() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusals_and_garbage_are_told_apart() {
+async fn refusals_are_distinguished_from_malformed_responses() {
     let mut bench = Bench::start();
     let (one, two) = (bench.beat(1), bench.beat(2));
     let (sent, _) = bench.leaves().await;
@@ -289,14 +289,14 @@ async fn refusals_and_garbage_are_told_apart() {
     sent.reply.send(Ok(bytes.into())).unwrap();
     assert!(matches!(one.await, Ok(Outcome::Answered(Err(said))) if said == refusal));
     assert!(matches!(two.await, Ok(Outcome::Unusable)));
-    // A place that the frame did not have.
+    // A response for a position that the frame did not have.
     let three = bench.beat(3);
     bench.leaves().await.0.answer(&[1]);
     assert!(matches!(three.await, Ok(Outcome::Unusable)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_task_ends_with_the_last_client_and_leaves_nothing() {
+async fn task_ends_and_frees_its_state_when_the_last_client_is_dropped() {
     let mut bench = Bench::start();
     let _gathered = bench.beat(1);
     let _sent = bench.leaves().await;
@@ -310,7 +310,7 @@ async fn the_task_ends_with_the_last_client_and_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_when_the_task_is_stopped() {
+async fn aborting_the_task_wakes_all_callers() {
     let mut bench = Bench::start();
     let sent = bench.beat(1);
     let _frame = bench.leaves().await;
@@ -320,7 +320,7 @@ async fn nobody_waits_when_the_task_is_stopped() {
     assert!(gathered.await.is_err());
 }
 
-/// A transport that dials a peer which never answers, so that calls wait for the link.
+/// Starts a transport whose peer never responds, so that calls wait for the link.
 fn dialling() -> (Transport, UdpSocket) {
     let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
     let issued = authority.issue(NodeId::new(1).unwrap()).unwrap();
@@ -335,7 +335,7 @@ fn dialling() -> (Transport, UdpSocket) {
 }
 
 #[tokio::test]
-async fn a_client_hands_over_what_a_frame_can_carry_and_says_whether_a_read_waits() {
+async fn client_enforces_limits_and_marks_heartbeats_for_reads() {
     let (transport, _silent) = dialling();
     let (queue, mut handed_over) = mpsc::channel(1);
     let mut client = HeartbeatClient {
@@ -344,12 +344,13 @@ async fn a_client_hands_over_what_a_frame_can_carry_and_says_whether_a_read_wait
         queue,
         expires: None,
     };
-    // A number before all, group and length before the heartbeat.
+    // Leave room for the frame number, and for the heartbeat's group ID and length.
     let most = CONTROL_BODY_BYTES_MAX - 20 - 1 - 3;
     let error = client.send(BytesMut::zeroed(most + 1), LIMIT).await;
     assert!(matches!(error, Err(CallError::TooLarge { .. })));
 
-    // One that comes before the last is given up is not on openraft's beat: a read waits for it.
+    // A heartbeat sent before the previous one's deadline is not periodic, so a read must be
+    // waiting for it.
     assert!(
         client
             .send(BytesMut::zeroed(most), LIMIT)

@@ -1,4 +1,4 @@
-//! For the tests of this folder: a small Raft in memory, and a session without a link.
+//! Test support, including a small in-memory Raft and append sessions that need no link.
 
 mod wiring;
 
@@ -39,13 +39,13 @@ use crate::service::{AppendStreamReplies, CallContext, Service};
 use crate::{CallError, GroupId, LinkEnd, NodeId, Refusal};
 
 openraft::declare_raft_types!(
-    /// Strings in, strings out.
+    /// A type config whose commands and responses are strings.
     pub(crate) TestConfig: D = String, R = String
 );
 
 pub(crate) type TestRaft = Raft<TestConfig, Machine>;
 
-/// A group id that nothing else uses.
+/// The group ID used in these tests.
 pub(crate) const GROUP: GroupId = GroupId::new(7);
 
 pub(crate) fn log_id(term: u64, node: u64, index: u64) -> LogIdOf<TestConfig> {
@@ -63,7 +63,7 @@ pub(crate) fn entry(term: u64, node: u64, index: u64, text: &str) -> EntryOf<Tes
     )
 }
 
-/// A call from `from` that has ten seconds.
+/// Returns the context of a call from node `from` with a ten-second deadline.
 pub(crate) fn context(from: u64, method: u16) -> CallContext {
     CallContext {
         from: AuthenticatedNode::for_tests(NodeId::new(from).unwrap()),
@@ -75,12 +75,12 @@ pub(crate) fn context(from: u64, method: u16) -> CallContext {
     }
 }
 
-/// Tasks of a service without a transport.
+/// Returns a task spawner for a service that has no transport.
 pub(crate) fn spawn() -> Spawn {
     Arc::new(|task| drop(tokio::spawn(task)))
 }
 
-/// The service of a Raft without a transport.
+/// Creates a Raft service that has no transport.
 pub(crate) fn service<S>(
     raft: TestRaft,
     snapshots: S,
@@ -93,7 +93,7 @@ where
     RaftService::with_parts(raft, dispatcher, &spawn())
 }
 
-/// A Raft in memory that has not been initialised: it follows whoever leads, and never campaigns.
+/// Starts an uninitialized in-memory Raft, which follows any leader and never campaigns.
 pub(crate) async fn raft<N>(id: u64, network: N) -> (TestRaft, Machine)
 where
     N: RaftNetworkFactory<TestConfig>,
@@ -102,7 +102,7 @@ where
     raft_on(id, network, Log::default()).await
 }
 
-/// The same on a log, which may have a vote.
+/// Starts an in-memory Raft on an existing log, which may contain a vote.
 pub(crate) async fn raft_on<N>(id: u64, network: N, log: Log) -> (TestRaft, Machine)
 where
     N: RaftNetworkFactory<TestConfig>,
@@ -124,7 +124,7 @@ where
     (raft, machine)
 }
 
-/// A log in memory that flushes at once.
+/// An in-memory log whose flushes complete immediately.
 #[derive(Clone, Default)]
 pub(crate) struct Log(Arc<Mutex<LogInner>>);
 
@@ -200,7 +200,7 @@ impl RaftLogStorage<TestConfig> for Log {
     }
 }
 
-/// A state machine that keeps what it was told, line by line.
+/// A state machine that stores each applied command as a line.
 #[derive(Clone, Default)]
 pub(crate) struct Machine(Arc<Mutex<MachineInner>>);
 
@@ -287,7 +287,7 @@ impl RaftStateMachine<TestConfig> for Machine {
     }
 }
 
-/// Requests in flight in a [`session`] before the sender waits.
+/// Number of requests in flight on an [`append_stream`] before the sender waits.
 pub(crate) const WINDOW: usize = 8;
 
 /// The sending half of a session without a link.
@@ -330,7 +330,7 @@ pub(crate) fn cut(reason: &str) -> CallError {
     }
 }
 
-/// The two halves of a session that `service` answers.
+/// Opens a session with `service` and returns its two halves.
 pub(crate) fn append_stream(
     service: &dyn Service,
     context: CallContext,
@@ -343,8 +343,8 @@ pub(crate) fn append_stream(
     ))
 }
 
-/// The two halves of a session whose other end the test plays: frames come out of the receiver, and
-/// what is sent into the sender arrives as replies.
+/// Opens a session in which the test acts as the peer. Returns the two halves, a channel that
+/// yields the sent frames, and a channel for injecting responses.
 pub(crate) fn played_session(
     window: usize,
 ) -> (

@@ -1,5 +1,5 @@
-//! Rafts in one process, with our bytes between them but no link: what [`RaftNetwork`] does, on
-//! services called directly.
+//! Connects Rafts in one process using the real wire format but no link. It works like
+//! [`RaftNetwork`], but calls the services directly.
 //!
 //! [`RaftNetwork`]: crate::openraft_010::RaftNetwork
 
@@ -37,7 +37,8 @@ use crate::{CallError, NodeId, Refusal, UnreachableReason};
 
 type Services = BTreeMap<u64, Arc<dyn AnyRaftService>>;
 
-/// Who can be reached, and how many append streams were opened for replication. Empty: nobody.
+/// Tracks which nodes are reachable (none by default) and how many replication streams were opened
+/// to each.
 #[derive(Clone)]
 pub(crate) struct Wiring {
     services: Arc<watch::Sender<Services>>,
@@ -60,14 +61,14 @@ impl Wiring {
         });
     }
 
-    /// Cuts a node off again.
+    /// Makes a node unreachable.
     pub(crate) fn disconnect(&self, node: u64) {
         self.services.send_modify(|services| {
             services.remove(&node);
         });
     }
 
-    /// Append streams for replication that were opened to a node so far.
+    /// Returns the number of replication streams opened to `node` so far.
     pub(crate) fn streams_to(&self, node: u64) -> usize {
         self.streams
             .lock()
@@ -81,7 +82,7 @@ impl Wiring {
         self.services.borrow().get(&node).cloned()
     }
 
-    /// The outage of a node: it is over when the node is connected.
+    /// Returns an outage state for `node` whose wait ends when the node is connected.
     fn outage(&self, node: u64) -> Outage {
         let services = Arc::clone(&self.services);
         Outage::new(move |deadline| {
@@ -94,7 +95,7 @@ impl Wiring {
     }
 }
 
-/// The sending half of a session that is opened with its first frame, like one of the link.
+/// The sending half of a session that opens on its first frame, like a session on a real link.
 struct LateSender {
     route: Route,
     wiring: Wiring,
@@ -102,7 +103,7 @@ struct LateSender {
     receiver: Option<oneshot::Sender<TestReceiver>>,
 }
 
-/// The receiving half.
+/// The receiving half of a session that opens on its first frame.
 enum LateReceiver {
     Waiting(oneshot::Receiver<TestReceiver>),
     Opened(TestReceiver),
@@ -153,7 +154,7 @@ impl ReplyReceiver for LateReceiver {
     }
 }
 
-/// The network of one node.
+/// The network factory of one node.
 pub(crate) struct WiredFactory {
     pub(crate) own: u64,
     pub(crate) wiring: Wiring,
@@ -161,7 +162,7 @@ pub(crate) struct WiredFactory {
 }
 
 impl WiredFactory {
-    /// A node that reaches nobody.
+    /// Creates a factory for a node that cannot reach any peer.
     pub(crate) fn alone(own: u64) -> Self {
         let limits = FrameLimits {
             frame_bytes: 1 << 20,
@@ -207,7 +208,7 @@ pub(crate) struct WiredNetwork {
     outage: Outage,
     wiring: Wiring,
     limits: FrameLimits,
-    /// Or it is there for heartbeats.
+    /// Whether this client is for replication rather than heartbeats.
     replicates: bool,
 }
 
@@ -263,8 +264,12 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
             let mut streams = self.wiring.streams.lock().unwrap();
             let streams = streams.entry(self.route.target).or_default();
             *streams += 1;
-            // More is a loop without a pause, in which the paused clock would never go on.
-            assert!(*streams < 10_000, "a loop without a pause");
+            // This many streams indicates a busy loop, in which the paused clock would never
+            // advance.
+            assert!(
+                *streams < 10_000,
+                "append streams are opened in a busy loop"
+            );
         }
         let context = AppendContext {
             ends: self.route.into(),

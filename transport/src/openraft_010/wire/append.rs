@@ -1,9 +1,10 @@
-//! Append frames and the answers to them.
+//! Encodes and decodes append frames and their responses.
 //!
-//! A frame is `[u32 length of the head][head]` and then, up to its end, `[u32 length][entry]` for
-//! every entry; lengths are little-endian, the head is one value of the codec, an entry one of the host's. So an
-//! entry is encoded once, its size is known before it is decided in which frame it travels, and the
-//! codec never sees a length that covers more than one entry.
+//! A frame is `[u32 header length][header]` followed by `[u32 length][entry]` for each entry, up to
+//! the end of the frame. Lengths are little-endian. The header is a single codec value, and each
+//! entry is an application value. With this layout, each entry is encoded once, its size is known
+//! before it is assigned to a frame, and the codec never sees a length that spans more than one
+//! entry.
 
 use bytes::{Bytes, BytesMut};
 use openraft::RaftTypeConfig;
@@ -22,25 +23,25 @@ use crate::raft_common::wire::{
     encode_tagged, encode_with_length, split_tag,
 };
 
-/// One append frame, and what it says about the log.
+/// An encoded append frame and the log range that it covers.
 #[derive(Debug)]
 pub(crate) struct AppendFrame<C: RaftTypeConfig> {
-    /// The bytes.
+    /// The encoded frame.
     pub(crate) body: Bytes,
-    /// The log id before its first entry.
+    /// The log ID that precedes the first entry.
     pub(crate) prev: Option<LogIdOf<C>>,
-    /// The log id of its last entry, or `prev` if it has none.
+    /// The log ID of the last entry, or `prev` if the frame has no entries.
     pub(crate) last: Option<LogIdOf<C>>,
-    /// Whether it is the last frame of its request.
+    /// Whether this is the last frame of its request.
     pub(crate) closes: bool,
 }
 
-/// Turns one request into frames, one at a time, each a valid AppendEntries of its own.
+/// Splits a request into frames, each of which is a valid AppendEntries request by itself.
 pub(crate) struct AppendSplitter<C: RaftTypeConfig> {
-    /// That of the next frame.
+    /// The header of the next frame.
     head: AppendHead<C>,
     entries: std::vec::IntoIter<C::Entry>,
-    /// An entry with its length that did not fit into the frame before.
+    /// An encoded entry, with its length prefix, that did not fit in the previous frame.
     carried: Option<(LogIdOf<C>, BytesMut)>,
     limits: FrameLimits,
     entries_max: usize,
@@ -49,7 +50,7 @@ pub(crate) struct AppendSplitter<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> AppendSplitter<C> {
-    /// Frames of `request` within `limits`.
+    /// Creates a splitter whose frames stay within `limits`.
     pub(crate) fn new(request: AppendEntriesRequest<C>, limits: FrameLimits) -> Self {
         Self {
             head: AppendHead {
@@ -66,21 +67,22 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
         }
     }
 
-    /// The entry at which the frames had to end, if there is one. Ask after the last frame.
+    /// Returns the entry that could not be sent, if any. Call this after the last frame.
     pub(crate) fn unsendable(&self) -> Option<&UnsendableEntry> {
         self.unsendable.as_ref()
     }
 
-    /// The frames from here on have so many entries at most, and at least one where there are any.
+    /// Limits subsequent frames to `entries_max` entries each. A limit of 0 is treated as 1.
     pub(crate) fn at_most(&mut self, entries_max: usize) -> &mut Self {
         self.entries_max = entries_max.max(1);
         self
     }
 
-    /// The next frame; `None` after the last one.
+    /// Returns the next frame, or `None` after the last one.
     ///
-    /// A request without entries is one frame. If an entry is too large for any frame, or the peer would
-    /// read another one, the frames end before it, and [`Self::unsendable`] says so.
+    /// A request without entries produces one frame. If an entry is too large for any frame, or the
+    /// peer would decode it as a different value, the frames stop before that entry and
+    /// [`Self::unsendable`] returns it.
     pub(crate) fn next_frame(&mut self) -> Result<Option<AppendFrame<C>>, CodecError> {
         if self.done {
             return Ok(None);
@@ -126,13 +128,13 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
     }
 }
 
-/// Up to where a log matches that has taken `request`.
+/// Returns the last matching log ID of a follower that has accepted `request`.
 pub(crate) fn end_of<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> Option<LogIdOf<C>> {
     let last = request.entries.last().map(RaftEntry::log_id);
     last.or_else(|| request.prev_log_id.clone())
 }
 
-/// The request in one frame, if a leader may send it.
+/// Decodes the request in a frame and checks that a correct leader could have sent it.
 pub(crate) fn decode_append<C: RaftTypeConfig>(
     body: &[u8],
     form: ValueForm,
@@ -154,15 +156,15 @@ pub(crate) fn decode_append<C: RaftTypeConfig>(
     })
 }
 
-/// The answer to one append frame.
+/// The response to one append frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AppendReply<C: RaftTypeConfig> {
-    /// The log matches up to here and is flushed. Less than the frame's last id: only a part of the
-    /// frame was taken, and the session ends.
+    /// The log matches and is flushed up to this ID. An ID lower than the frame's last means that
+    /// only part of the frame was accepted, which ends the session.
     Matched(Option<LogIdOf<C>>),
-    /// The log id before the frame is not in the log. The session ends.
+    /// The log does not contain the ID that precedes the frame. This ends the session.
     Conflict(LogIdOf<C>),
-    /// A higher vote is known. The session ends.
+    /// The follower has seen a higher vote. This ends the session.
     HigherVote(VoteOf<C>),
 }
 
@@ -171,7 +173,7 @@ impl<C: RaftTypeConfig> AppendReply<C> {
     const CONFLICT: u8 = 2;
     const HIGHER_VOTE: u8 = 3;
 
-    /// The bytes of this reply.
+    /// Encodes this response.
     pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         match self {
             Self::Matched(log_id) => encode_tagged(Self::MATCHED, log_id),
@@ -180,19 +182,20 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         }
     }
 
-    /// The reply in `bytes`.
+    /// Decodes a response.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         match split_tag(bytes)? {
             (Self::MATCHED, rest) => Ok(Self::Matched(decode(rest)?)),
             (Self::CONFLICT, rest) => Ok(Self::Conflict(decode(rest)?)),
             (Self::HIGHER_VOTE, rest) => Ok(Self::HigherVote(decode(rest)?)),
-            _ => Err(WireError::Malformed("unknown tag of an append reply")),
+            _ => Err(WireError::Malformed("unknown append response tag")),
         }
     }
 
-    /// What it says to openraft, if it can be an answer to a frame from `prev` to `last`.
+    /// Checks that this is a possible response to a frame covering `prev` to `last`, and converts
+    /// it for openraft.
     ///
-    /// openraft believes what it is told about a follower's log, so that is checked here.
+    /// openraft trusts what a follower reports about its log, so the check has to happen here.
     pub(crate) fn judge(
         self,
         prev: Option<&LogIdOf<C>>,
@@ -200,12 +203,14 @@ impl<C: RaftTypeConfig> AppendReply<C> {
     ) -> Result<StreamAppendResult<C>, WireError> {
         match self {
             Self::Matched(log_id) if (prev..=last).contains(&log_id.as_ref()) => Ok(Ok(log_id)),
-            Self::Matched(_) => Err(WireError::Implausible("it acknowledges what was not sent")),
+            Self::Matched(_) => Err(WireError::Implausible(
+                "an acknowledgement of unsent entries",
+            )),
             Self::Conflict(log_id) if Some(&log_id) == prev => {
                 Ok(Err(StreamAppendError::Conflict(log_id)))
             }
             Self::Conflict(_) => Err(WireError::Implausible(
-                "it conflicts with what was not sent",
+                "a conflict at a log ID that was not sent",
             )),
             Self::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
         }

@@ -1,10 +1,11 @@
-//! The frames in which heartbeats of all groups, and the answers to them, travel together.
+//! Frames that batch the heartbeats of all groups, and frames that batch the responses.
 //!
-//! A frame of heartbeats is its number and then, to its end, group, length and bytes of each; a
-//! heartbeat's place in its frame is its id. A frame of answers is, to its end, an answer after the
-//! other in the order of the places: in one number how many places were passed over and what kind
-//! of answer it is, and what belongs to the kind. What the bytes of a heartbeat mean only its group
-//! knows; this room must not.
+//! A heartbeat frame contains its frame number, followed by the group ID, length and bytes of each
+//! heartbeat. A heartbeat is identified by its position in the frame. Its bytes are opaque to this
+//! module.
+//!
+//! A response frame lists responses in order of position. Each starts with a varint that holds the
+//! number of skipped positions and the kind of response, followed by the payload for that kind.
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,34 +15,34 @@ use crate::openraft_010::limits::HEARTBEATS_PER_FRAME_MAX;
 use crate::raft_common::wire::WireError;
 use crate::{GroupId, Refusal};
 
-/// Bytes of the numbers before a heartbeat's own, at most.
+/// Maximum size in bytes of the group ID and length that precede a heartbeat.
 pub(crate) const HEARTBEAT_HEAD_BYTES_MAX: usize = 2 * varint::VARINT_BYTES_MAX;
 
-/// Begins a frame.
+/// Starts a frame by writing its number.
 pub(crate) fn begin(into: &mut BytesMut, number: u64) {
     varint::put(into, number);
 }
 
-/// Bytes that a heartbeat takes in a frame.
+/// Returns the size in a frame of a heartbeat whose body is `body` bytes long.
 pub(crate) const fn heartbeat_bytes(group: GroupId, body: usize) -> usize {
     varint::length(group.get()) + varint::length(body as u64) + body
 }
 
-/// Appends a heartbeat.
+/// Appends a heartbeat to a frame.
 pub(crate) fn put_heartbeat(into: &mut BytesMut, group: GroupId, body: &[u8]) {
     varint::put(into, group.get());
     varint::put(into, body.len() as u64);
     into.extend_from_slice(body);
 }
 
-/// The number of a frame of heartbeats or of late answers, and what is behind it.
+/// Splits a heartbeat frame or a late response frame into its frame number and the remaining bytes.
 pub(crate) fn number(mut frame: &[u8]) -> Result<(u64, &[u8]), WireError> {
     let number = varint::take(&mut frame)?;
     Ok((number, frame))
 }
 
-/// The heartbeats of a frame, behind its number. All of it is checked before the first is taken, so
-/// that a frame that is none has no effect.
+/// Parses the heartbeats that follow the frame number. The entire frame is validated first, so a
+/// malformed frame has no effect.
 pub(crate) fn heartbeats(frame: &[u8]) -> Result<Vec<(GroupId, &[u8])>, WireError> {
     let mut rest = frame;
     let mut heartbeats = Vec::new();
@@ -55,18 +56,18 @@ pub(crate) fn heartbeats(frame: &[u8]) -> Result<Vec<(GroupId, &[u8])>, WireErro
     Ok(heartbeats)
 }
 
-/// The answer to one heartbeat of a frame.
+/// The response to one heartbeat in a frame.
 pub(crate) type BeatAnswer = Result<Bytes, Refusal>;
 
 const KIND_BITS: u32 = 2;
-/// The usual reply, which has one byte that everybody knows.
+/// The common "matched" response, which needs no payload.
 const KIND_MATCHED: u64 = 0;
-/// Any reply: length and bytes.
+/// Any other response, followed by its length and bytes.
 const KIND_REPLY: u64 = 1;
-/// A refusal: code, and length and bytes of its text.
+/// A refusal, followed by its code and its length-prefixed text.
 const KIND_REFUSAL: u64 = 2;
 
-/// Puts answers together, in the order of their places.
+/// Builds a response frame. Responses must be added in order of position.
 #[derive(Debug)]
 pub(crate) struct AnswerFrame {
     body: BytesMut,
@@ -75,7 +76,8 @@ pub(crate) struct AnswerFrame {
 }
 
 impl AnswerFrame {
-    /// A frame of at most `limit` bytes, behind `number` if it comes late.
+    /// Creates a frame of at most `limit` bytes. For late responses, `number` is the number of the
+    /// heartbeat frame.
     pub(crate) fn new(number: Option<u64>, limit: usize) -> Self {
         let mut body = BytesMut::with_capacity(256);
         if let Some(number) = number {
@@ -88,7 +90,8 @@ impl AnswerFrame {
         }
     }
 
-    /// Appends the answer of a place behind all that are in; `false` if there is no room for it.
+    /// Appends the response for position `place`, which must follow all earlier positions. Returns
+    /// `false` if it does not fit.
     pub(crate) fn put(&mut self, place: u32, answer: &BeatAnswer) -> bool {
         let before = self.body.len();
         let passed = u64::from(place).saturating_sub(self.next_place) << KIND_BITS;
@@ -114,7 +117,7 @@ impl AnswerFrame {
         true
     }
 
-    /// Whether no answer is in it.
+    /// Returns whether the frame contains no responses.
     pub(crate) const fn is_empty(&self) -> bool {
         self.next_place == 0
     }
@@ -124,13 +127,14 @@ impl AnswerFrame {
         self.body.extend_from_slice(part);
     }
 
-    /// The frame.
+    /// Returns the encoded frame.
     pub(crate) fn finish(self) -> Bytes {
         self.body.freeze()
     }
 }
 
-/// Takes the next answer off a frame of answers that began as `whole`; `next_place` is 0 at first.
+/// Reads the next response and its position from `rest`, the unread part of the frame `whole`.
+/// `next_place` must start at 0.
 pub(crate) fn take_answer(
     whole: &Bytes,
     rest: &mut &[u8],
@@ -140,7 +144,7 @@ pub(crate) fn take_answer(
     let place = next_place.checked_add(head >> KIND_BITS);
     let place = place
         .filter(|place| *place < HEARTBEATS_PER_FRAME_MAX as u64)
-        .ok_or(WireError::Malformed("an answer to no heartbeat"))?;
+        .ok_or(WireError::Malformed("a response to an unknown heartbeat"))?;
     let answer = match head & ((1 << KIND_BITS) - 1) {
         KIND_MATCHED => Ok(Bytes::from_static(&[HEARTBEAT_MATCHED])),
         KIND_REPLY => Ok(whole.slice_ref(varint::take_part(rest)?)),
@@ -148,7 +152,7 @@ pub(crate) fn take_answer(
             let code = varint::take_as(rest)?;
             Err(Refusal::from_wire(code, varint::take_part(rest)?))
         }
-        _ => return Err(WireError::Malformed("an unknown kind of answer")),
+        _ => return Err(WireError::Malformed("unknown kind of heartbeat response")),
     };
     *next_place = place + 1;
     let place = usize::try_from(place).unwrap_or(usize::MAX);

@@ -1,5 +1,8 @@
-//! One log entry. openraft's own type has its log id without names beside the command, which is the host's: with
-//! them, the names in a log id take longer than a small command.
+//! Encodes and decodes a single log entry.
+//!
+//! For openraft's default entry type, the log ID is encoded without field names, separately from
+//! the application's command. The field names of a log ID would take longer to process than a small
+//! command.
 
 use std::any::Any;
 
@@ -13,11 +16,12 @@ use crate::raft_common::host_value::{ValueForm, decode_value, encode_value};
 use crate::raft_common::wire::entries::with_length;
 use crate::raft_common::wire::{self, FrameLimits};
 
-/// The first byte of an entry that is a log id and a command; others begin as any value of the host (R19).
+/// The first byte of an entry encoded as a log ID and a command. Other entries start like any
+/// application value (R19).
 const COMMAND: u8 = 2;
 
-/// Appends an entry with its length before it, and returns how many bytes it has. If these are over the limit, no
-/// way to write it takes fewer.
+/// Appends a length-prefixed entry and returns its size in bytes. A size over the limit means that
+/// no smaller encoding is available.
 pub(super) fn encode_entry<C: RaftTypeConfig>(
     entry: &C::Entry,
     limits: FrameLimits,
@@ -37,7 +41,7 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
                 body[log_id_start - 1] = length;
                 encode_value(command, limits.form, limits.named_bytes(), body)?;
             }
-            // A leader's id of the host's own, and a long one.
+            // The application uses a custom leader ID that is too long for the one-byte length.
             Err(_) => {
                 body.truncate(start);
                 encode_value(entry, limits.form, limits.named_bytes(), body)?;
@@ -47,7 +51,7 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
     })
 }
 
-/// The entry in `bytes`, all of them.
+/// Decodes an entry that occupies all of `bytes`.
 pub(super) fn decode_entry<C: RaftTypeConfig>(
     form: ValueForm,
     bytes: &[u8],
@@ -57,12 +61,13 @@ pub(super) fn decode_entry<C: RaftTypeConfig>(
     };
     let (log_id, command) = rest
         .split_at_checked(usize::from(*length))
-        .ok_or_else(|| CodecError::Decode("it ends inside its log id".into()))?;
+        .ok_or_else(|| CodecError::Decode("the entry's log ID is truncated".into()))?;
     let log_id = RaftCodec::decode(log_id)?;
     Ok(C::Entry::new_normal(log_id, decode_value(form, command)?))
 }
 
-/// The log id and the command of an entry, if it is of openraft's own type and has one.
+/// Returns the log ID and command of an entry, if it has openraft's default entry type and contains
+/// a command.
 fn parts<C: RaftTypeConfig>(entry: &C::Entry) -> Option<(&LogIdOf<C>, &C::D)> {
     let entry: &dyn Any = entry;
     let entry = entry.downcast_ref::<Entry<CommittedLeaderIdOf<C>, EntryPayloadOf<C>>>()?;
@@ -96,9 +101,9 @@ mod tests {
         entry
     }
 
-    /// R19: with a command, and without one.
+    /// R19: covers entries with and without a command.
     #[test]
-    fn entries_are_read_as_they_were() {
+    fn entries_round_trip() {
         let membership = Membership::new_with_defaults(vec![[1, 2].into()], [3]);
         let whole = |payload| EntryOf::<TestConfig>::new(log_id(3, 1, 5), payload);
         for (entry, begin) in [
@@ -117,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_is_cut_is_none() {
+    fn truncated_entry_is_rejected() {
         let bytes = encoded(&entry(3, 1, 5, "ab"));
         for end in 0..bytes.len() {
             let read = decode_entry::<TestConfig>(ValueForm::Named, &bytes[..end]);

@@ -1,5 +1,5 @@
-//! The bytes of every message, as they are. A test that fails here means a new
-//! [`RAFT_WIRE_VERSION`], not new bytes in the test.
+//! Golden tests for the bytes of every message. If one fails, the change needs a new
+//! [`RAFT_WIRE_VERSION`]. Do not just update the expected bytes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -39,7 +39,7 @@ const LIMITS: FrameLimits = FrameLimits {
     form: ValueForm::Positional,
 };
 
-/// R4, V1: the numbers of versions and methods.
+/// R4, V1: version and method numbers.
 #[test]
 fn versions() {
     assert_eq!(RAFT_WIRE_VERSION, 4);
@@ -96,7 +96,7 @@ fn append_frame() {
     );
 }
 
-/// R8: the answers to it.
+/// R8: the responses to an append frame.
 #[test]
 fn append_replies() {
     let cases = [
@@ -137,7 +137,7 @@ fn votes() {
     assert_eq!(VoteReply::decode(&bytes).unwrap(), response);
 }
 
-/// R10: the transfer and its answers.
+/// R10: a leadership transfer and its responses.
 #[test]
 fn transfer_of_leadership() {
     let request =
@@ -180,7 +180,7 @@ fn meta() -> SnapshotMetaOf<TestConfig> {
     }
 }
 
-/// R11: the head of a snapshot and its answer.
+/// R11: a snapshot header and the response.
 #[test]
 fn snapshot() {
     for (offset, golden) in [(0, "00"), (999, "fbe703"), (1_000, "fbe803")] {
@@ -209,7 +209,7 @@ fn snapshot() {
     assert_eq!(SnapshotReply::decode(&bytes).unwrap(), response);
 }
 
-/// R14: the question for an offer and its answers.
+/// R14: a snapshot offer request and its responses.
 #[test]
 fn snapshot_offer() {
     for (discard, golden) in [(false, "00"), (true, "01")] {
@@ -244,10 +244,10 @@ fn snapshot_offer() {
     }
 }
 
-/// R12: what openraft would take for granted.
+/// R12: messages that break openraft's assumptions.
 #[test]
-fn what_no_correct_node_sends_is_refused() {
-    // A candidate's vote in a leader's message, and the other way round.
+fn implausible_messages_are_refused() {
+    // A candidate's vote in a leader's message, and vice versa.
     let request = |vote, prev, entries| {
         let request = AppendEntriesRequest::<TestConfig> {
             vote,
@@ -295,8 +295,8 @@ fn what_no_correct_node_sends_is_refused() {
     let transfer = encode(&TransferRequest::from(transfer)).unwrap();
     implausible(TransferRequest::<TestConfig>::decode(&transfer).map(drop));
 
-    // A snapshot of a later term than its leader: openraft would panic.
-    // So would one without a leader. And nothing lies behind its end.
+    // openraft would panic on a snapshot from a later term than its leader, or on one without a
+    // leader. An offset past the end is also invalid.
     for (vote, offset) in [
         (leader_vote(2, 1), 0),
         (candidate(3, 1), 0),
@@ -313,9 +313,9 @@ fn what_no_correct_node_sends_is_refused() {
     }
 }
 
-/// R12: openraft would end the group's core when it needs the node that is not there.
+/// R12: openraft would stop the group's core task when it looks up the missing node.
 #[test]
-fn a_membership_that_openraft_would_not_make_is_refused() {
+fn invalid_membership_is_refused() {
     let bytes = |text: &str| -> Vec<u8> {
         let digits = text.as_bytes().chunks(2);
         let texts = digits.map(|pair| std::str::from_utf8(pair).unwrap());
@@ -333,7 +333,8 @@ fn a_membership_that_openraft_would_not_make_is_refused() {
         let head = format!("0301010103010901010100{membership}fbe80300");
         SnapshotHead::<TestConfig>::decode(&bytes(&head), ValueForm::Positional).map(drop)
     };
-    // Groups of voters, then nodes: none at all, one voter, a joint config, a learner beside it.
+    // Each membership is the voter sets followed by the nodes. The cases are: empty, one voter, a
+    // joint config, and a voter with a learner.
     let node = |id: &str| format!("{id}03613a31");
     let (one, two) = (node("01"), node("02"));
     let good = [
@@ -348,9 +349,9 @@ fn a_membership_that_openraft_would_not_make_is_refused() {
     }
     let bad = [
         ("an empty group", "010000".to_owned()),
-        ("an empty group beside another", format!("0201010001{one}")),
+        ("one of two groups is empty", format!("0201010001{one}")),
         ("no node", "01010100".to_owned()),
-        ("another's node", format!("01010101{two}")),
+        ("a node for a different ID", format!("01010101{two}")),
         ("no node for the second", format!("0102010201{one}")),
         ("no node in the second group", format!("020101010201{one}")),
     ];
@@ -365,7 +366,7 @@ fn a_membership_that_openraft_would_not_make_is_refused() {
 }
 
 #[test]
-fn malformed_frames_are_refused_at_every_cut() {
+fn truncated_and_malformed_frames_are_refused() {
     let request = AppendEntriesRequest::<TestConfig> {
         vote: leader_vote(3, 1),
         prev_log_id: None,
@@ -382,13 +383,13 @@ fn malformed_frames_are_refused_at_every_cut() {
         .entries
         .len();
     assert_eq!(whole, 2);
-    // A frame may end after any entry, and nowhere else.
+    // A frame may end only at an entry boundary.
     let ends: Vec<_> = (0..body.len())
         .filter(|end| decode_append::<TestConfig>(&body[..*end], ValueForm::Positional).is_ok())
         .collect();
     assert_eq!(ends.len(), 2, "{ends:?}");
 
-    // A length of 4 GiB in a frame of a few bytes.
+    // A frame of a few bytes claims a length of 4 GiB.
     let mut long = body.to_vec();
     long[..4].fill(0xff);
     assert!(matches!(
@@ -418,7 +419,7 @@ proptest::proptest! {
     }
 
     #[test]
-    fn frames_of_any_size_make_up_the_request(
+    fn split_frames_reassemble_into_the_request(
         sizes in proptest::collection::vec(0..60_usize, 0..40), frame in 90..400_usize,
     ) {
         let entries: Vec<_> = (10..)
@@ -451,8 +452,8 @@ proptest::proptest! {
 }
 
 #[test]
-fn an_entry_at_the_limit_goes_and_one_past_it_stops_the_frames() {
-    // An entry of text of n < 251 bytes is n + 6 bytes here.
+fn entry_at_the_limit_is_sent_and_a_larger_one_stops_the_frames() {
+    // An entry with n < 251 bytes of text encodes to n + 6 bytes here.
     let request = |last: usize| AppendEntriesRequest::<TestConfig> {
         vote: leader_vote(3, 1),
         prev_log_id: None,
@@ -481,7 +482,7 @@ fn an_entry_at_the_limit_goes_and_one_past_it_stops_the_frames() {
     assert_eq!(
         frame.last,
         Some(log_id(3, 1, 0)),
-        "what is before it still goes"
+        "earlier entries are still sent"
     );
     assert_eq!(
         frames.unsendable().cloned(),
@@ -502,7 +503,7 @@ fn an_entry_that_no_frame_can_hold_stops_the_frames() {
         entries: vec![entry(3, 1, 4, &"x".repeat(100))],
         leader_commit: None,
     };
-    // Head: 4 + 8 bytes, entry: 4 + 105.
+    // The header takes 4 + 8 bytes, and the entry 4 + 105.
     let limits = FrameLimits {
         frame_bytes: 121,
         entry_bytes: 1_000,

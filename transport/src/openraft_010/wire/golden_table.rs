@@ -1,6 +1,8 @@
-//! One row for each method of the Raft wire: what it asks and what it answers, in bytes. A method
-//! without a row fails here. The other forms of each message are in `golden.rs` and
-//! `heartbeat_golden.rs`, whose first words hold here too.
+//! A table with golden request and response bytes for every Raft method. The test fails if a method
+//! has no row.
+//!
+//! Other forms of each message are covered in `golden.rs` and `heartbeat_golden.rs`. As there,
+//! changing the bytes requires a new wire version.
 
 use bytes::{Bytes, BytesMut};
 use openraft::raft::{
@@ -16,8 +18,8 @@ use crate::openraft_010::testing::{TestConfig, entry, leader_vote, log_id};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply, encode, encode_head};
 
-/// The names and numbers of the methods, as the source has them: a constant that is added there is
-/// found without a word here.
+/// Parses the method names and numbers from the source, so that new constants are picked up
+/// automatically.
 fn methods() -> Vec<(&'static str, u16)> {
     let source = include_str!("mod.rs");
     let constants = source.lines().filter_map(|line| {
@@ -117,14 +119,14 @@ fn answers(of: Option<u64>) -> Bytes {
     frame.finish()
 }
 
-/// A method, the bytes of a question and an answer, and what these have to be.
+/// A method, its actual request and response bytes, and the expected bytes in hex.
 type Row = (
     (&'static str, u16),
     (Bytes, Bytes),
     (&'static str, &'static str),
 );
 
-/// R19: the methods whose values of the host have names.
+/// R19: the methods that encode application values with field names.
 fn named_rows(matched: Bytes) -> [Row; 2] {
     [
         (
@@ -150,7 +152,7 @@ fn named_rows(matched: Bytes) -> [Row; 2] {
     ]
 }
 
-/// R4, R7 to R11, R14 to R16: each method, with a question and an answer.
+/// R4, R7 to R11, R14 to R16: a request and a response for each method.
 #[test]
 fn every_method_has_golden_bytes() {
     let matched = AppendReply::<TestConfig>::Matched(Some(log_id(3, 1, 5)));
@@ -208,7 +210,8 @@ fn every_method_has_golden_bytes() {
             ("ac02 00 050102", ""),
         ),
     ];
-    // As the source has them: behind those of a group, before those of a node.
+    // Match the source order, in which these come after the group methods and before the node
+    // methods.
     table.splice(7..7, named_rows(matched.encode().unwrap()));
     let found = table
         .iter()

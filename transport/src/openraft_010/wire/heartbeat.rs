@@ -1,7 +1,8 @@
-//! A heartbeat and its answer, as the Raft of one group has them.
+//! Encodes and decodes one group's heartbeat and its response.
 //!
-//! The usual one, of a leader whose log has an entry of its own term, is a handful of bytes: the
-//! leader is whoever sends it, and the log ids are of its own leadership. Any other travels whole.
+//! Once a leader's log has an entry from its own term, its heartbeats use a short form of a few
+//! bytes. In that form the leader is implied by the sender, and the log IDs belong to that leader.
+//! All other heartbeats use the full form.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::RaftTypeConfig;
@@ -15,20 +16,20 @@ use crate::raft_common::wire::{
     AppendHead, WireError, check_leader_vote, decode, encode_tagged, split_tag,
 };
 
-/// Everything is said.
+/// Tag of the full form, which includes every field.
 const WHOLE: u8 = 0;
-/// The vote is a committed one of the sender; only its term is said. Log ids are of that leader;
-/// only their indexes are said.
+/// Tag of the short form. The vote is the sender's committed vote, so only its term is sent. The
+/// log IDs belong to that leader, so only their indexes are sent.
 const SHORT: u8 = 1;
 
-/// In the short form, where the log id before the heartbeat stands: none, or its index and this.
+/// In the short form, `prev_log_id` is encoded as its index plus this offset, or as 0 for `None`.
 const PREV_SOME: u64 = 1;
-/// In the short form, where the committed log id stands: it is the one before the heartbeat.
+/// In the short form, this value means that `leader_commit` equals `prev_log_id`.
 const COMMIT_IS_PREV: u64 = 1;
-/// Or it is another one, and this is its index and this.
+/// In the short form, any other `leader_commit` is encoded as its index plus this offset.
 const COMMIT_SOME: u64 = 2;
 
-/// Appends the bytes of a heartbeat of `own`. `request` has no entries.
+/// Appends an encoded heartbeat sent by node `own`. `request` must have no entries.
 pub(crate) fn encode_heartbeat<C: RaftTypeConfig>(
     request: AppendEntriesRequest<C>,
     own: &C::NodeId,
@@ -49,7 +50,8 @@ pub(crate) fn encode_heartbeat<C: RaftTypeConfig>(
     RaftCodec::encode(&head, into)
 }
 
-/// The two numbers of the short form, if the heartbeat has one.
+/// Returns the short encodings of `prev_log_id` and `leader_commit`, or `None` if the heartbeat
+/// needs the full form.
 fn short_form<C: RaftTypeConfig>(
     request: &AppendEntriesRequest<C>,
     own: &C::NodeId,
@@ -75,7 +77,7 @@ fn short_form<C: RaftTypeConfig>(
     Some((before, committed))
 }
 
-/// The vote of a leader, and the name that its log ids have.
+/// Returns a leader's committed vote and the leader ID used in its log IDs.
 fn vote_of<C: RaftTypeConfig>(
     term: C::Term,
     node: C::NodeId,
@@ -85,7 +87,7 @@ fn vote_of<C: RaftTypeConfig>(
     (VoteOf::<C>::from_leader_id(leader, true), committed)
 }
 
-/// The heartbeat that node `from` sent, if a leader may send it.
+/// Decodes a heartbeat from node `from` and checks that a correct leader could have sent it.
 pub(crate) fn decode_heartbeat<C: RaftTypeConfig>(
     bytes: &[u8],
     from: C::NodeId,
@@ -105,14 +107,14 @@ pub(crate) fn decode_heartbeat<C: RaftTypeConfig>(
             let commit = match committed {
                 0 => None,
                 COMMIT_IS_PREV if prev.is_none() => {
-                    return Err(WireError::Malformed("a commit at no log id"));
+                    return Err(WireError::Malformed("commit refers to a missing log ID"));
                 }
                 COMMIT_IS_PREV => prev.clone(),
                 number => Some(id(number - COMMIT_SOME)),
             };
             (vote, prev, commit)
         }
-        _ => return Err(WireError::Malformed("unknown tag of a heartbeat")),
+        _ => return Err(WireError::Malformed("unknown heartbeat tag")),
     };
     Ok(AppendEntriesRequest {
         vote,
@@ -122,14 +124,14 @@ pub(crate) fn decode_heartbeat<C: RaftTypeConfig>(
     })
 }
 
-/// The answer to a heartbeat.
+/// The response to a heartbeat.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum HeartbeatReply<C: RaftTypeConfig> {
-    /// The log id before it is in the log.
+    /// The log contains the heartbeat's `prev_log_id`.
     Matched,
-    /// It is not.
+    /// The log does not contain the heartbeat's `prev_log_id`.
     Conflict,
-    /// A higher vote is known.
+    /// The follower has seen a higher vote.
     HigherVote(VoteOf<C>),
 }
 
@@ -137,7 +139,7 @@ impl<C: RaftTypeConfig> HeartbeatReply<C> {
     const CONFLICT: u8 = 2;
     const HIGHER_VOTE: u8 = 3;
 
-    /// The bytes of this reply. The first two cost no memory.
+    /// Encodes this response. `Matched` and `Conflict` do not allocate.
     pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         match self {
             Self::Matched => Ok(Bytes::from_static(&[HEARTBEAT_MATCHED])),
@@ -146,17 +148,18 @@ impl<C: RaftTypeConfig> HeartbeatReply<C> {
         }
     }
 
-    /// The reply in `bytes`.
+    /// Decodes a response.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         match split_tag(bytes)? {
             (HEARTBEAT_MATCHED, []) => Ok(Self::Matched),
             (Self::CONFLICT, []) => Ok(Self::Conflict),
             (Self::HIGHER_VOTE, rest) => Ok(Self::HigherVote(decode(rest)?)),
-            _ => Err(WireError::Malformed("no reply to a heartbeat")),
+            _ => Err(WireError::Malformed("invalid heartbeat response")),
         }
     }
 
-    /// What it says to openraft, if it can be an answer to a heartbeat behind `prev`.
+    /// Checks that this is a possible response to a heartbeat with `prev` as its `prev_log_id`, and
+    /// converts it for openraft.
     pub(crate) fn judge(
         self,
         prev: Option<LogIdOf<C>>,
@@ -165,12 +168,12 @@ impl<C: RaftTypeConfig> HeartbeatReply<C> {
             (Self::Matched, prev) => Ok(Ok(prev)),
             (Self::Conflict, Some(prev)) => Ok(Err(StreamAppendError::Conflict(prev))),
             (Self::Conflict, None) => Err(WireError::Implausible(
-                "it conflicts with the beginning of the log",
+                "a conflict at the beginning of the log",
             )),
             (Self::HigherVote(vote), _) => Ok(Err(StreamAppendError::HigherVote(vote))),
         }
     }
 }
 
-/// The whole of the usual reply to a heartbeat, which a frame of answers says in two bits.
+/// The one-byte encoding of the common "matched" response. A response frame reduces it to two bits.
 pub(crate) const HEARTBEAT_MATCHED: u8 = 1;

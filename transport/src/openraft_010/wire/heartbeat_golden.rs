@@ -1,5 +1,5 @@
-//! The bytes of heartbeats and of their frames, as they are, and what is refused of them. What
-//! `golden.rs` says holds here too.
+//! Golden tests for heartbeats and their frames, including invalid input. As in `golden.rs`,
+//! changing the bytes requires a new wire version.
 
 use bytes::{Bytes, BytesMut};
 use openraft::impls::leader_id_std;
@@ -46,7 +46,7 @@ fn parts(request: &Request) -> impl PartialEq + std::fmt::Debug {
 
 /// R16: both forms of a heartbeat.
 #[test]
-fn heartbeats_of_a_leader() {
+fn heartbeats_match_golden_bytes() {
     let vote = leader_vote(3, 1);
     let (own, other) = (|index| Some(log_id(3, 1, index)), Some(log_id(2, 2, 9)));
     let cases = [
@@ -60,7 +60,7 @@ fn heartbeats_of_a_leader() {
             request(vote, own(300), other),
             "00030101010301fb2c0101020209",
         ),
-        // Ids that the short form has no number for.
+        // These log IDs cannot be represented in the short form.
         (
             request(vote, own(u64::MAX), None),
             "00030101010301fdffffffffffffffff00",
@@ -76,16 +76,17 @@ fn heartbeats_of_a_leader() {
         let back = decode_heartbeat::<TestConfig>(&bytes, 1).unwrap();
         assert_eq!(parts(&back), parts(&request));
     }
-    // What another node's leader says is whole, and so is refused for its origin there.
+    // A heartbeat with another node's vote uses the full form, so the receiver's origin check
+    // refuses it.
     assert_eq!(
         hex(&bytes_of(&request(vote, None, None), 2)),
         "000301010000"
     );
 }
 
-/// R16: the answers.
+/// R16: the responses to a heartbeat.
 #[test]
-fn answers_to_a_heartbeat() {
+fn heartbeat_responses_match_golden_bytes() {
     let prev = Some(log_id(3, 1, 9));
     let cases = [
         (HeartbeatReply::<TestConfig>::Matched, "01"),
@@ -111,9 +112,9 @@ fn answers_to_a_heartbeat() {
     ));
 }
 
-/// R12, R16: what no correct node sends.
+/// R12, R16: heartbeats that no correct node sends.
 #[test]
-fn heartbeats_that_are_none_are_refused() {
+fn invalid_heartbeats_are_refused() {
     let candidate = request(VoteOf::<TestConfig>::new(3, 1), None, None);
     assert!(matches!(
         decode_heartbeat::<TestConfig>(&bytes_of(&candidate, 1), 1),
@@ -134,7 +135,7 @@ fn heartbeats_that_are_none_are_refused() {
 
 /// R15: a frame of heartbeats.
 #[test]
-fn frame_of_heartbeats() {
+fn heartbeat_frame_matches_golden_bytes() {
     let mut bytes = BytesMut::new();
     begin(&mut bytes, 300);
     let sent: [(u64, &[u8]); 3] = [(7, b"ab"), (u64::MAX, b""), (128, b"c")];
@@ -152,12 +153,12 @@ fn frame_of_heartbeats() {
     assert_eq!(of, 300);
     let got = heartbeats(rest).unwrap();
     assert_eq!(got, sent.map(|(group, body)| (GroupId::new(group), body)));
-    // It may end behind any heartbeat, and nowhere else.
+    // A frame may end only at a heartbeat boundary.
     let ends = (0..=rest.len()).filter(|end| heartbeats(&rest[..*end]).is_ok());
     assert_eq!(ends.count(), 4);
 }
 
-/// R15: at most 1,024 in a frame.
+/// R15: a frame holds at most 1,024 heartbeats.
 #[test]
 fn the_number_of_heartbeats_in_a_frame_is_bounded() {
     let mut bytes = BytesMut::new();
@@ -177,9 +178,9 @@ fn answers(frame: &Bytes) -> Result<Vec<(usize, BeatAnswer)>, WireError> {
     Ok(answers)
 }
 
-/// R15: a frame of answers, as a reply and behind one.
+/// R15: a response frame, both as the direct reply and as a late one.
 #[test]
-fn frame_of_answers() {
+fn response_frame_matches_golden_bytes() {
     let said: [(u32, BeatAnswer); 4] = [
         (0, Ok(Bytes::from_static(&[1]))),
         (1, Ok(Bytes::from_static(&[2]))),
@@ -203,9 +204,9 @@ fn frame_of_answers() {
     assert_eq!(hex(&late.finish()), "ac0208");
 }
 
-/// R15: an answer has a place in a frame.
+/// R15: a response must refer to a valid position in a frame.
 #[test]
-fn answers_to_no_heartbeat_are_refused() {
+fn malformed_or_out_of_range_responses_are_refused() {
     let last = u32::try_from(HEARTBEATS_PER_FRAME_MAX).unwrap() - 1;
     for (place, fine) in [(last, true), (last + 1, false)] {
         let mut frame = AnswerFrame::new(None, 1_000);
@@ -224,7 +225,7 @@ fn answers_to_no_heartbeat_are_refused() {
 }
 
 #[test]
-fn an_answer_that_has_no_room_is_kept_for_the_next_frame() {
+fn response_that_does_not_fit_is_left_for_the_next_frame() {
     let reply = Ok(Bytes::from_static(&[9; 8]));
     let mut frame = AnswerFrame::new(None, 20);
     assert!(frame.put(0, &reply));
@@ -234,7 +235,7 @@ fn an_answer_that_has_no_room_is_kept_for_the_next_frame() {
 }
 
 mod term_only {
-    //! A group whose log ids have no node in them.
+    //! Tests for a group whose log IDs contain no node ID.
     use super::*;
 
     openraft::declare_raft_types!(
@@ -243,7 +244,7 @@ mod term_only {
     );
 
     #[test]
-    fn heartbeats_come_back() {
+    fn heartbeats_round_trip() {
         let leader = leader_id_std::LeaderId::<u64, u64>::new(3, 1);
         let id = LogIdOf::<StdConfig>::new(leader.to_committed(), 300);
         let request = AppendEntriesRequest::<StdConfig> {
@@ -269,7 +270,7 @@ fn any_log_id() -> impl Strategy<Value = Option<LogIdOf<TestConfig>>> {
 
 proptest::proptest! {
     #[test]
-    fn any_heartbeat_comes_back(
+    fn any_heartbeat_round_trips(
         term in 1..4_u64, node in 1..4_u64, own in 1..4_u64,
         prev in any_log_id(), commit in any_log_id(),
     ) {
@@ -280,7 +281,7 @@ proptest::proptest! {
     }
 
     #[test]
-    fn any_frame_comes_back(
+    fn any_frame_round_trips(
         of: u64,
         sent in proptest::collection::vec((any::<u64>(), proptest::collection::vec(any::<u8>(), 0..20)), 0..50),
     ) {
@@ -297,7 +298,7 @@ proptest::proptest! {
     }
 
     #[test]
-    fn any_answers_come_back(
+    fn any_responses_round_trip(
         said in proptest::collection::btree_map(0..1_024_u32, (0..4_u8, "[a-z]{0,9}"), 0..50),
     ) {
         let answer = |(kind, text): &(u8, String)| match kind {

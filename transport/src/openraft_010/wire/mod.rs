@@ -1,11 +1,13 @@
-//! The Raft messages as they stand on the wire: our own structs around openraft's `Vote`, `LogId`,
-//! `Entry` and membership.
+//! The wire format of Raft messages, built from our own structs around openraft's `Vote`, `LogId`,
+//! `Entry` and membership types.
 //!
-//! openraft's own message types are not sent, because a field that a later openraft adds to them
-//! would silently change the bytes. Enums carry an explicit tag byte. A change of bytes is a change
-//! of [`RAFT_WIRE_VERSION`](super::RAFT_WIRE_VERSION), which travels in the handshake; golden bytes in the tests notice it.
-//! This room must not know where messages come from or go to. Messages are checked for what openraft
-//! asserts of them, because bytes from a peer must not panic a Raft core.
+//! openraft's message types are not sent directly, because a field added in a later openraft
+//! version would silently change the bytes. Enums have an explicit tag byte. Any change to the
+//! bytes requires a new [`RAFT_WIRE_VERSION`](super::RAFT_WIRE_VERSION), which is sent in the
+//! handshake, and golden tests detect such changes.
+//!
+//! Decoding also checks the conditions that openraft asserts, so that a peer's bytes cannot make a
+//! Raft core panic.
 
 pub(crate) mod append;
 pub(crate) mod beats;
@@ -40,30 +42,31 @@ use crate::raft_common::line::RaftTypes;
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::wire::{WireError, check_voters};
 
-/// The numbers of the methods, in the header of a call, a session or a transfer.
+/// Method numbers, which appear in the header of a call, an append session or a snapshot transfer.
 pub(crate) mod method {
     /// A session of append frames.
     pub(crate) const APPEND: u16 = 1;
-    /// An append without entries; it travels with those of other groups.
+    /// An append without entries, batched with those of other groups.
     pub(crate) const HEARTBEAT: u16 = 2;
-    /// A vote, as a call of the Control lane.
+    /// A vote request, sent as a call on the Control lane.
     pub(crate) const VOTE: u16 = 3;
-    /// A pre-vote, as a call of the Control lane.
+    /// A pre-vote request, sent as a call on the Control lane.
     pub(crate) const PRE_VOTE: u16 = 4;
-    /// A transfer of leadership, as a call of the Control lane.
+    /// A leadership transfer, sent as a call on the Control lane.
     pub(crate) const TRANSFER_LEADER: u16 = 5;
-    /// A snapshot, as a transfer of the Snapshot lane.
+    /// A snapshot, sent as a transfer on the Snapshot lane.
     pub(crate) const SNAPSHOT: u16 = 6;
-    /// What the receiver has kept of a snapshot, as a call of the Control lane.
+    /// A call on the Control lane that asks how much of a snapshot the receiver already has.
     pub(crate) const SNAPSHOT_OFFER: u16 = 7;
-    /// [`APPEND`] with entries whose fields have names.
+    /// Like [`APPEND`], but entries are encoded with field names.
     pub(crate) const APPEND_NAMED: u16 = 8;
-    /// [`SNAPSHOT`] with nodes whose fields have names.
+    /// Like [`SNAPSHOT`], but nodes are encoded with field names.
     pub(crate) const SNAPSHOT_NAMED: u16 = 9;
 
-    /// A frame of heartbeats of all groups, as a call of the Control lane to the node.
+    /// A frame of heartbeats from all groups, sent to the node as a call on the Control lane.
     pub(crate) const BEATS: u16 = 1;
-    /// Answers to one that come after its reply, as a call of the Control lane to the node.
+    /// Heartbeat responses that missed the reply to their frame, sent to the node as a call on the
+    /// Control lane.
     pub(crate) const LATE_ANSWERS: u16 = 2;
 }
 
@@ -93,7 +96,7 @@ impl<C: RaftTypeConfig> RaftTypes for C {
     }
 }
 
-/// See [`check_voters`].
+/// Validates a membership with [`check_voters`].
 fn check_membership<C: RaftTypeConfig>(
     membership: &Membership<C::NodeId, C::Node>,
 ) -> Result<(), WireError> {

@@ -1,7 +1,7 @@
-//! The head of a snapshot and the answer to one.
+//! Encodes and decodes the header of a snapshot transfer and the response.
 //!
-//! On the lane, the raw bytes from `offset` to `length` follow the head, and then the blake3 hash of
-//! all `length` bytes. The hash stands at the end so that a file is read once.
+//! On the lane, the header is followed by the raw bytes from `offset` to `length`, and then by the
+//! BLAKE3 hash of all `length` bytes. The hash comes last so that a file is read only once.
 
 use openraft::RaftTypeConfig;
 #[cfg(test)]
@@ -16,21 +16,21 @@ use crate::raft_common::host_value::{ValueForm, decode_value};
 use crate::raft_common::snapshot::Claim;
 use crate::raft_common::wire::{WireError, check_snapshot};
 
-/// What a receiver must know before the bytes.
+/// The header that precedes the snapshot data.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct SnapshotHead<C: RaftTypeConfig> {
     pub(crate) vote: VoteOf<C>,
     last_log_id: Option<LogIdOf<C>>,
     last_membership: StoredMembershipOf<C>,
-    /// Bytes of the snapshot, without the hash.
+    /// The size of the snapshot in bytes, excluding the hash.
     pub(crate) length: u64,
-    /// Bytes of it that the receiver has kept and that do not follow.
+    /// The number of leading bytes that the receiver already has, which are not sent.
     pub(crate) offset: u64,
 }
 
 impl<C: RaftTypeConfig> SnapshotHead<C> {
-    /// The head of a snapshot of `length` bytes, of which those from `offset` on follow.
+    /// Creates the header for a snapshot of `length` bytes that is sent starting at `offset`.
     pub(crate) fn new(vote: VoteOf<C>, meta: SnapshotMetaOf<C>, length: u64, offset: u64) -> Self {
         Self {
             vote,
@@ -41,23 +41,23 @@ impl<C: RaftTypeConfig> SnapshotHead<C> {
         }
     }
 
-    /// The head in `bytes`, if a leader may send it.
+    /// Decodes a header and checks that a correct leader could have sent it.
     pub(crate) fn decode(bytes: &[u8], form: ValueForm) -> Result<Self, WireError> {
         let head: Self = decode_value(form, bytes)?;
         check_snapshot::<C>(&head.vote, head.last_log_id.as_ref())?;
         check_membership::<C>(head.last_membership.membership())?;
         if head.offset > head.length {
-            return Err(WireError::Implausible("a snapshot from beyond its end"));
+            return Err(WireError::Implausible("a snapshot offset past the end"));
         }
         Ok(head)
     }
 
-    /// Which snapshot it is, and whose.
+    /// Returns the claim that identifies this snapshot and the leader sending it.
     pub(crate) fn claim(&self) -> Claim<C> {
         Claim::new(&self.vote, self.last_log_id.clone(), self.length)
     }
 
-    /// The parts that openraft knows.
+    /// Returns the vote and the snapshot metadata for openraft.
     pub(crate) fn into_parts(self) -> (VoteOf<C>, SnapshotMetaOf<C>) {
         let meta = SnapshotMetaOf::<C> {
             last_log_id: self.last_log_id,
@@ -78,7 +78,7 @@ impl<C: RaftTypeConfig> From<SnapshotResponse<C>> for SnapshotReply<C> {
 
 #[cfg(test)]
 impl<C: RaftTypeConfig> SnapshotReply<C> {
-    /// The reply in `bytes`.
+    /// Decodes a response.
     pub(crate) fn decode(bytes: &[u8]) -> Result<SnapshotResponse<C>, WireError> {
         let Self { vote } = crate::raft_common::wire::decode(bytes)?;
         Ok(SnapshotResponse::new(vote))

@@ -1,4 +1,4 @@
-//! The transfer of leadership.
+//! Encodes and decodes leadership transfer messages.
 
 use bytes::Bytes;
 use openraft::RaftTypeConfig;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::wire::{WireError, check_leader_vote, decode, encode_tagged, split_tag};
 
-/// Tells every node that the leader hands over to one of them.
+/// Notifies every node that the leader is transferring leadership to node `to`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct TransferRequest<C: RaftTypeConfig> {
@@ -29,7 +29,7 @@ impl<C: RaftTypeConfig> From<TransferLeaderRequest<C>> for TransferRequest<C> {
 }
 
 impl<C: RaftTypeConfig> TransferRequest<C> {
-    /// The request in `bytes`, if a leader may send it.
+    /// Decodes a request and checks that a correct leader could have sent it.
     pub(crate) fn decode(bytes: &[u8]) -> Result<TransferLeaderRequest<C>, WireError> {
         let request: Self = decode(bytes)?;
         check_leader_vote::<C>(&request.from_leader)?;
@@ -44,7 +44,8 @@ impl<C: RaftTypeConfig> TransferRequest<C> {
     }
 }
 
-/// What a node says to a transfer of leadership: tag, then the reason if it is a no.
+/// The response to a leadership transfer, encoded as a tag followed by the details of any
+/// rejection.
 pub(crate) struct TransferReply;
 
 impl TransferReply {
@@ -52,7 +53,7 @@ impl TransferReply {
     const VOTE_CHANGED: u8 = 2;
     const LOG_NOT_FLUSHED: u8 = 3;
 
-    /// The bytes of a response.
+    /// Encodes a response.
     pub(crate) fn encode<C: RaftTypeConfig>(
         response: &TransferLeaderResponse<C>,
     ) -> Result<Bytes, CodecError> {
@@ -67,7 +68,7 @@ impl TransferReply {
         }
     }
 
-    /// The response in `bytes`.
+    /// Decodes a response.
     pub(crate) fn decode<C: RaftTypeConfig>(
         bytes: &[u8],
     ) -> Result<TransferLeaderResponse<C>, WireError> {
@@ -84,7 +85,7 @@ impl TransferReply {
                 let (expected, actual): (Option<LogIdOf<C>>, Option<LogIdOf<C>>) = decode(rest)?;
                 Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual }))
             }
-            _ => Err(WireError::Malformed("unknown tag of a transfer reply")),
+            _ => Err(WireError::Malformed("unknown transfer response tag")),
         }
     }
 }

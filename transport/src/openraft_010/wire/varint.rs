@@ -1,17 +1,16 @@
-//! Numbers of the heartbeat frames: seven bits a byte, the lowest first, the top bit set in all but
-//! the last (LEB128).
+//! LEB128 variable-length integers, as used in heartbeat frames.
 //!
-//! A number has one form only: a longer one than it needs is refused, so equal messages have equal
-//! bytes.
+//! Each byte holds seven bits, least significant first, and the top bit is set in all but the last
+//! byte. Overlong encodings are rejected, so equal messages have equal bytes.
 
 use bytes::{BufMut, BytesMut};
 
 use crate::raft_common::wire::WireError;
 
-/// Bytes of the longest number.
+/// Maximum size in bytes of an encoded integer.
 pub(crate) const VARINT_BYTES_MAX: usize = 10;
 
-/// Appends a number.
+/// Appends `number` as a varint.
 pub(crate) fn put(into: &mut BytesMut, mut number: u64) {
     while number >= 0x80 {
         into.put_u8((number & 0x7f) as u8 | 0x80);
@@ -20,44 +19,44 @@ pub(crate) fn put(into: &mut BytesMut, mut number: u64) {
     into.put_u8((number & 0x7f) as u8);
 }
 
-/// Bytes that a number takes.
+/// Returns the encoded size of `number` in bytes.
 pub(crate) const fn length(number: u64) -> usize {
-    // 0 takes a byte too.
+    // Zero also takes one byte.
     (64 - (number | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// Takes a number off the front.
+/// Reads a varint from the front of `bytes`.
 pub(crate) fn take(bytes: &mut &[u8]) -> Result<u64, WireError> {
     let mut number = 0_u64;
     for (place, byte) in bytes.iter().enumerate().take(VARINT_BYTES_MAX) {
         let bits = u64::from(byte & 0x7f);
         let shift = 7 * place;
         if bits << shift >> shift != bits {
-            return Err(WireError::Malformed("a number over 64 bits"));
+            return Err(WireError::Malformed("varint exceeds 64 bits"));
         }
         number |= bits << shift;
         if byte & 0x80 == 0 {
             if *byte == 0 && place > 0 {
-                return Err(WireError::Malformed("a number in a longer form"));
+                return Err(WireError::Malformed("overlong varint"));
             }
             *bytes = &bytes[place + 1..];
             return Ok(number);
         }
     }
-    Err(WireError::Malformed("the message ends inside a number"))
+    Err(WireError::Malformed("truncated varint"))
 }
 
-/// Takes a number off the front that must fit `T`.
+/// Reads a varint from the front of `bytes`, and fails if it does not fit in `T`.
 pub(crate) fn take_as<T: TryFrom<u64>>(bytes: &mut &[u8]) -> Result<T, WireError> {
-    T::try_from(take(bytes)?).map_err(|_| WireError::Malformed("a number out of its range"))
+    T::try_from(take(bytes)?).map_err(|_| WireError::Malformed("varint out of range"))
 }
 
-/// Takes a number of bytes and then those bytes off the front.
+/// Reads a length-prefixed byte slice from the front of `bytes`.
 pub(crate) fn take_part<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], WireError> {
     let length: usize = take_as(bytes)?;
     let (part, rest) = bytes
         .split_at_checked(length)
-        .ok_or(WireError::Malformed("the message ends inside a part"))?;
+        .ok_or(WireError::Malformed("truncated length-prefixed field"))?;
     *bytes = rest;
     Ok(part)
 }
@@ -67,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_every_length_come_back() {
+    fn varints_of_every_length_round_trip() {
         for bits in 0..=64 {
             let number = u64::MAX.checked_shr(64 - bits).unwrap_or(0);
             let mut bytes = BytesMut::new();
@@ -85,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_has_one_form() {
+    fn overlong_and_out_of_range_varints_are_rejected() {
         let nine = [0xff; 9];
         for (bytes, fine) in [
             (vec![0], true),

@@ -1,4 +1,4 @@
-//! Vote and pre-vote: the same bytes under two methods.
+//! Encodes and decodes votes and pre-votes, which share one format under two method numbers.
 
 use openraft::RaftTypeConfig;
 use openraft::raft::{VoteRequest, VoteResponse};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft_common::wire::{WireError, decode};
 
-/// Asks for a vote.
+/// A vote or pre-vote request.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct VoteRequestBody<C: RaftTypeConfig> {
@@ -28,16 +28,16 @@ impl<C: RaftTypeConfig> From<VoteRequest<C>> for VoteRequestBody<C> {
 }
 
 impl<C: RaftTypeConfig> VoteRequestBody<C> {
-    /// The request in `bytes`, if a candidate may send it.
+    /// Decodes a request and checks that a correct candidate could have sent it.
     pub(crate) fn decode(bytes: &[u8]) -> Result<VoteRequest<C>, WireError> {
         let request: Self = decode(bytes)?;
         if request.vote.is_committed() {
-            // openraft would store it and follow that "leader" without an election.
+            // openraft would store this vote and follow the sender without an election.
             return Err(WireError::Implausible(
-                "a candidate's message with a leader's vote",
+                "a vote request with a committed vote",
             ));
         }
-        // All fields: with one that openraft adds, this does not compile.
+        // List every field, so that this stops compiling if openraft adds one.
         Ok(VoteRequest {
             vote: request.vote,
             last_log_id: request.last_log_id,
@@ -46,7 +46,7 @@ impl<C: RaftTypeConfig> VoteRequestBody<C> {
     }
 }
 
-/// Answers it.
+/// The response to a vote or pre-vote request.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct VoteReply<C: RaftTypeConfig> {
@@ -66,7 +66,7 @@ impl<C: RaftTypeConfig> From<VoteResponse<C>> for VoteReply<C> {
 }
 
 impl<C: RaftTypeConfig> VoteReply<C> {
-    /// The reply in `bytes`.
+    /// Decodes a response.
     pub(crate) fn decode(bytes: &[u8]) -> Result<VoteResponse<C>, WireError> {
         let reply: Self = decode(bytes)?;
         Ok(VoteResponse {

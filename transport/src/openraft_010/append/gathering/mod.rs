@@ -1,12 +1,14 @@
-//! Which request leaves next, and when: what could leave together does.
+//! Decides when the next append request is sent, so that requests are batched where possible.
 //!
-//! An append costs as much as dozens of entries, for the leader's core, for both ends of the link and
-//! for the follower's core. So a commit that nothing else carries lets the writers run that it has
-//! answered, and with a peer that answers quickly it waits a moment for their entries. For a peer that is
-//! far or slow no request waits for a timer, because there the time counts that it is on its way.
+//! One append costs as much as dozens of entries in the leader's core, at both ends of the link,
+//! and in the follower's core. A commit update without entries therefore first yields to the
+//! writers whose writes it completed. If the peer responds quickly, the update also waits briefly
+//! for their next entries. Requests to a distant or slow peer never wait for a timer, because
+//! latency matters more there.
 //!
-//! A crowd of writers is kept together: those that were answered together write again together, and one
-//! that was split stays split, with an append for each part. No request waits for an answer.
+//! Concurrent writers are kept in one batch. Writers that get their responses together write again
+//! together, so a batch that is split once stays split and costs one append per part. No request
+//! waits for a response.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use crate::openraft_010::limits::{
 };
 use crate::task::yield_once;
 
-/// What comes next.
+/// The result of waiting for the next request.
 pub(super) enum Next<C: RaftTypeConfig> {
     Request(AppendEntriesRequest<C>),
     /// There was nothing to send for [`SESSION_IDLE`].
@@ -35,7 +37,7 @@ pub(super) enum Next<C: RaftTypeConfig> {
     End,
 }
 
-/// The requests of openraft, gathered.
+/// Wraps openraft's request stream and batches its requests.
 pub(super) struct Gathering<C, In>
 where
     C: RaftTypeConfig,
@@ -43,11 +45,11 @@ where
 {
     input: Peekable<Inspect<In, NoteMade<C>>>,
     in_flight: Arc<InFlight<C>>,
-    /// Entries of the last request.
+    /// The number of entries in the previous request.
     last_entries: usize,
 }
 
-/// Takes note of a request as soon as openraft has made it.
+/// A callback that records each request as soon as openraft creates it.
 type NoteMade<C> = Box<dyn FnMut(&AppendEntriesRequest<C>) + Send>;
 
 impl<C, In> Gathering<C, In>
@@ -65,9 +67,9 @@ where
         }
     }
 
-    /// The next request, when it is to leave.
+    /// Waits until the next request should be sent, and returns it.
     ///
-    /// Not cancel safe: a dropped wait may have taken a request.
+    /// Not cancel safe, because dropping the future may lose a request.
     pub(super) async fn next(&mut self) -> Next<C> {
         let_writers_run(self.last_entries, !self.in_flight.is_empty()).await;
         let mut request = match timeout(SESSION_IDLE, self.input.next()).await {
@@ -82,7 +84,8 @@ where
         Next::Request(request)
     }
 
-    /// A request that says the same as one without entries, and has some if they come in time.
+    /// Replaces an empty `request` with a later one that supersedes it and has entries, if one
+    /// arrives in time.
     async fn with_entries(
         &mut self,
         mut request: AppendEntriesRequest<C>,
@@ -106,8 +109,8 @@ where
         request
     }
 
-    /// The next request, if it says the same as one without entries, and more. openraft takes the acknowledgement
-    /// of the later one for both. Cancel safe.
+    /// Returns the next request if it supersedes the empty request `alone`. openraft applies the
+    /// later request's acknowledgement to both. Cancel safe.
     async fn next_with(
         &mut self,
         alone: &AppendEntriesRequest<C>,
@@ -119,7 +122,8 @@ where
     }
 }
 
-/// Lets the writers that are ready add to the next request, before openraft makes it.
+/// Yields to ready writers, so that their entries are included when openraft builds the next
+/// request.
 async fn let_writers_run(last_entries: usize, is_unanswered: bool) {
     match last_entries {
         APPEND_FULL_ENTRIES.. => {}
@@ -132,8 +136,8 @@ async fn let_writers_run(last_entries: usize, is_unanswered: bool) {
                 }
             }
         }
-        // Measured with `quicraft-bench cluster`: 45 us of CPU a write instead of 75 with 1,024 clients of 64
-        // groups. More turns gain nothing there, and a client alone waits for none.
+        // One yield lowers the CPU time per write when many clients write to many groups, and more
+        // yields gain nothing. A lone client has no frame in flight, so it never waits.
         _ if is_unanswered => yield_now().await,
         _ => {}
     }

@@ -1,4 +1,4 @@
-//! When requests leave, with a peer that is near or far and writers that are few or many.
+//! Tests when requests are sent, with nearby and distant peers and with few and many writers.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const US: Duration = Duration::from_micros(1);
 
 type Request = AppendEntriesRequest<TestConfig>;
 
-/// Entries `from..to` behind a log that is committed to `committed`.
+/// Builds a request with entries `from..to` and the commit index `committed`.
 fn request(from: u64, to: u64, committed: u64) -> Request {
     Request {
         vote: leader_vote(3, 1),
@@ -44,7 +44,7 @@ impl Asked {
         }
     }
 
-    /// One with a peer that has answered entries after `took`.
+    /// Creates a fixture whose peer has acknowledged entries after `took`.
     async fn answering_in(took: Duration) -> Self {
         let mut this = Self::new();
         this.ask(request(1, 2, 0));
@@ -58,7 +58,7 @@ impl Asked {
         self.requests.as_ref().unwrap().try_send(request).unwrap();
     }
 
-    /// Takes the next request, and sends it in a frame of so many bytes.
+    /// Takes the next request and records it as sent in a frame of `bytes` bytes.
     async fn leave(&mut self, bytes: usize) -> Request {
         let Next::Request(request) = self.gathering.next().await else {
             panic!("no request")
@@ -74,7 +74,7 @@ impl Asked {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_is_not_quick_gets_every_request_at_once() {
+async fn requests_to_a_slow_peer_are_sent_immediately() {
     let mut asked = Asked::answering_in(APPEND_QUICK_MAX + US).await;
     let start = Instant::now();
     for (from, to) in [(2, 3), (3, 4), (4, 4), (4, 5)] {
@@ -85,7 +85,8 @@ async fn a_peer_that_is_not_quick_gets_every_request_at_once() {
     assert_eq!(start.elapsed(), Duration::ZERO);
 }
 
-/// The entries of the request that leaves, if some come when tasks have run so often behind a commit.
+/// Returns how many entries are sent with a commit update if new entries arrive after `yields`
+/// yields.
 fn entries_after(asked: &mut Asked, yields: usize) -> usize {
     asked.ask(request(2, 2, 1));
     let requests = asked.requests.clone().unwrap();
@@ -102,7 +103,7 @@ fn entries_after(asked: &mut Asked, yields: usize) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_travels_with_the_entries_of_the_writers_that_are_ready() {
+async fn commit_is_sent_with_the_entries_of_ready_writers() {
     for (yields, entries) in [
         (APPEND_COMMIT_YIELDS_MAX, 2),
         (APPEND_COMMIT_YIELDS_MAX + 1, 0),
@@ -112,7 +113,7 @@ async fn a_commit_travels_with_the_entries_of_the_writers_that_are_ready() {
     }
 }
 
-/// How often other tasks run behind a request of so many entries, if they take so long each time.
+/// Counts the yields after a request with `entries` entries, if every yield takes the time `each`.
 async fn yields_behind(entries: usize, each: Duration) -> usize {
     let (mut asked, entries) = (Asked::new(), entries as u64);
     asked.ask(request(0, entries, 0));
@@ -127,8 +128,7 @@ async fn yields_behind(entries: usize, each: Duration) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writers_run_once_behind_a_few_entries_often_behind_a_crowd_and_not_behind_a_full_request()
-{
+async fn number_of_yields_depends_on_the_size_of_the_previous_request() {
     for (entries, yields) in [
         (APPEND_CROWD_ENTRIES - 1, 1),
         (APPEND_CROWD_ENTRIES, APPEND_CROWD_YIELDS_MAX),
@@ -144,15 +144,15 @@ async fn writers_run_once_behind_a_few_entries_often_behind_a_crowd_and_not_behi
 }
 
 #[tokio::test(start_paused = true)]
-async fn on_a_busy_node_a_crowd_is_not_waited_for_past_its_window() {
+async fn busy_node_stops_yielding_when_the_window_ends() {
     for (each, yields) in [(APPEND_CROWD_WINDOW - US, 2), (APPEND_CROWD_WINDOW, 1)] {
         assert_eq!(yields_behind(APPEND_CROWD_ENTRIES, each).await, yields);
     }
 }
 
-/// Before the first answer nobody knows how far the peer is.
+/// Before the first response, the peer's latency is unknown.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_gathered_before_the_first_answer() {
+async fn requests_are_not_delayed_before_the_first_response() {
     let mut asked = Asked::new();
     let start = Instant::now();
     for index in 1..8 {
@@ -163,7 +163,7 @@ async fn nothing_is_gathered_before_the_first_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_travels_with_the_entries_that_come_within_its_window() {
+async fn commit_is_sent_with_entries_that_arrive_within_its_window() {
     let mut asked = Asked::answering_in(MS).await;
     asked.ask(request(2, 2, 1));
     let Asked {
@@ -189,7 +189,7 @@ async fn a_commit_travels_with_the_entries_that_come_within_its_window() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_alone_leaves_at_the_end_of_its_window() {
+async fn commit_without_entries_is_sent_when_its_window_ends() {
     let mut asked = Asked::answering_in(MS).await;
     asked.ask(request(2, 2, 0));
     asked.ask(request(2, 2, 1));
@@ -200,14 +200,14 @@ async fn a_commit_alone_leaves_at_the_end_of_its_window() {
         (0, Some(log_id(3, 1, 1)))
     );
     assert_eq!(start.elapsed(), APPEND_COMMIT_WINDOW);
-    // It holds up no entries.
+    // Requests with entries are not delayed.
     asked.ask(request(2, 3, 1));
     asked.leave(10).await;
     assert_eq!(start.elapsed(), APPEND_COMMIT_WINDOW);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_join_a_commit_follows_it() {
+async fn request_that_cannot_merge_with_a_commit_is_sent_after_it() {
     let mut asked = Asked::answering_in(MS).await;
     asked.ask(request(2, 2, 1));
     asked.ask(request(5, 6, 1));
