@@ -1,13 +1,14 @@
-//! The appends of one client, one at a time, on a session of the Append lane.
+//! Sends one client's appends, one at a time, over a session on the Append lane.
 //!
-//! openraft 0.9 drops an append that has no answer after a heartbeat interval, and sends it again at
-//! once. A large one, or a slow path or disk, needs longer than that; dropping the bytes each time
-//! would never bring it there. So what is under way stays here when its future is dropped, and the
-//! repetition waits for the same answer. There is no task: it moves on while the client is called,
-//! which is always, and dropping the client resets its stream.
+//! openraft 0.9 cancels an append that gets no response within a heartbeat interval, and
+//! immediately retries it. A large append, or a slow network or disk, needs longer than that and
+//! would never complete if it restarted each time. The append in flight therefore survives when its
+//! future is dropped, and the retry waits for the same response. There is no background task. The
+//! append makes progress whenever the client is called, which happens continuously, and dropping
+//! the client resets its stream.
 //!
-//! An answer that comes to a repetition is dated from that one, later than what was answered, by less
-//! than one way. openraft 0.9 makes only a metric of that date.
+//! openraft timestamps such a response using the retry rather than the original request, which is
+//! too late by less than the one-way delay. openraft 0.9 uses that timestamp only for a metric.
 
 use std::pin::pin;
 
@@ -23,35 +24,35 @@ use crate::limits::SESSION_IDLE;
 use crate::link::{AppendStreamReceiver, AppendStreamSender};
 use crate::raft_common::host_value::ValueForm;
 
-/// The two halves of a session.
+/// The two halves of an append session.
 pub(super) type Session = (AppendStreamSender, AppendStreamReceiver);
 
-/// What became of one append: its answer, and the session if it can take another.
+/// The response to one append, and the session if it can be reused.
 type Outcome = (Option<Result<Bytes, CallError>>, Option<Session>);
 
-/// The appends of one client.
+/// The append state of one client.
 #[derive(Default)]
 pub(super) struct Appends<I: NodeId> {
-    under_way: Option<UnderWay<I>>,
-    /// A session that waits for the next, and since when.
+    in_flight: Option<InFlight<I>>,
+    /// An idle session and the time at which it became idle.
     resting: Option<(Session, Instant)>,
-    /// The form of the entries on the session: its method says it, for all of them.
+    /// The encoding of entries on the session, which is fixed by the session's method.
     form: Option<ValueForm>,
 }
 
-struct UnderWay<I: NodeId> {
+struct InFlight<I: NodeId> {
     range: AppendRange<I>,
     exchange: MaybeDone<BoxFuture<'static, Outcome>>,
 }
 
 impl<I: NodeId> Appends<I> {
-    /// Whether this request, or its first part, is under way.
+    /// Returns whether `request`, or a prefix of it, is already in flight.
     pub(super) fn brings<C: RaftTypeConfig<NodeId = I>>(
         &self,
         request: &AppendEntriesRequest<C>,
     ) -> bool {
-        self.under_way.as_ref().is_some_and(|under_way| {
-            let AppendRange { vote, prev, last } = &under_way.range;
+        self.in_flight.as_ref().is_some_and(|in_flight| {
+            let AppendRange { vote, prev, last } = &in_flight.range;
             let mut entries = request.entries.iter();
             request.vote == *vote
                 && request.prev_log_id == *prev
@@ -59,7 +60,7 @@ impl<I: NodeId> Appends<I> {
         })
     }
 
-    /// Sends a frame. One that is still under way is given up.
+    /// Starts sending a frame, abandoning any append that is still in flight.
     pub(super) fn begin(
         &mut self,
         range: AppendRange<I>,
@@ -74,37 +75,38 @@ impl<I: NodeId> Appends<I> {
             .filter(|_| same)
             .map_or_else(open, |(session, _)| session);
         let exchange = maybe_done(Box::pin(exchange(session, frame)) as BoxFuture<'static, _>);
-        self.under_way = Some(UnderWay { range, exchange });
+        self.in_flight = Some(InFlight { range, exchange });
     }
 
-    /// Moves on what is under way; ready when it is answered, and when there is nothing.
+    /// Drives the append in flight until its response arrives. Returns immediately if nothing is in
+    /// flight.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: it goes on with the next call.
+    /// This method is cancel safe. The next call continues the same append.
     pub(super) async fn advance(&mut self) {
-        if let Some(under_way) = &mut self.under_way {
-            (&mut under_way.exchange).await;
+        if let Some(in_flight) = &mut self.in_flight {
+            (&mut in_flight.exchange).await;
         }
     }
 
-    /// The answer to what is under way, and what that was; the answer is `None` if the peer ended the
-    /// session instead. `None` if nothing is under way.
+    /// Waits for the append in flight and returns its range and response, or `None` if nothing is
+    /// in flight. The response is `None` if the peer ended the session instead.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: the answer is there for the next call.
+    /// This method is cancel safe. The response remains available to the next call.
     pub(super) async fn answer(
         &mut self,
     ) -> Option<(AppendRange<I>, Option<Result<Bytes, CallError>>)> {
         self.advance().await;
-        let mut under_way = self.under_way.take()?;
-        let (answer, session) = std::pin::Pin::new(&mut under_way.exchange).take_output()?;
+        let mut in_flight = self.in_flight.take()?;
+        let (answer, session) = std::pin::Pin::new(&mut in_flight.exchange).take_output()?;
         self.resting = session.map(|session| (session, Instant::now()));
-        Some((under_way.range, answer))
+        Some((in_flight.range, answer))
     }
 
-    /// Gives the stream back when there was nothing to append for a while.
+    /// Releases the stream if the session has been idle for [`SESSION_IDLE`].
     pub(super) fn release_idle(&mut self) {
         let since = self.resting.as_ref().map(|(_, since)| since.elapsed());
         if since.is_some_and(|idle| idle >= SESSION_IDLE) {
@@ -113,7 +115,7 @@ impl<I: NodeId> Appends<I> {
     }
 }
 
-/// Sends one frame and waits for its answer.
+/// Sends one frame and waits for its response.
 async fn exchange((mut sender, mut receiver): Session, frame: Bytes) -> Outcome {
     let answer = {
         let mut answer = pin!(receiver.next());
@@ -123,8 +125,9 @@ async fn exchange((mut sender, mut receiver): Session, frame: Bytes) -> Outcome 
                 Ok(()) => answer.await,
                 Err(error) => return (Some(Err(error)), None),
             },
-            // The peer's reports come here too, and keep the sending from being given up. An answer
-            // before the last byte is a refusal, and ends the session.
+            // Poll the receiver too, because the peer's progress reports arrive there and stop the
+            // send from timing out. A response before the last byte is a refusal, and ends the
+            // session.
             early = &mut answer => return (early, None),
         }
     };

@@ -1,8 +1,8 @@
-//! Answers a peer's Raft messages with the group's `Raft` of openraft 0.9.
+//! Handles incoming Raft messages by passing them to the group's openraft 0.9 `Raft`.
 //!
-//! The last checks before openraft stand here, as in `openraft_010/dispatcher`: a message must decode, must
-//! be one that a correct node could send, and must name the very node that the handshake proved. This
-//! room must not know links, lanes or frames.
+//! Like `openraft_010/dispatcher`, this module performs the last checks before openraft sees a
+//! message. The message must decode, must be one that a correct node could send, and must name the
+//! node that was authenticated in the handshake.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,24 +27,24 @@ use crate::raft_common::wire::encode;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext, Service};
 use crate::{AlreadyRegistered, GroupId, Refusal, RefusalCode, Registration, TransportHandle};
 
-/// Serves a group on this transport: from now on peers reach this `raft` under `group`.
+/// Registers `raft` to handle incoming RPCs for `group` on this transport.
 ///
-/// Call it right after `Raft::new`, because the node may campaign from then on. Groups of different
-/// type configs, and of openraft 0.10, stand side by side.
+/// Call this right after `Raft::new`, because the node may start campaigning from then on. Groups
+/// with different type configs, and groups on openraft 0.10, can share a transport.
 ///
-/// The id that `raft` was made with has to be that of this node's certificate. If it is not, every message
-/// of a peer is refused, and [`Event::RaftIdMismatch`](crate::Event::RaftIdMismatch) says so at once, also in
-/// the log at `error`.
+/// The node ID of `raft` must match this node's certificate. Otherwise every incoming message is
+/// refused, and [`Event::RaftIdMismatch`](crate::Event::RaftIdMismatch) is raised immediately and
+/// logged at `error`.
 ///
-/// Dropping the registration ends it: peers get `UnknownGroup` from then on. What is being answered goes
-/// on, and with it the append session of a leader, so shut `raft` down too.
+/// Once the registration is dropped, peers receive `UnknownGroup`. Requests in progress continue,
+/// including a leader's append session, so shut down `raft` as well.
 ///
-/// A snapshot is received into what `snapshots` makes; `begin_receiving_snapshot` of the state machine
-/// is not called.
+/// Incoming snapshots are written to a sink created by `snapshots`. The state machine's
+/// `begin_receiving_snapshot` is not called.
 ///
 /// # Errors
 ///
-/// When something is registered for this group already.
+/// Fails if a service is already registered for `group`.
 pub fn serve<C, S>(
     handle: &TransportHandle,
     group: GroupId,
@@ -58,12 +58,12 @@ where
     serve_with_ids(handle, group, raft, snapshots, NodeIds::same())
 }
 
-/// [`serve`] for an application whose nodes have other ids than their certificates: with the `ids` of
-/// [`RaftFactory::with_ids`](super::RaftFactory::with_ids).
+/// Registers `raft` like [`serve`], for an application whose node IDs differ from those in the
+/// certificates. Pass the same `ids` as to [`RaftFactory::with_ids`](super::RaftFactory::with_ids).
 ///
 /// # Errors
 ///
-/// As [`serve`].
+/// Fails if a service is already registered for `group`.
 pub fn serve_with_ids<C, S>(
     handle: &TransportHandle,
     group: GroupId,
@@ -79,8 +79,9 @@ where
     handle.register(group, Arc::new(service))
 }
 
-/// One group's `Raft` as a [`Service`]: appends as sessions, snapshots as transfers, the rest as
-/// calls.
+/// A [`Service`] that passes incoming RPCs to one group's `Raft`.
+///
+/// Appends arrive on append streams, snapshots on snapshot streams, and all other RPCs as calls.
 pub struct RaftService<C: RaftTypeConfig, S: SnapshotIo> {
     raft: Raft<C>,
     dispatcher: Arc<Dispatcher<Ids<C::NodeId>, S>>,
@@ -91,8 +92,11 @@ where
     C: RaftTypeConfig<NodeId = u64>,
     S: SnapshotIo<Data = C::SnapshotData>,
 {
-    /// A service that answers for `group` with `raft` and receives snapshots as `snapshots` says. Its
-    /// events are raised on the transport of `handle`. [`serve`] makes and registers one.
+    /// Creates a service that handles RPCs for `group` with `raft` and stores incoming snapshots
+    /// with `snapshots`.
+    ///
+    /// Events are raised on the transport behind `handle`. Use [`serve`] to create and register a
+    /// service in one step.
     pub fn new(handle: &TransportHandle, group: GroupId, raft: Raft<C>, snapshots: S) -> Self {
         Self::with_ids(handle, group, raft, snapshots, NodeIds::same())
     }
@@ -103,7 +107,7 @@ where
     C: RaftTypeConfig,
     S: SnapshotIo<Data = C::SnapshotData>,
 {
-    /// The same for an application whose nodes have other ids than their certificates.
+    /// Creates a service for an application whose node IDs differ from those in the certificates.
     pub fn with_ids(
         handle: &TransportHandle,
         group: GroupId,
@@ -125,7 +129,7 @@ where
         }
     }
 
-    /// R18: an append, with entries or without.
+    /// R18: handles an append, with or without entries.
     async fn append(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = decode_append::<C>(body, form_of(context.method));
         let request =
@@ -143,7 +147,7 @@ where
         encode(&VoteReply::from(response)).map_err(internal)
     }
 
-    /// R14: what is kept of a snapshot.
+    /// R14: reports how much of a snapshot this node already has.
     async fn snapshot_offer(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = SnapshotOfferRequest::<C::NodeId>::decode(body).map_err(undecodable)?;
         self.dispatcher.check_origin(context, &request.vote)?;
@@ -155,7 +159,7 @@ where
         self.dispatcher.offer(context, request, applied).await
     }
 
-    /// R11: a snapshot, or the rest of one.
+    /// R11: receives and installs a snapshot, or the remainder of one.
     async fn receive_snapshot(
         self,
         context: CallContext,
@@ -191,7 +195,8 @@ fn stopped<I: NodeId>(error: RaftError<I>) -> Refusal {
     }
 }
 
-/// The details of a storage error stay in the local log; the peer only learns that it is over.
+/// Converts a fatal error to a refusal. Details of a storage error stay in the local log and are
+/// not sent to the peer.
 fn fatal_refusal<I: NodeId>(fatal: &Fatal<I>) -> Refusal {
     let text = match fatal {
         Fatal::StorageError(_) => "the group has stopped: its storage failed",

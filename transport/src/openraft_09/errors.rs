@@ -1,7 +1,7 @@
-//! What openraft 0.9 is told, by the one table of `raft_common/errors`.
+//! Converts call failures to openraft 0.9 errors, using the table in `raft_common/errors`.
 //!
-//! It acts on the kind as 0.10 does: after `Unreachable` it backs off, after `Network` and `Timeout`
-//! it tries again at once, and `StorageError` ends this leader.
+//! openraft 0.9 reacts to the error kinds as 0.10 does. It backs off after `Unreachable`, retries
+//! immediately after `Network` and `Timeout`, and stops the leader after `StorageError`.
 
 use openraft09::error::{
     Fatal, NetworkError, RPCError, RaftError, StreamingError, Timeout, Unreachable,
@@ -13,29 +13,29 @@ use openraft09::{
 use crate::raft_common::client::Ends;
 use crate::raft_common::errors::{CallFailure, Purpose, Verdict};
 
-/// Why a call has no answer.
+/// The error type of a failed RPC.
 pub(super) type Failure<C> = RPCError<
     <C as RaftTypeConfig>::NodeId,
     <C as RaftTypeConfig>::Node,
     RaftError<<C as RaftTypeConfig>::NodeId>,
 >;
 
-/// Why a snapshot was not sent.
+/// The error type of a failed snapshot transfer.
 pub(super) type SnapshotFailure<C> = StreamingError<C, Fatal<<C as RaftTypeConfig>::NodeId>>;
 
-/// What openraft is told about a call without an answer, of which it has two types.
+/// Converts a failed call to either of openraft's two error types.
 pub(super) fn rpc_error<I: NodeId, T>(ends: &Ends<I>, purpose: Purpose, failure: &CallFailure) -> T
 where
     T: From<Unreachable> + From<NetworkError> + From<Timeout<I>>,
 {
     match failure.verdict(purpose) {
-        // Only a snapshot can be told that the storage failed.
+        // Only snapshot transfers can report a storage failure.
         Verdict::Unreachable | Verdict::LocalStorage => Unreachable::new(&any(failure)).into(),
         Verdict::Network => NetworkError::new(&any(failure)).into(),
         Verdict::Timeout => T::from(Timeout {
             action: match purpose {
                 Purpose::Append => RPCTypes::AppendEntries,
-                // 0.9 asks for nothing else.
+                // openraft 0.9 never requests a leadership transfer.
                 Purpose::Vote | Purpose::TransferLeader => RPCTypes::Vote,
                 Purpose::Snapshot => RPCTypes::InstallSnapshot,
             },
@@ -46,7 +46,7 @@ where
     }
 }
 
-/// The error as openraft keeps it.
+/// Converts a failure to the type-erased error that openraft stores.
 fn any(failure: &CallFailure) -> AnyError {
     match failure {
         CallFailure::Call(error) => AnyError::new(error),
@@ -55,8 +55,9 @@ fn any(failure: &CallFailure) -> AnyError {
     }
 }
 
-/// What openraft is told about a snapshot that was not sent. If it cannot be read here, openraft ends this leader, so
-/// that another node leads.
+/// Converts a failed snapshot transfer to the error that openraft receives. If the snapshot cannot
+/// be read locally, returns a storage error, which makes openraft stop this leader so that another
+/// node can take over.
 pub(super) fn snapshot_error<C: RaftTypeConfig>(
     ends: &Ends<C::NodeId>,
     meta: &SnapshotMeta<C::NodeId, C::Node>,

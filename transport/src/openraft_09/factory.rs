@@ -1,7 +1,7 @@
-//! Makes openraft's clients.
+//! The network factory, which creates openraft's clients.
 //!
-//! openraft awaits this in its main loop, so it returns at once and never touches the network: a
-//! client is a handle on a peer, and the peer's own task dials.
+//! openraft awaits `new_client` in its main loop, so it returns immediately and does no I/O. A
+//! client is only a handle to a peer, and the peer's own task does the dialing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,24 +14,27 @@ use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::{GroupId, PeerAddress, TransportHandle};
 
-/// The network of one Raft group of openraft 0.9: hand it to `Raft::new`.
+/// The network for one Raft group on openraft 0.9. Pass it to `Raft::new`.
 ///
-/// Works for every type config; one whose `NodeId` is not that of the certificates takes
-/// [`RaftFactory::with_ids`]. `S` says how the `SnapshotData` becomes bytes. Keeps nothing alive: after the
-/// transport is gone, every call is unreachable.
+/// Works with any type config. If your `NodeId` differs from the node IDs in the certificates, use
+/// [`RaftFactory::with_ids`]. `S` defines how `SnapshotData` is converted to and from bytes.
+///
+/// The factory does not keep the transport alive. Once the transport is dropped, every call fails
+/// with `Unreachable`.
 #[must_use]
 pub struct RaftFactory<C: RaftTypeConfig, S>(Clients<C::NodeId, C::Node, S>);
 
 impl<C: RaftTypeConfig<NodeId = u64>, S: SnapshotIo<Data = C::SnapshotData>> RaftFactory<C, S> {
-    /// The network of `group` on this transport. Where a node is, only the transport's roster says.
+    /// Creates the network for `group` on this transport. Peer addresses come only from the
+    /// transport's roster.
     pub fn new(handle: &TransportHandle, group: GroupId, snapshots: S) -> Self {
         Self::with_ids(handle, group, snapshots, NodeIds::same())
     }
 }
 
 impl<C: RaftTypeConfig, S: SnapshotIo<Data = C::SnapshotData>> RaftFactory<C, S> {
-    /// The same for an application whose nodes have other ids than their certificates. Answer its peers with
-    /// [`serve_with_ids`](super::serve_with_ids).
+    /// Creates the network for `group` when the application's node IDs differ from those in the
+    /// certificates. Handle incoming RPCs with [`serve_with_ids`](super::serve_with_ids).
     pub fn with_ids(
         handle: &TransportHandle,
         group: GroupId,
@@ -41,13 +44,14 @@ impl<C: RaftTypeConfig, S: SnapshotIo<Data = C::SnapshotData>> RaftFactory<C, S>
         Self(Clients::new(handle, group, snapshots, ids))
     }
 
-    /// Teaches the roster where a node is, from the `Node` that openraft's membership has for it.
+    /// Updates the roster with addresses taken from each `Node` in openraft's membership.
     ///
-    /// `addresses` is called whenever openraft makes a client, with the node's latest entry; it must
-    /// not block. No address (an empty vector) leaves the roster as it is.
+    /// `addresses` is called with the node's latest membership entry whenever openraft creates a
+    /// client, and must not block. Returning an empty vector leaves the roster unchanged.
     ///
-    /// Only a node that leads, or wants to, makes clients. So this is for a roster that is
-    /// [`open`](crate::Roster::open): a new node with a closed one would refuse its leader for ever.
+    /// Only leaders and candidates create clients, so use this with an
+    /// [`open`](crate::Roster::open) roster. A new node with a closed roster would refuse its
+    /// leader forever.
     pub fn addresses_from(
         mut self,
         addresses: impl Fn(&C::Node) -> Vec<PeerAddress> + Send + Sync + 'static,

@@ -1,9 +1,14 @@
-//! openraft 0.9, the stable line, on the same transport: a thin network beside [`openraft_010`](crate::openraft_010).
+//! The network layer for openraft 0.9, the stable version.
 //!
-//! We ask: openraft -> [`RaftFactory`] -> [`RaftNetwork`] -> bytes -> a lane of the link. They
-//! answer: bytes -> [`RaftService`] -> openraft. Groups of 0.9 and of 0.10 share the link of two
-//! nodes, but all nodes of one group need the same line: its messages have other methods, and a node
-//! that serves the group with the other line refuses them and says so.
+//! Use [`RaftFactory`] as each group's network, and call [`serve`] to handle incoming RPCs. The
+//! factory creates a [`RaftNetwork`] for each peer, which encodes requests and sends them on a lane
+//! of the link. On the peer, a [`RaftService`] decodes them and passes them to openraft.
+//!
+//! Groups on 0.9 and on [`openraft_010`](crate::openraft_010) can share a link, but all nodes in
+//! one group must use the same openraft version. Each version has its own method numbers, and a
+//! node refuses the other version's messages with an error that explains the mismatch.
+//!
+//! # Example
 //!
 //! ```no_run
 //! use std::sync::Arc;
@@ -24,18 +29,23 @@
 //!     let network = RaftFactory::new(transport, group, MemorySnapshots::new());
 //!     let config = Arc::new(Config::default().validate()?);
 //!     let raft = Raft::new(transport.node_id().get(), config, network, log, machine).await?;
-//!     // Dropping the registration ends the group's service; keep it beside the Raft.
+//!     // Dropping the registration stops serving the group, so store it with the `Raft`.
 //!     let registration = serve(transport, group, raft.clone(), MemorySnapshots::new())?;
 //! #   drop(registration);
 //!     Ok(raft)
 //! }
 //! ```
 //!
-//! What 0.9 does not have, this network cannot give it: there is no pipelining (one append is under
-//! way for each follower, and a commit takes two round trips), no pre-vote and no transfer of
-//! leadership. It compiles with openraft's features `generic-snapshot-data` and `storage-v2` and
-//! without them. Nothing here needs openraft 0.10, which is an alpha: [features](crate#features) says how
-//! to leave it out.
+//! # Limitations
+//!
+//! openraft 0.9 has no pre-vote, no leadership transfer and no pipelining. Only one append is in
+//! flight per follower, and a commit takes two round trips.
+//!
+//! # Features
+//!
+//! This module compiles with or without openraft's `generic-snapshot-data` and `storage-v2`
+//! features. It does not need openraft 0.10, which is an alpha. See [features](crate#features) for
+//! how to build without it.
 
 mod appends;
 mod dispatcher;
@@ -57,7 +67,7 @@ pub use crate::raft_common::snapshot::{
     MemorySnapshotSink, MemorySnapshots, SnapshotIo, SnapshotSink,
 };
 
-/// The settings of a transport that follow from a configuration of openraft 0.9; see
+/// Derives transport settings from an openraft 0.9 configuration. See
 /// [`RaftTiming`](crate::openraft_010::RaftTiming).
 pub fn timing(config: &openraft09::Config) -> crate::openraft_010::RaftTiming {
     crate::openraft_010::RaftTiming::from_millis(

@@ -1,8 +1,8 @@
-//! openraft's client for one peer and one group: each call to its lane.
+//! openraft's client for one peer and one group, which sends each RPC on the appropriate lane.
 //!
-//! openraft 0.9 has one client for everything, so the content of an append says what it is: without
-//! entries it is a heartbeat, and must not wait behind those that have some. No call is retried here;
-//! openraft does that. This room must not know how a link is made or kept.
+//! openraft 0.9 uses one client for everything, so appends are classified by their content. An
+//! append without entries is a heartbeat, and must not queue behind appends with entries. RPCs are
+//! never retried here, because openraft retries them itself.
 
 use std::fmt;
 use std::future::pending;
@@ -33,13 +33,14 @@ use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::snapshot_sending::send_snapshot;
 use crate::raft_common::wire::{FrameLimits, encode};
 
-/// The connection of one Raft group to one peer, made by [`RaftFactory`](super::RaftFactory).
+/// One Raft group's client for one peer. Created by [`RaftFactory`](super::RaftFactory).
 ///
-/// A cheap handle: it opens nothing before the first call, and dropping it ends nothing that other
-/// clients of the same peer do.
+/// This is a cheap handle. It opens nothing until the first call, and dropping it does not affect
+/// other clients of the same peer.
 pub struct RaftNetwork<C: RaftTypeConfig, S> {
     client: Client<C::NodeId, S>,
-    /// Never locked: openraft wants a client that is `Sync`, and calls it by `&mut`.
+    /// Never locked, because openraft calls the client through `&mut`. The mutex only makes the
+    /// client `Sync`, as openraft requires.
     appends: Mutex<Appends<C::NodeId>>,
     config: PhantomData<fn() -> C>,
 }
@@ -61,7 +62,8 @@ where
         rpc_error(&self.client.ends, purpose, &failure.into())
     }
 
-    /// An append without entries. Entries that openraft gave up move on meanwhile.
+    /// Sends an append without entries, while also driving any earlier append that openraft
+    /// cancelled.
     async fn heartbeat(
         &mut self,
         request: &AppendEntriesRequest<C>,
@@ -81,10 +83,12 @@ where
         }
     }
 
-    /// An append with entries. What openraft gave up and sends again is sent once.
+    /// Sends an append with entries. If it is a retry of the append in flight, the entries are not
+    /// sent again.
     ///
-    /// openraft sends no heartbeat while an append is under way, and a follower that hears nothing for
-    /// long campaigns. So each repetition lets one go beside what it waits for, in the same vote.
+    /// openraft sends no heartbeats while an append is in flight, and a follower that hears nothing
+    /// for too long starts an election. Each retry therefore also sends a heartbeat with the same
+    /// vote.
     async fn replicate(
         &mut self,
         request: &AppendEntriesRequest<C>,
@@ -103,7 +107,8 @@ where
         let beat = async {
             if repeated {
                 let head = encode_head(request).map(bytes::BytesMut::freeze);
-                // The append's own answer says all that this one could.
+                // Ignore the response, because the append's own response contains the same
+                // information.
                 drop(client.ask(method::HEARTBEAT, head, limit, |_| Ok(())).await);
             }
             pending().await
@@ -128,8 +133,9 @@ where
             .map_err(|error| self.failed(Purpose::Append, route.wire(error)))
     }
 
-    /// Sends all entries of a request, or says how many openraft may send at a time.
-    #[expect(clippy::result_large_err, reason = "openraft wants this very error")]
+    /// Starts sending all entries of a request, or returns `PayloadTooLarge` with the number of
+    /// entries that fit.
+    #[expect(clippy::result_large_err, reason = "openraft requires this error type")]
     fn send(
         &mut self,
         request: &AppendEntriesRequest<C>,
@@ -138,7 +144,7 @@ where
         let (client, route) = (&self.client, self.client.ends.route);
         let failed = |failure| rpc_error(&client.ends, Purpose::Append, &failure);
         let peer = client.peer().map_err(|error| failed(error.into()))?.clone();
-        // A peer that is down costs no encoding.
+        // Skip encoding if the peer is down.
         let limit = client.stall_limit(client.handle.config().append_stall_limit);
         if let Some(error) = peer.fails_at_once(route.group, Instant::now() + limit) {
             return Err(failed(error.into()));
@@ -191,14 +197,14 @@ where
             let beaten = self.heartbeat(&rpc, option.soft_ttl()).await;
             beaten.map_err(|failure| self.failed(Purpose::Append, failure))
         } else {
-            // No limit of its own: openraft drops this future at its limit, and the append goes on
-            // for as long as it moves.
+            // No timeout is needed here. openraft drops this future when its own timeout expires,
+            // and the append continues for as long as it makes progress.
             self.replicate(&rpc, option.soft_ttl()).await
         }
     }
 
-    /// Never called by openraft: [`Self::full_snapshot`] sends a snapshot in one piece, so there are
-    /// no chunks. Always unreachable.
+    /// Always fails with `Unreachable`. openraft never calls this, because [`Self::full_snapshot`]
+    /// sends each snapshot as one transfer rather than in chunks.
     async fn install_snapshot(
         &mut self,
         _rpc: InstallSnapshotRequest<C>,
@@ -239,7 +245,8 @@ where
         }
     }
 
-    /// 50 to 500 ms, twice as long each time. openraft sends no heartbeat meanwhile either.
+    /// Returns delays that double from 50 ms up to 500 ms. openraft sends no heartbeats during the
+    /// delay.
     fn backoff(&self) -> Backoff {
         let mut next = APPEND_BACKOFF_MIN;
         Backoff::new(std::iter::from_fn(move || {

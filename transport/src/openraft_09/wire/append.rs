@@ -1,4 +1,4 @@
-//! Append frames and the answers to them. A heartbeat is a frame without entries.
+//! Encodes and decodes append frames and their responses. A heartbeat is a frame without entries.
 
 use bytes::{Bytes, BytesMut};
 use openraft09::entry::RaftPayload;
@@ -14,18 +14,18 @@ use crate::raft_common::wire::{
     decode_head, encode_entry, encode_tagged, encode_with_length, split_tag,
 };
 
-/// A request as one frame, or why it is none.
+/// The result of encoding a request as a single frame.
 #[derive(Debug)]
 pub(crate) enum AppendFrame {
-    /// All of it.
+    /// The encoded frame, which contains the entire request.
     Whole(Bytes),
-    /// Only so many of its entries fit.
+    /// Only this many of the request's entries fit in a frame.
     TooMany(u64),
-    /// Its first entry cannot be sent.
+    /// The request's first entry cannot be sent.
     Unsendable(UnsendableEntry),
 }
 
-/// The frame of a request without its entries: a heartbeat, if it has none.
+/// Encodes a request without its entries, which is also the format of a heartbeat.
 pub(crate) fn encode_head<C: RaftTypeConfig>(
     request: &AppendEntriesRequest<C>,
 ) -> Result<BytesMut, CodecError> {
@@ -39,7 +39,7 @@ pub(crate) fn encode_head<C: RaftTypeConfig>(
     Ok(body)
 }
 
-/// The frame of a request.
+/// Encodes a request as a single frame, if it fits within `limits`.
 pub(crate) fn encode_append<C: RaftTypeConfig>(
     request: &AppendEntriesRequest<C>,
     limits: FrameLimits,
@@ -52,7 +52,7 @@ pub(crate) fn encode_append<C: RaftTypeConfig>(
         let full = body.len() > limits.frame_bytes || before == APPEND_ENTRIES_MAX;
         match unsendable {
             Some(entry) if before == 0 => return Ok(AppendFrame::Unsendable(entry)),
-            // It is the first of a later request.
+            // This entry will be the first of a later request.
             unsendable if full || unsendable.is_some() => {
                 return Ok(AppendFrame::TooMany(before as u64));
             }
@@ -62,7 +62,7 @@ pub(crate) fn encode_append<C: RaftTypeConfig>(
     Ok(AppendFrame::Whole(body.freeze()))
 }
 
-/// The request in a frame, if a leader may send it.
+/// Decodes the request in a frame and checks that a correct leader could have sent it.
 pub(crate) fn decode_append<C: RaftTypeConfig>(
     body: &[u8],
     form: ValueForm,
@@ -85,18 +85,18 @@ pub(crate) fn decode_append<C: RaftTypeConfig>(
     })
 }
 
-/// What an append says about the log: who leads, and from where to where.
+/// The leader's vote and the log range of an append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AppendRange<I: NodeId> {
     pub(crate) vote: Vote<I>,
-    /// The log id before the first entry.
+    /// The log ID that precedes the first entry.
     pub(crate) prev: Option<LogId<I>>,
-    /// That of the last entry, or `prev` if there is none.
+    /// The log ID of the last entry, or `prev` if there are no entries.
     pub(crate) last: Option<LogId<I>>,
 }
 
 impl<I: NodeId> AppendRange<I> {
-    /// The range of a request.
+    /// Returns the range that `request` covers.
     pub(crate) fn of<C: RaftTypeConfig<NodeId = I>>(request: &AppendEntriesRequest<C>) -> Self {
         let last = request.entries.last().map(|entry| entry.get_log_id());
         Self {
@@ -107,14 +107,14 @@ impl<I: NodeId> AppendRange<I> {
     }
 }
 
-/// The answer to an append.
+/// The response to an append.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AppendReply<I: NodeId> {
-    /// The log matches up to here and is flushed.
+    /// The log matches and is flushed up to this ID.
     Matched(Option<LogId<I>>),
-    /// The log id before the request is not in the log.
+    /// The log does not contain the request's `prev_log_id`.
     Conflict,
-    /// A higher vote is known.
+    /// The follower has seen a higher vote.
     HigherVote(Vote<I>),
 }
 
@@ -123,7 +123,7 @@ impl<I: NodeId> AppendReply<I> {
     const CONFLICT: u8 = 2;
     const HIGHER_VOTE: u8 = 3;
 
-    /// What a follower's openraft says to a request.
+    /// Converts openraft's response to a request that covers `range`.
     pub(crate) fn new(response: AppendEntriesResponse<I>, range: AppendRange<I>) -> Self {
         match response {
             AppendEntriesResponse::Success => Self::Matched(range.last),
@@ -133,7 +133,7 @@ impl<I: NodeId> AppendReply<I> {
         }
     }
 
-    /// The bytes of this reply.
+    /// Encodes this response.
     pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         match self {
             Self::Matched(log_id) => encode_tagged(Self::MATCHED, log_id),
@@ -142,48 +142,52 @@ impl<I: NodeId> AppendReply<I> {
         }
     }
 
-    /// The reply in `bytes`.
+    /// Decodes a response.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         match split_tag(bytes)? {
             (Self::MATCHED, rest) => Ok(Self::Matched(decode(rest)?)),
             (Self::CONFLICT, rest) => decode::<()>(rest).map(|()| Self::Conflict),
             (Self::HIGHER_VOTE, rest) => Ok(Self::HigherVote(decode(rest)?)),
-            _ => Err(WireError::Malformed("unknown tag of an append reply")),
+            _ => Err(WireError::Malformed("unknown append response tag")),
         }
     }
 
-    /// What it says to openraft about a request that ends at `last`, if it can be the answer to what
-    /// was `sent`, which may be the first part of that.
+    /// Checks that this is a possible response to `sent`, and converts it to openraft's response
+    /// for a request that ends at `last`. `sent` may be only a prefix of that request.
     ///
-    /// openraft believes what it is told about a follower's log, and panics at a conflict before the
-    /// first entry, so that is checked here.
+    /// openraft trusts what a follower reports about its log, and panics on a conflict before the
+    /// first entry, so the check has to happen here.
     pub(crate) fn judge(
         self,
         sent: &AppendRange<I>,
         last: Option<&LogId<I>>,
     ) -> Result<AppendEntriesResponse<I>, WireError> {
         match self {
-            Self::Matched(matched) if matched < sent.prev || matched > sent.last => {
-                Err(WireError::Implausible("it acknowledges what was not sent"))
-            }
+            Self::Matched(matched) if matched < sent.prev || matched > sent.last => Err(
+                WireError::Implausible("an acknowledgement of unsent entries"),
+            ),
             Self::Matched(matched) if matched.as_ref() == last => {
                 Ok(AppendEntriesResponse::Success)
             }
             Self::Matched(matched) => Ok(AppendEntriesResponse::PartialSuccess(matched)),
             Self::Conflict if sent.prev.is_some() => Ok(AppendEntriesResponse::Conflict),
             Self::Conflict => Err(WireError::Implausible(
-                "it conflicts with what was not sent",
+                "a conflict at the beginning of the log",
             )),
             Self::HigherVote(vote) if is_higher(&vote, &sent.vote) => {
                 Ok(AppendEntriesResponse::HigherVote(vote))
             }
-            Self::HigherVote(_) => Err(WireError::Implausible("its higher vote is not higher")),
+            Self::HigherVote(_) => Err(WireError::Implausible(
+                "a higher-vote response whose vote is not higher",
+            )),
         }
     }
 }
 
-/// Whether a vote is higher than another. Two leaders that do not compare, which openraft's feature
-/// `single-term-leader` has, would panic as votes; no correct node knows of both.
+/// Returns whether `vote` is higher than `than`.
+///
+/// With openraft's `single-term-leader` feature, two leader IDs can be incomparable, and comparing
+/// their committed votes would panic. No correct node sees both, so this returns `false`.
 fn is_higher<I: NodeId>(vote: &Vote<I>, than: &Vote<I>) -> bool {
     let compares = vote.leader_id().partial_cmp(than.leader_id()).is_some();
     (compares || !(vote.is_committed() && than.is_committed())) && vote > than

@@ -1,4 +1,4 @@
-//! The bytes of every message, so that a change of them is noticed, and bytes that are no message.
+//! Golden tests that detect changes to the bytes of any message, and tests for invalid input.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply, UnsendableEntry, encode};
 
 openraft09::declare_raft_types!(
-    /// Strings in, strings out.
+    /// A type config whose commands and responses are strings.
     TestConfig: SnapshotData = std::io::Cursor<Vec<u8>>, Node = EmptyNode
 );
 
@@ -58,7 +58,7 @@ fn whole(request: &AppendEntriesRequest<TestConfig>) -> Bytes {
 
 /// V1, R18: an append.
 #[test]
-fn append_frames_are_what_they_were() {
+fn append_frames_match_golden_bytes() {
     let request = request(&["a", "bc"]);
     let frame = whole(&request);
     assert_eq!(
@@ -77,7 +77,7 @@ fn append_frames_are_what_they_were() {
     );
 }
 
-/// V1, R18: a heartbeat is the head alone.
+/// V1, R18: a heartbeat consists of only the header.
 #[test]
 fn a_heartbeat_is_an_append_without_entries() {
     let request = request(&[]);
@@ -86,16 +86,16 @@ fn a_heartbeat_is_an_append_without_entries() {
     assert_eq!(hex(&head), "0b0000000402010103020701030206");
 }
 
-/// R18: at the limit all fits, one past it openraft is told how many do.
+/// R18: a request at the limit fits. One byte more, and openraft is expected how many entries fit.
 #[test]
-fn what_does_not_fit_is_counted() {
+fn oversized_request_reports_how_many_entries_fit() {
     let texts = |length: usize| "x".repeat(length);
-    // The head has 15 bytes, an entry 9 more than its text.
+    // The header takes 15 bytes, and each entry takes 9 bytes plus its text.
     let (first, at, past) = (texts(40), texts(27), texts(28));
     assert_eq!(whole(&request(&[&first, &at])).len(), 100);
     let frame = encode_append(&request(&[&first, &past]), LIMITS).unwrap();
     assert!(matches!(frame, AppendFrame::TooMany(1)), "{frame:?}");
-    // An entry itself: 5 bytes and its text.
+    // Without its length prefix, an entry takes 5 bytes plus its text.
     whole(&request(&[&texts(55)]));
     let frame = encode_append(&request(&[&texts(56)]), LIMITS).unwrap();
     let AppendFrame::Unsendable(UnsendableEntry::TooLarge(entry)) = frame else {
@@ -106,9 +106,9 @@ fn what_does_not_fit_is_counted() {
     assert!(matches!(frame, AppendFrame::TooMany(1)), "{frame:?}");
 }
 
-/// V1, R18: the other messages.
+/// V1, R18: vote messages and append responses.
 #[test]
-fn calls_are_what_they_were() {
+fn votes_and_append_responses_match_golden_bytes() {
     let vote = VoteRequest::new(Vote::new(5, 3), Some(log_id(4, 9)));
     let bytes = encode(&VoteRequestBody::from(vote.clone())).unwrap();
     assert_eq!(hex(&bytes), "05030001040209");
@@ -145,9 +145,9 @@ fn meta() -> SnapshotMeta<u64, EmptyNode> {
     }
 }
 
-/// V1, R18: a snapshot, and the question before it.
+/// V1, R18: a snapshot and the offer request that precedes it.
 #[test]
-fn snapshots_are_what_they_were() {
+fn snapshot_messages_match_golden_bytes() {
     let head = SnapshotHead::new(Vote::new_committed(4, 2), meta(), 1_000, 500);
     let bytes = encode(&head).unwrap();
     assert_eq!(
@@ -177,7 +177,7 @@ fn snapshots_are_what_they_were() {
     assert_eq!(hex(&encode(&reply).unwrap()), "040201");
 }
 
-/// R12: what no correct node sends.
+/// R12: messages that no correct node sends.
 #[test]
 fn implausible_messages_are_refused() {
     let mut gap = request(&["a", "b"]);
@@ -197,7 +197,7 @@ fn implausible_messages_are_refused() {
     assert!(
         VoteRequestBody::<u64>::decode(&encode(&VoteRequestBody::from(leader)).unwrap()).is_err()
     );
-    // A snapshot from beyond its leader's term, and one from behind its end.
+    // A snapshot from a later term than its leader, and one whose offset is past the end.
     for (term, offset) in [(3, 0), (4, 1_001)] {
         let head = SnapshotHead::new(Vote::new_committed(term, 2), meta(), 1_000, offset);
         assert!(
@@ -207,9 +207,9 @@ fn implausible_messages_are_refused() {
     }
 }
 
-/// R8: openraft panics at some answers, so only those that can be true reach it.
+/// R8: some responses make openraft panic, so only plausible ones may reach it.
 #[test]
-fn an_answer_is_about_what_was_sent() {
+fn response_is_validated_against_the_sent_range() {
     let sent = AppendRange {
         vote: Vote::new_committed(4, 2),
         prev: Some(log_id(3, 7)),
@@ -233,10 +233,10 @@ fn an_answer_is_about_what_was_sent() {
         Some(AppendEntriesResponse::Conflict)
     );
     let higher = Vote::new(5, 1);
-    let told = Some(AppendEntriesResponse::HigherVote(higher));
-    assert_eq!(judge(AppendReply::HigherVote(higher)), told);
+    let expected = Some(AppendEntriesResponse::HigherVote(higher));
+    assert_eq!(judge(AppendReply::HigherVote(higher)), expected);
     assert_eq!(judge(AppendReply::HigherVote(Vote::new(3, 3))), None);
-    // What was sent was the first part of what is asked about now.
+    // Only a prefix of the current request was sent.
     let more = AppendReply::Matched(sent.last).judge(&sent, Some(&log_id(4, 12)));
     assert_eq!(more.ok(), partial(9));
     let first = AppendRange { prev: None, ..sent };

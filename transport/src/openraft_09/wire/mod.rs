@@ -1,8 +1,8 @@
-//! The messages of openraft 0.9 as they stand on the wire (PROTOCOL.md, R17 and R18): our own structs
-//! around its `Vote`, `LogId`, `Entry` and membership, in the layout of those of 0.10.
+//! The wire format of openraft 0.9 messages (PROTOCOL.md, R17 and R18).
 //!
-//! Nothing in a message says its version; the method does. A change of bytes takes other methods.
-//! This room must not know where messages come from or go to.
+//! The messages are our own structs around openraft's `Vote`, `LogId`, `Entry` and membership
+//! types, with the same layout as for 0.10. A message has no version field, so any change to the
+//! bytes requires new method numbers.
 
 mod append;
 mod snapshot;
@@ -28,32 +28,32 @@ use crate::raft_common::node_ids::NodeIds;
 
 pub(super) use openraft09::{LogId, Vote};
 
-/// The numbers of the methods: 32 more than those of 0.10.
+/// Method numbers, each 32 higher than the corresponding one for openraft 0.10.
 pub(super) mod method {
     /// A session of append frames.
     pub(crate) const APPEND: u16 = 33;
-    /// An append without entries, as a call of the Control lane.
+    /// An append without entries, sent as a call on the Control lane.
     pub(crate) const HEARTBEAT: u16 = 34;
-    /// A vote, as a call of the Control lane.
+    /// A vote request, sent as a call on the Control lane.
     pub(crate) const VOTE: u16 = 35;
-    /// A snapshot, as a transfer of the Snapshot lane.
+    /// A snapshot, sent as a transfer on the Snapshot lane.
     pub(crate) const SNAPSHOT: u16 = 38;
-    /// What the receiver has kept of a snapshot, as a call of the Control lane.
+    /// A call on the Control lane that asks how much of a snapshot the receiver already has.
     pub(crate) const SNAPSHOT_OFFER: u16 = 39;
-    /// [`APPEND`] with entries whose fields have names.
+    /// Like [`APPEND`], but entries are encoded with field names.
     pub(crate) const APPEND_NAMED: u16 = 40;
-    /// [`SNAPSHOT`] with nodes whose fields have names.
+    /// Like [`SNAPSHOT`], but nodes are encoded with field names.
     pub(crate) const SNAPSHOT_NAMED: u16 = 41;
 }
 
-/// How openraft 0.9 names leaders and log entries, whatever the host's types are.
+/// The vote, leader ID and log ID types of openraft 0.9, for the node ID type `I`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ids<I>(PhantomData<I>);
 
 impl<I: NodeId> RaftTypes for Ids<I> {
     type NodeId = I;
     type Vote = Vote<I>;
-    /// Term and node.
+    /// The leader's term and node ID.
     type Leader = (u64, Option<I>);
     type LogId = LogId<I>;
 

@@ -1,4 +1,4 @@
-//! The head of a snapshot.
+//! Encodes and decodes the header of a snapshot transfer.
 
 use openraft09::{Node, NodeId, SnapshotMeta, StoredMembership};
 use serde::{Deserialize, Serialize};
@@ -8,13 +8,13 @@ use crate::raft_common::host_value::{ValueForm, decode_value};
 use crate::raft_common::snapshot::Claim;
 use crate::raft_common::wire::{self, WireError, check_snapshot, check_voters};
 
-/// Asks what the receiver has kept of a snapshot.
+/// A request asking how much of a snapshot the receiver already has.
 pub(crate) type SnapshotOfferRequest<I> = wire::SnapshotOfferRequest<Ids<I>>;
-/// The receiver's vote, after it has installed the snapshot or knows a higher one.
+/// The receiver's vote, returned after it has installed the snapshot or seen a higher vote.
 #[cfg(test)]
 pub(crate) type SnapshotReply<I> = wire::SnapshotReply<Ids<I>>;
 
-/// What a receiver must know before the bytes of a snapshot.
+/// The header that precedes the snapshot data.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct SnapshotHead<I: NodeId, N: Node> {
@@ -27,7 +27,7 @@ pub(crate) struct SnapshotHead<I: NodeId, N: Node> {
 }
 
 impl<I: NodeId, N: Node> SnapshotHead<I, N> {
-    /// The head of a snapshot of `length` bytes, of which those from `offset` on follow.
+    /// Creates the header for a snapshot of `length` bytes that is sent starting at `offset`.
     pub(crate) fn new(vote: Vote<I>, meta: SnapshotMeta<I, N>, length: u64, offset: u64) -> Self {
         Self {
             vote,
@@ -39,7 +39,7 @@ impl<I: NodeId, N: Node> SnapshotHead<I, N> {
         }
     }
 
-    /// The head in `bytes`, if a leader may send it.
+    /// Decodes a header and checks that a correct leader could have sent it.
     pub(crate) fn decode(bytes: &[u8], form: ValueForm) -> Result<Self, WireError> {
         let head: Self = decode_value(form, bytes)?;
         check_snapshot::<Ids<I>>(&head.vote, head.last_log_id.as_ref())?;
@@ -47,17 +47,17 @@ impl<I: NodeId, N: Node> SnapshotHead<I, N> {
         let has_node = |id: &I| membership.get_node(id).is_some();
         check_voters(membership.get_joint_config(), has_node)?;
         if head.offset > head.length {
-            return Err(WireError::Implausible("a snapshot from beyond its end"));
+            return Err(WireError::Implausible("a snapshot offset past the end"));
         }
         Ok(head)
     }
 
-    /// Which snapshot it is, and whose.
+    /// Returns the claim that identifies this snapshot and the leader sending it.
     pub(crate) fn claim(&self) -> Claim<Ids<I>> {
         Claim::new(&self.vote, self.last_log_id.clone(), self.length)
     }
 
-    /// The parts that openraft knows.
+    /// Returns the vote and the snapshot metadata for openraft.
     pub(crate) fn into_parts(self) -> (Vote<I>, SnapshotMeta<I, N>) {
         let meta = SnapshotMeta {
             last_log_id: self.last_log_id,

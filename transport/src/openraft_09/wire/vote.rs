@@ -1,4 +1,4 @@
-//! A vote and the answer to it.
+//! Encodes and decodes vote requests and responses.
 
 use openraft09::NodeId;
 use openraft09::raft::{VoteRequest, VoteResponse};
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{LogId, Vote};
 use crate::raft_common::wire::{WireError, decode};
 
-/// Asks for a vote.
+/// A vote request.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct VoteRequestBody<I: NodeId> {
@@ -22,20 +22,20 @@ impl<I: NodeId> From<VoteRequest<I>> for VoteRequestBody<I> {
 }
 
 impl<I: NodeId> VoteRequestBody<I> {
-    /// The request in `bytes`, if a candidate may send it.
+    /// Decodes a request and checks that a correct candidate could have sent it.
     pub(crate) fn decode(bytes: &[u8]) -> Result<VoteRequest<I>, WireError> {
         let Self { vote, last_log_id } = decode(bytes)?;
         if vote.is_committed() {
-            // openraft would store it and follow that "leader" without an election.
+            // openraft would store this vote and follow the sender without an election.
             return Err(WireError::Implausible(
-                "a candidate's message with a leader's vote",
+                "a vote request with a committed vote",
             ));
         }
         Ok(VoteRequest { vote, last_log_id })
     }
 }
 
-/// Answers it.
+/// The response to a vote request.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct VoteReply<I: NodeId> {
@@ -55,7 +55,7 @@ impl<I: NodeId> From<VoteResponse<I>> for VoteReply<I> {
 }
 
 impl<I: NodeId> VoteReply<I> {
-    /// The reply in `bytes`.
+    /// Decodes a response.
     pub(crate) fn decode(bytes: &[u8]) -> Result<VoteResponse<I>, WireError> {
         let reply: Self = decode(bytes)?;
         Ok(VoteResponse {
