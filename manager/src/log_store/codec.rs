@@ -1,7 +1,8 @@
-//! Values of a group's types as they stand on the disk: in the form in which they travel, which any type has that
-//! serde_json writes and reads, and which the next release of an application reads with more fields.
+//! Encodes a group's values for the disk, in the same named form as on the wire. That form supports
+//! any type that serde_json can round-trip, and lets a later version of the application add fields.
 //!
-//! An entry is laid out as R19 of PROTOCOL.md has it, and stays so on the disk when it travels in another form one day.
+//! An entry is laid out as in R19 of PROTOCOL.md. The disk format stays that way even if the wire
+//! format changes.
 
 use std::any::Any;
 
@@ -15,23 +16,24 @@ use serde::de::DeserializeOwned;
 
 use super::limits::ENTRY_BYTES_MAX;
 
-/// The first byte of an entry that is a log id and a command; others begin as any value does, with 0 or 1. The names
-/// in a log id would take longer than a small command.
+/// The first byte of an entry that is stored as a log ID followed by a command. Other entries start
+/// with 0 or 1, like any value. The compact layout exists because the field names of a log ID would
+/// cost more than a small command.
 const COMMAND: u8 = 2;
 
-/// The bytes of a value; an error if it would not be read back as it is.
+/// Encodes `value`, or fails if it would not decode to the same value.
 pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::new();
     encode_value(value, ValueForm::Named, ENTRY_BYTES_MAX, &mut bytes)?;
     Ok(bytes.freeze())
 }
 
-/// The value in `bytes`.
+/// Decodes a value.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_value(ValueForm::Named, bytes)
 }
 
-/// The bytes of an entry.
+/// Encodes a log entry.
 pub(super) fn encode_entry<C: RaftTypeConfig>(entry: &C::Entry) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::with_capacity(256);
     match parts::<C>(entry) {
@@ -43,11 +45,12 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(entry: &C::Entry) -> Result<Bytes,
             encode_value(entry, ValueForm::Named, ENTRY_BYTES_MAX, &mut bytes)?;
         }
     }
-    // No more memory than it needs, because it stays there.
+    // Copy to an exact allocation, because the entry stays in the cache.
     Ok(Bytes::copy_from_slice(&bytes))
 }
 
-/// Begins an entry with its log id; `false` if that is of the host's own types and long, or has no such form.
+/// Writes the tag and log ID that start an entry. Returns `false` if a custom log ID is longer than
+/// 255 bytes or has no positional encoding.
 fn put_log_id<C: RaftTypeConfig>(log_id: &LogIdOf<C>, into: &mut BytesMut) -> bool {
     into.put_slice(&[COMMAND, 0]);
     let length = encode_value(log_id, ValueForm::Positional, ENTRY_BYTES_MAX, into);
@@ -56,19 +59,20 @@ fn put_log_id<C: RaftTypeConfig>(log_id: &LogIdOf<C>, into: &mut BytesMut) -> bo
     length.is_some()
 }
 
-/// The entry in `bytes`.
+/// Decodes a log entry.
 pub(super) fn decode_entry<C: RaftTypeConfig>(bytes: &[u8]) -> Result<C::Entry, CodecError> {
     let [COMMAND, length, rest @ ..] = bytes else {
         return decode(bytes);
     };
     let parts = rest.split_at_checked(usize::from(*length));
-    let parts = parts.ok_or_else(|| CodecError::Decode("it ends inside its log id".into()));
+    let parts = parts.ok_or_else(|| CodecError::Decode("the entry ends inside its log ID".into()));
     let (log_id, command) = parts?;
     let log_id = decode_value(ValueForm::Positional, log_id)?;
     Ok(C::Entry::new_normal(log_id, decode(command)?))
 }
 
-/// The log id and the command of an entry, if it is of openraft's own type and has one.
+/// Returns the log ID and command of `entry`, if it has openraft's own entry type and holds a
+/// command.
 fn parts<C: RaftTypeConfig>(entry: &C::Entry) -> Option<(&LogIdOf<C>, &C::D)> {
     let entry: &dyn Any = entry;
     let entry = entry.downcast_ref::<Entry<CommittedLeaderIdOf<C>, EntryPayloadOf<C>>>()?;

@@ -1,4 +1,4 @@
-//! Why the log store refused something.
+//! The errors that the log store returns.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,129 +10,135 @@ use quicraft_transport::openraft_010::CodecError;
 use super::format::VERSION;
 use super::limits::{ENTRY_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
-/// Why a log could not be opened, read or written.
+/// An error from opening, reading or writing a log.
 ///
-/// A store that could not write or sync writes nothing any more, and every later call gives the same error: what is
-/// on the disk is not known before the folder is opened anew.
+/// After a failed write or sync, the store accepts no more writes and returns the same error for
+/// every later one, because the state of the disk is unknown until the directory is reopened.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogStoreError {
-    /// The file system refused something.
+    /// A file system operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file or folder.
+        /// The affected file or directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The I/O error.
         #[source]
         source: Arc<io::Error>,
     },
-    /// The folder is open already.
-    #[error("log folder {} is open in {holder}; close it there first", folder.display())]
+    /// The directory is already open in another store.
+    #[error("log directory {} is open in {holder}; close it there first", folder.display())]
     InUse {
-        /// The folder.
+        /// The log directory.
         folder: PathBuf,
-        /// Which process has it, and whether it is this one.
+        /// A description of the process that holds the lock, which may be this one.
         holder: String,
     },
-    /// A later release has written the folder.
+    /// The directory was written in a newer format version.
     #[error(
-        "{} has version {found} of the format, and this release reads up to {VERSION}: use the release that wrote it",
+        "{} has format version {found}, but this release only reads up to version {VERSION}: use \
+         the release that wrote it",
         path.display()
     )]
     NewerFormat {
-        /// The segment.
+        /// The segment's path.
         path: PathBuf,
-        /// Its version.
+        /// The segment's format version.
         found: u32,
     },
-    /// What had been acknowledged is damaged. Nothing was changed.
+    /// Acknowledged data is corrupt. The directory was not modified.
     #[error(
-        "{} is damaged at byte {offset}, {}, and not by a crash: replace this node by one with an empty folder; an \
-         older copy of the folder lacks votes and entries that others rely on",
+        "{} is damaged at byte {offset}, {}, and not by a crash: replace this node with one that \
+         has an empty directory; do not restore a backup, which would lack votes and entries that \
+         other nodes rely on",
         path.display(),
         whose(*group)
     )]
     Damaged {
-        /// The segment.
+        /// The segment's path.
         path: PathBuf,
-        /// Where the damaged record begins, in bytes.
+        /// The byte offset at which the corrupt record starts.
         offset: u64,
-        /// Whose record it is, if that can still be read.
+        /// The group that owns the record, if that is still readable.
         group: Option<GroupId>,
     },
-    /// A segment is not there. Nothing was changed.
+    /// A segment file is missing. The directory was not modified.
     #[error(
-        "{} is missing: bring it back, or replace this node by one with an empty folder",
+        "{} is missing: restore the file, or replace this node with one that has an empty directory",
         path.display()
     )]
     MissingSegment {
-        /// The segment.
+        /// The path of the missing segment.
         path: PathBuf,
     },
-    /// The log of a group lacks an entry in its middle, although no file is damaged.
+    /// A group's log has a gap, although no file is corrupt.
     #[error(
-        "the log of group {group} lacks entry {index}; replace this node by one with an empty folder"
+        "the log of group {group} lacks entry {index}; replace this node with one that has an \
+         empty directory"
     )]
     Hole {
-        /// The group.
+        /// The group ID.
         group: GroupId,
-        /// The entry.
+        /// The index of the missing entry.
         index: u64,
     },
-    /// A value is none of the group's types. Most often the group was written with another `RaftTypeConfig`.
-    #[error("the {what} of group {group} cannot be read with these types")]
+    /// A stored value cannot be decoded as the group's type. The usual cause is that the group was
+    /// written with a different `RaftTypeConfig`.
+    #[error("the {what} of group {group} cannot be decoded with the given Raft types")]
     Unreadable {
-        /// The group.
+        /// The group ID.
         group: GroupId,
-        /// Which value.
+        /// The kind of value, such as "vote" or "log entry".
         what: &'static str,
-        /// What the decoder says.
+        /// The decoding error.
         #[source]
         source: Arc<CodecError>,
     },
-    /// A value would not be read back as it is, and was not written.
-    #[error("the {what} of group {group} cannot be written so that it is read back")]
+    /// A value was not written, because it would not decode to the same value.
+    #[error("the {what} of group {group} was not written, because it could not be read back")]
     Unwritable {
-        /// The group.
+        /// The group ID.
         group: GroupId,
-        /// Which value.
+        /// The kind of value, such as "vote" or "log entry".
         what: &'static str,
-        /// Why not.
+        /// The encoding error.
         #[source]
         source: Arc<CodecError>,
     },
-    /// An entry is too large, and was not written.
-    #[error("entry {index} of group {group} has {bytes} bytes, and the most is {ENTRY_BYTES_MAX}")]
+    /// An entry was not written, because it is too large.
+    #[error("entry {index} of group {group} has {bytes} bytes; the limit is {ENTRY_BYTES_MAX}")]
     EntryTooLarge {
-        /// The group.
+        /// The group ID.
         group: GroupId,
-        /// The entry.
+        /// The entry's index.
         index: u64,
-        /// Its bytes.
+        /// The entry's encoded size in bytes.
         bytes: usize,
     },
-    /// An entry does not follow the last one, and was not written.
-    #[error("entry {index} of group {group} does not follow: the next is {next}")]
+    /// An entry was not written, because it does not directly follow the last entry.
+    #[error("entry {index} of group {group} is out of order: expected entry {next}")]
     OutOfOrder {
-        /// The group.
+        /// The group ID.
         group: GroupId,
-        /// The entry.
+        /// The entry's index.
         index: u64,
-        /// Where the next one belongs.
+        /// The expected index.
         next: u64,
     },
-    /// The log of a group is given to one Raft at a time.
+    /// The group's log is still in use. Only one Raft may use it at a time.
     #[error("the log of group {group} is in use: shut its Raft down first")]
     GroupInUse {
-        /// The group.
+        /// The group ID.
         group: GroupId,
     },
-    /// A segment cannot have this size.
-    #[error("a segment of {bytes} bytes: it has from {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}")]
+    /// The configured segment size is out of range.
+    #[error(
+        "segment_bytes is {bytes}, but must be from {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}"
+    )]
     SegmentBytes {
-        /// What was asked for.
+        /// The requested size in bytes.
         bytes: u64,
     },
     /// The store is closed.
@@ -148,7 +154,7 @@ fn whose(group: Option<GroupId>) -> String {
 }
 
 impl LogStoreError {
-    /// Wraps an error of the codec with the value that was to be written.
+    /// Returns a function that wraps an encoding error with the value that was being written.
     pub(super) fn unwritable(
         group: GroupId,
         what: &'static str,
@@ -160,7 +166,7 @@ impl LogStoreError {
         }
     }
 
-    /// Wraps an error of the codec with the value that was to be read.
+    /// Returns a function that wraps a decoding error with the value that was being read.
     pub(super) fn unreadable(
         group: GroupId,
         what: &'static str,
@@ -172,7 +178,7 @@ impl LogStoreError {
         }
     }
 
-    /// Wraps an error of a file with what was being done to it.
+    /// Returns a function that wraps an I/O error with the operation and the path.
     pub(super) fn io(
         action: &'static str,
         path: impl Into<PathBuf>,
@@ -186,7 +192,7 @@ impl LogStoreError {
     }
 }
 
-/// openraft's storage speaks `io::Error`; the typed one is inside.
+/// openraft's storage traits return `io::Error`. The typed error is kept inside it.
 impl From<LogStoreError> for io::Error {
     fn from(error: LogStoreError) -> Self {
         Self::other(error)

@@ -1,7 +1,8 @@
-//! Appends records to the newest segment, and begins the next one.
+//! Appends records to the newest segment, and starts new segments.
 //!
-//! A segment gets its name when its header and the state of all groups are in it and synced. So each one that has a
-//! name is whole at its begin, and those before it can go as soon as no entry in them is needed.
+//! A segment gets its final name only after its header and the state of all groups are synced.
+//! Every named segment therefore has an intact start, and earlier segments can be deleted as soon
+//! as none of their entries is needed.
 
 use std::io;
 use std::sync::Arc;
@@ -16,27 +17,27 @@ use super::index::Place;
 use super::limits::BATCH_BYTES;
 use super::segment::{Segment, name};
 
-/// The newest segment, to which all is appended.
+/// The writer of the newest segment, to which all records are appended.
 #[derive(Debug)]
 pub(super) struct Journal {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) current: Arc<Segment>,
-    /// What the next write puts behind the last record.
+    /// The buffer that the next write appends.
     next: Vec<u8>,
-    /// Behind the last record.
+    /// The offset just after the last record.
     end: usize,
-    /// Up to here everything is synced.
+    /// The offset up to which the file is synced.
     synced: usize,
-    /// Up to here a head says that everything is.
+    /// The highest synced offset that a head in the file reports.
     marked: usize,
-    /// Where the file ends; behind the last record it has zeros.
+    /// The file's length. The bytes after the last record are zeros.
     filled: usize,
-    /// Zeros that a write adds when it comes to the end of the file.
+    /// The number of zero bytes to preallocate when a write passes the end of the file.
     ahead: usize,
 }
 
 impl Journal {
-    /// Goes on at the `end` of a segment, of which everything is synced.
+    /// Resumes writing at `end` in a segment that is fully synced.
     pub(super) fn resume(
         disk: Arc<dyn Disk>,
         current: Arc<Segment>,
@@ -48,7 +49,7 @@ impl Journal {
             next: Vec::new(),
             end,
             synced: end,
-            // The header says so.
+            // The header already reports this offset as synced.
             marked: to_usize(current.header.opening_end),
             filled: end,
             ahead,
@@ -56,12 +57,12 @@ impl Journal {
         }
     }
 
-    /// Bytes of the records behind the state with which the segment begins.
+    /// Returns the size of the records that follow the segment's opening state.
     pub(super) fn size(&self) -> usize {
         self.end - to_usize(self.current.header.opening_end)
     }
 
-    /// Adds a record to the next write, and returns where it will stand.
+    /// Adds a record to the next write, and returns its future location.
     pub(super) fn put(&mut self, record: &Record) -> Place {
         let offset = to_u32(self.end + self.next.len());
         let Header { number, salt, .. } = self.current.header;
@@ -73,11 +74,12 @@ impl Journal {
         }
     }
 
-    /// Writes what was put; it is durable after the next [`Journal::sync`].
+    /// Writes the buffered records. They are durable after the next [`Journal::sync`].
     pub(super) fn write(&mut self) -> Result<(), LogStoreError> {
         let end = self.end + self.next.len();
         if end > self.filled {
-            // A sync of a file that has not grown writes the records alone, and not what the file system notes of it.
+            // Preallocate, because syncing a file that has not grown writes no file system
+            // metadata.
             self.filled = end + self.ahead;
             self.next.resize(self.filled - self.end, 0);
         }
@@ -92,12 +94,12 @@ impl Journal {
         }
         self.end = end;
         self.next.clear();
-        // One large write does not keep its memory for ever.
+        // Do not keep the memory of one large write forever.
         self.next.shrink_to(BATCH_BYTES);
         Ok(())
     }
 
-    /// Returns when everything that was written is durable.
+    /// Makes everything written so far durable.
     pub(super) fn sync(&mut self) -> Result<(), LogStoreError> {
         if self.synced < self.end {
             let synced = self.current.file.sync();
@@ -107,8 +109,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Says in the file that what was synced is, unless a record says so already. Without it damage of the last
-    /// write could be taken for a torn one.
+    /// Writes a mark with the synced offset, unless a record already reports it. Without the mark,
+    /// corruption of the last write could be mistaken for a torn write.
     pub(super) fn mark(&mut self) -> Result<(), LogStoreError> {
         if self.marked >= self.synced {
             return Ok(());
@@ -117,18 +119,22 @@ impl Journal {
         self.write()
     }
 
-    /// Begins the next segment with the records of `state`. Those before `oldest` do not count any more.
+    /// Starts the next segment with the records in `state`, and declares segments before `oldest`
+    /// obsolete.
     pub(super) fn roll(&mut self, oldest: u32, state: &[Record]) -> Result<(), LogStoreError> {
         self.sync()?;
         let next = self.current.header.number.checked_add(1);
         let next = next.ok_or_else(|| io::ErrorKind::FileTooLarge.into());
-        let next = next.map_err(LogStoreError::io("follow", &self.current.path))?;
+        let next = next.map_err(LogStoreError::io(
+            "start a segment after",
+            &self.current.path,
+        ))?;
         let disk = Arc::clone(&self.disk);
         *self = Self::create(disk, next, oldest, self.end, state, self.ahead)?;
         Ok(())
     }
 
-    /// Begins a segment, with the records of `state`.
+    /// Creates a segment that starts with the records in `state`.
     pub(super) fn create(
         disk: Arc<dyn Disk>,
         number: u32,

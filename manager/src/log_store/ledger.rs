@@ -1,7 +1,9 @@
-//! Writes what all groups wait for in one step, and keeps what is known in memory true to it.
+//! Writes the pending records of all groups in one batch, and keeps the in-memory index consistent
+//! with the disk.
 //!
-//! It runs in the thread of the writer, or without one in a test. Entries of the oldest segment are copied along with
-//! other writes when too much of the folder is garbage; first in the write, because what follows may remove them.
+//! This code runs on the writer thread, or directly in tests. When too much of the directory is
+//! garbage, live entries of the oldest segment are copied forward along with other writes. They go
+//! first in the batch, because later records may remove them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,27 +23,27 @@ use super::recover;
 use super::segment::name;
 use super::shared::{Group, Shared, lock};
 
-/// Old segments without a needed entry, for which the newest one ends before it is full, so that they can go: more than
-/// the one that comes instead.
+/// The number of unneeded segments at which the newest segment is closed early so that they can be
+/// deleted. It exceeds one, because closing a segment creates a new one.
 const IDLE_SEGMENTS: usize = 2;
 
-/// All that only the writer has.
+/// The state that only the writer uses.
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub(super) shared: Arc<Shared>,
     pub(super) journal: Journal,
     usage: Usage,
     options: LogStoreOptions,
-    /// Entries that are still to be copied, so that the oldest segment can go.
+    /// The entries that still have to be copied before the oldest segment can be deleted.
     carry: Vec<(GroupId, u64)>,
-    /// An entry could not be copied, so its segment stays, and all behind it.
+    /// Set if an entry could not be copied. Its segment and all later ones are then kept.
     is_stuck: bool,
-    /// Groups with entries that can be let go from memory, by the append of the oldest.
+    /// The groups with evictable entries, keyed by the append number of their oldest one.
     evictable: BTreeMap<u64, Arc<Group>>,
 }
 
 impl Ledger {
-    /// Opens a folder for writing.
+    /// Opens a directory for writing.
     pub(super) fn open(
         disk: &Arc<dyn Disk>,
         options: LogStoreOptions,
@@ -61,12 +63,13 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Whether there is something to write although nobody asks.
+    /// Returns whether there are entries to copy forward, even if no work is queued.
     pub(super) const fn is_carrying(&self) -> bool {
         !self.carry.is_empty()
     }
 
-    /// Writes all of `work`. After an error nothing may be written any more: what is on the disk is not known.
+    /// Writes all of `work`. No further write is allowed after an error, because the state of the
+    /// disk is unknown.
     pub(super) fn write(&mut self, work: &[Queued]) -> Result<(), LogStoreError> {
         let is_full = self.journal.size() as u64 >= self.options.segment_bytes;
         if is_full || self.usage.idle(self.current()) >= IDLE_SEGMENTS {
@@ -95,14 +98,14 @@ impl Ledger {
         Ok(())
     }
 
-    /// Nothing comes any more.
+    /// Syncs and marks the last write before the store closes.
     pub(super) fn finish(&mut self) -> Result<(), LogStoreError> {
         self.journal.sync()?;
         self.journal.mark()?;
         self.journal.sync()
     }
 
-    /// The number of the newest segment.
+    /// Returns the number of the newest segment.
     fn current(&self) -> u32 {
         self.journal.current.header.number
     }
@@ -127,7 +130,7 @@ impl Ledger {
         }
     }
 
-    /// Lets go of the oldest entries in memory that are over the limit, if they are written.
+    /// Evicts the oldest written entries until the cache is within its limit.
     fn evict(&mut self) {
         let (held, most) = (&self.shared.held, self.options.cache_bytes);
         while held.load(Ordering::Relaxed) > most
@@ -144,7 +147,7 @@ impl Ledger {
         }
     }
 
-    /// Begins a new segment, and deletes the old ones that hold nothing any more.
+    /// Starts a new segment, and deletes the old ones that have no live entries.
     fn roll(&mut self) -> Result<(), LogStoreError> {
         let oldest = self.usage.oldest(self.current().saturating_add(1));
         let mut state = Vec::new();
@@ -159,7 +162,7 @@ impl Ledger {
         drop(segments);
         for (&number, segment) in &gone {
             if let Err(error) = self.journal.disk.remove(&name(number)) {
-                // It is tried again when the folder is opened.
+                // Deletion is retried the next time the directory is opened.
                 tracing::warn!(
                     target: "quicraft::log_store",
                     file = %segment.path.display(), %error, "cannot delete an old segment"
@@ -171,7 +174,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Finds the entries of the oldest segment, if it is to go.
+    /// Lists the live entries of the oldest segment, if that segment should be compacted.
     fn choose_carry(&mut self) {
         self.carry.clear();
         let segment_bytes = self.options.segment_bytes;
@@ -185,13 +188,13 @@ impl Ledger {
         }
     }
 
-    /// Reads some of the entries that are to be copied, until they have `bytes`.
+    /// Reads entries that need to be copied forward, until their total size reaches `bytes`.
     fn carry(&mut self, bytes: usize) -> Vec<Queued> {
         let (mut carried, mut read) = (Vec::new(), 0);
         while read < bytes
             && let Some((id, index)) = self.carry.pop()
         {
-            // It may be gone meanwhile.
+            // The group or the entry may have been removed since.
             let Some(group) = self.shared.group(id) else {
                 continue;
             };
@@ -212,7 +215,8 @@ impl Ledger {
                     });
                 }
                 Err(error) => {
-                    // The other entries are whole, and the segment stays. The next start refuses the folder.
+                    // Keep the segment, whose other entries are intact. The next start rejects the
+                    // directory.
                     tracing::error!(target: "quicraft::log_store", "{error}");
                     self.is_stuck = true;
                     self.carry.clear();

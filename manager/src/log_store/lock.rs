@@ -1,4 +1,4 @@
-//! One store at a time has a folder. Who it is stands beside the lock, for the next one that wants it.
+//! Locks a directory for one store at a time, and records the holder for use in error messages.
 
 use std::fs;
 use std::path::Path;
@@ -9,10 +9,11 @@ use sysinfo::System;
 use super::error::LogStoreError;
 
 const LOCK: &str = "lock";
-/// Apart from the lock, which on some systems nobody else can read.
+/// The file that names the holder. It is separate because on some systems other processes cannot
+/// read a locked file.
 const HOLDER: &str = "holder";
 
-/// Takes a folder that no other store has.
+/// Locks a directory, or fails if another store has it open.
 pub(super) fn lock_folder(folder: &Path) -> Result<FolderLock, LogStoreError> {
     let taken = FolderLock::take(folder, LOCK);
     let taken = taken.map_err(LogStoreError::io("lock", folder.join(LOCK)))?;
@@ -21,7 +22,7 @@ pub(super) fn lock_folder(folder: &Path) -> Result<FolderLock, LogStoreError> {
         holder: holder(folder),
     })?;
     let host = System::host_name().unwrap_or_default();
-    // By the first line an earlier release knows its own process.
+    // Older versions use the first line to recognize their own process.
     let (process, id) = (rand::random::<u64>(), std::process::id());
     let path = folder.join(HOLDER);
     let written = fs::write(&path, format!("{process:016x}\nprocess {id} on {host}\n"));
@@ -29,7 +30,7 @@ pub(super) fn lock_folder(folder: &Path) -> Result<FolderLock, LogStoreError> {
     Ok(lock)
 }
 
-/// Who has the folder, as well as it can be told.
+/// Returns a best-effort description of the process that holds the lock.
 fn holder(folder: &Path) -> String {
     if FolderLock::is_held_here(folder, LOCK) {
         return "this same process".to_owned();
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_one_learns_who_the_first_is() {
+    fn second_lock_attempt_names_the_holder() {
         let folder = tempfile::tempdir().unwrap();
         let first = lock_folder(folder.path()).unwrap();
         let error = lock_folder(folder.path()).unwrap_err();
@@ -54,7 +55,7 @@ mod tests {
         drop(first);
         lock_folder(folder.path()).unwrap();
 
-        // By another name it is as if another process had it.
+        // Locking the file through a hard link simulates another process.
         let other = folder.path().join("other");
         fs::hard_link(folder.path().join(LOCK), other).unwrap();
         let _other = FolderLock::take(folder.path(), "other").unwrap().unwrap();

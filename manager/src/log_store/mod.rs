@@ -1,9 +1,12 @@
-//! A durable log and vote for all Raft groups of a node, in one folder. Any number of groups share one fsync, and an
-//! acknowledged write survives a crash of the process and of the machine.
+//! Durable storage for the logs and votes of all Raft groups on a node, in one directory.
 //!
-//! A host gives each group its [`LogStore::group`], and keeps its state machine itself. Any `RaftTypeConfig` can be
-//! stored whose types have serde. A folder that was damaged otherwise than by a crash is refused, with what to do.
-//! [`StoredLogs`] reads one without changing it.
+//! Any number of groups share one fsync, and an acknowledged write survives a crash of the process
+//! or the machine.
+//!
+//! The application gets each group's storage from [`LogStore::group`], and provides the state
+//! machine itself. Any `RaftTypeConfig` whose types implement serde can be stored. A directory with
+//! damage that a crash cannot explain is rejected, with an error that says what to do.
+//! [`StoredLogs`] reads a directory without modifying it.
 //!
 //! ```
 //! # use std::{collections::BTreeMap, sync::Arc};
@@ -42,38 +45,43 @@
 //!
 //! # The format, version 1
 //!
-//! The folder holds segments, `0000000001.log` and so on, of which only the newest is appended to. Numbers are
-//! little-endian, checksums CRC-32.
+//! The directory holds segment files, named `0000000001.log` and so on. Only the newest is appended
+//! to. Integers are little-endian, and checksums are CRC-32.
 //!
-//! | bytes | header of a segment |
+//! | bytes | segment header |
 //! | --- | --- |
 //! | 8 | `QUICRLOG` |
-//! | 4 | version of the format |
-//! | 4 | number of the segment |
-//! | 4 | the oldest segment that counts |
-//! | 4 | where the segment before it ends |
-//! | 4 | where the records end that were synced with the header: vote, committed and purged log id of each group |
+//! | 4 | format version |
+//! | 4 | segment number |
+//! | 4 | number of the oldest segment that is still needed |
+//! | 4 | end offset of the previous segment |
+//! | 4 | end offset of the opening state: each group's vote, committed log ID and purged log ID |
 //! | 4 | salt |
-//! | 4 | checksum of these |
+//! | 4 | checksum of the preceding fields |
+//!
+//! The opening state is written and synced together with the header.
 //!
 //! | bytes | record |
 //! | --- | --- |
-//! | 4 | checksum of the rest of the head, begun with the salt xor the place of the record |
+//! | 4 | checksum of the rest of the head, seeded with the salt XOR the record's offset |
 //! | 4 | checksum of the body |
 //! | 4 | length of the body |
-//! | 4 | up to where the segment was synced when this was written |
+//! | 4 | offset up to which the segment was synced when the record was written |
 //! | 1 | kind: 1 mark, 2 entry, 3 truncate from, 4 purge up to, 5 vote, 6 committed, 7 delete |
-//! | 8 | group |
+//! | 8 | group ID |
 //! | 8 | index |
-//! | | body: an entry, a vote or a log id, as it travels (PROTOCOL.md, R19) |
+//! | | body: an entry, a vote or a log ID, encoded as on the wire (PROTOCOL.md, R19) |
 //!
-//! A write may be torn by a crash: what is broken at the end is cut, unless a head behind it says that it had been
-//! synced. When nothing waits to be written, a mark says so of the last write. If the machine crashes before that mark
-//! reaches the disk, and the last write is damaged in another way as well, it cannot be told from a torn one; nor can
-//! a newest segment that somebody has shortened.
+//! A crash may tear the last write. Recovery truncates broken data at the end of the log, unless a
+//! later head shows that the data had been synced. When the queue is empty, the store writes a mark
+//! to show that for the last write.
 //!
-//! Entries of idle groups are copied to the newest segment when the folder has more than twice the bytes of all
-//! entries, so that old segments can go.
+//! Two kinds of damage cannot be distinguished from a torn write: corruption of the last write when
+//! the machine also crashed before its mark reached the disk, and external truncation of the newest
+//! segment.
+//!
+//! When the directory exceeds twice the size of all live entries, the entries of idle groups are
+//! copied to the newest segment so that old segments can be deleted.
 
 mod codec;
 mod disk;

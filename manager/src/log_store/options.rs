@@ -1,18 +1,24 @@
-//! What a host may set when it opens a store.
+//! The options that an application can set when it opens a store.
 
 use super::error::LogStoreError;
 use super::limits::{AHEAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
-/// The settings of a [`LogStore`](super::LogStore). The folder may have been written with others.
+/// The settings of a [`LogStore`](super::LogStore). They may differ from those that the directory
+/// was written with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogStoreOptions {
-    /// Bytes after which a new segment begins. Default 64 MiB, from 64 KiB to 1 GiB. The folder takes up to twice the
-    /// bytes of all entries and four segments; each segment takes a file descriptor.
+    /// The size in bytes at which a new segment is started. Defaults to 64 MiB, and must be from 64
+    /// KiB to 1 GiB.
+    ///
+    /// The directory uses up to twice the size of all entries, plus four segments. Each segment
+    /// uses one file descriptor.
     pub segment_bytes: u64,
-    /// Bytes of the newest entries that stay in memory, over all groups, so that replication seldom reads the disk.
-    /// Default 64 MiB. At the limit the oldest are let go. Entries that are not yet written stay whatever is set here:
-    /// up to [`QUEUE_BYTES`](super::limits::QUEUE_BYTES).
+    /// The size in bytes of the cache of recent entries, shared by all groups, which lets
+    /// replication avoid most disk reads. Defaults to 64 MiB.
+    ///
+    /// At the limit, the oldest entries are evicted. Entries that have not been written yet stay in
+    /// memory regardless of this setting, up to [`QUEUE_BYTES`](super::limits::QUEUE_BYTES).
     pub cache_bytes: usize,
 }
 
@@ -26,13 +32,13 @@ impl Default for LogStoreOptions {
 }
 
 impl LogStoreOptions {
-    /// By how much the newest segment is longer than its records.
+    /// Returns the number of bytes to preallocate after the last record.
     pub(super) fn ahead_bytes(&self) -> usize {
         let part = self.segment_bytes / 64;
         AHEAD_BYTES_MAX.min(usize::try_from(part).unwrap_or(usize::MAX))
     }
 
-    /// Refuses what a store could not work with.
+    /// Validates the options.
     pub(super) fn check(&self) -> Result<(), LogStoreError> {
         let bytes = self.segment_bytes;
         if (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes) {
@@ -48,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_size_of_a_segment_is_bounded_at_both_ends() {
+    fn segment_size_must_be_within_bounds() {
         let of = |segment_bytes| LogStoreOptions {
             segment_bytes,
             ..LogStoreOptions::default()

@@ -1,4 +1,4 @@
-//! What waits for the writer, and how its callers are told that it is done.
+//! The messages queued for the writer, and their completion callbacks.
 
 use std::sync::Arc;
 
@@ -8,10 +8,11 @@ use super::error::LogStoreError;
 use super::format::{Kind, Record};
 use super::shared::Group;
 
-type Tell = Box<dyn FnOnce(Result<(), LogStoreError>) + Send>;
+type Callback = Box<dyn FnOnce(Result<(), LogStoreError>) + Send>;
 
-/// Who is told how a write ended. If the writer drops it, that it is closed.
-pub(super) struct Done(Option<Tell>);
+/// The completion callback of a write. If dropped without being called, it reports that the store
+/// is closed.
+pub(super) struct Done(Option<Callback>);
 
 impl Done {
     pub(super) fn tell(tell: impl FnOnce(Result<(), LogStoreError>) + Send + 'static) -> Self {
@@ -31,35 +32,36 @@ impl Drop for Done {
     }
 }
 
-/// Records of one group on their way to the disk.
+/// One group's records that are waiting to be written.
 pub(super) struct Queued {
     pub(super) group: Arc<Group>,
     pub(super) records: Vec<Record>,
-    /// The number of the append among all of the store; 0 if it is none.
+    /// The store-wide sequence number of the append, or 0 if this is not an append.
     pub(super) append: u64,
     pub(super) done: Done,
-    /// Its share of the queue.
+    /// The records' share of the queue's byte budget.
     pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Queued {
-    /// Whether it has to be durable before its caller is told. What is not is lost at most with what comes behind it,
-    /// and then openraft purges and commits again.
+    /// Returns whether the records must be synced before the caller is notified. Other records can
+    /// be lost only together with everything after them, and openraft then repeats the purge or
+    /// commit.
     pub(super) fn is_durable(&self) -> bool {
         let mut kinds = self.records.iter().map(|record| record.kind);
         kinds.any(|kind| !matches!(kind, Kind::Committed | Kind::Purge))
     }
 }
 
-/// Bytes of the entries among some records; others are small.
+/// Returns the total size of the entries in `records`. Other records are small enough to ignore.
 pub(super) fn entry_bytes(records: &[Record]) -> usize {
     let entries = records.iter().filter(|record| record.kind == Kind::Entry);
     entries.map(|entry| entry.body.len()).sum()
 }
 
-/// What the writer is sent.
+/// A message for the writer thread.
 pub(super) enum Message {
     Work(Queued),
-    /// Finish what was queued before, and end.
+    /// Finish all earlier work, then stop.
     Stop,
 }

@@ -1,4 +1,5 @@
-//! openraft's log reader of one group: from memory, and from the disk what is no longer there.
+//! Implements openraft's log reader for one group. Entries come from the cache, or from disk if
+//! they were evicted.
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -19,9 +20,9 @@ use super::format::Record;
 use super::limits::READ_BYTES;
 use super::shared::{Found, Group, Shared, lock};
 
-/// Reads the log and the vote of one group. Clones read the same.
+/// A reader for the log and the vote of one group. Clones read the same log.
 ///
-/// It also reads when the store is closed, and does not keep it open.
+/// A reader keeps working after the store is closed, and does not keep the store open.
 pub struct GroupLogReader<C> {
     shared: Arc<Shared>,
     pub(super) group: Arc<Group>,
@@ -51,12 +52,12 @@ impl<C> GroupLogReader<C> {
         }
     }
 
-    /// The indexes of the entries that are there.
+    /// Returns the range of indexes in the log.
     pub fn indexes(&self) -> Range<u64> {
         lock(&self.group.state).tail.range.clone()
     }
 
-    /// A value of the group that is known in memory.
+    /// Decodes the value in a record that is held in memory.
     pub(super) fn value<T: DeserializeOwned>(
         &self,
         what: &'static str,
@@ -68,7 +69,8 @@ impl<C> GroupLogReader<C> {
 }
 
 impl<C: RaftTypeConfig> GroupLogReader<C> {
-    /// The entries of `range` that the log has: up to `limit` bytes, but at least one.
+    /// Reads the entries of `range` that are in the log, up to `limit` bytes but at least one
+    /// entry.
     pub(super) async fn read(
         &self,
         range: Range<u64>,
@@ -80,7 +82,7 @@ impl<C: RaftTypeConfig> GroupLogReader<C> {
         }
         let reader = self.clone();
         let read = tokio::task::spawn_blocking(move || reader.load(found)).await;
-        // It does not panic, so the runtime ends.
+        // The task does not panic, so a join error means that the runtime is shutting down.
         read.unwrap_or(Err(LogStoreError::Closed))
     }
 
@@ -94,7 +96,8 @@ impl<C: RaftTypeConfig> GroupLogReader<C> {
     }
 }
 
-/// The half-open range that any range of indexes is, for log readers: openraft gives them any.
+/// Converts any range of log indexes to a half-open range. This helps to implement log readers, to
+/// which openraft passes arbitrary range types.
 pub fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(&start) => start,
@@ -130,7 +133,7 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for GroupLogReader<C> {
         Ok(self.read(start..end, READ_BYTES).await?)
     }
 
-    /// In pieces, so that a group that applies a long log does not hold all of it in memory.
+    /// Reads in chunks, so that a group that applies a long log does not hold all of it in memory.
     async fn entries_stream<R>(
         &mut self,
         range: R,

@@ -1,4 +1,4 @@
-//! Reads a folder: which segments count, and what their records come to.
+//! Recovers a directory: finds the live segments and replays their records.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,16 +14,16 @@ use super::index::{Place, Usage, Written};
 use super::journal::Journal;
 use super::segment::{Segment, name, number_of};
 
-/// What a folder holds.
+/// The state recovered from a directory.
 #[derive(Debug, Default)]
 pub(super) struct Recovered {
     pub(super) groups: BTreeMap<GroupId, Written>,
     pub(super) usage: Usage,
     pub(super) segments: BTreeMap<u32, Arc<Segment>>,
-    /// Where the records of the newest segment end.
+    /// The position at which the newest segment's records end.
     ended: Ended,
-    /// Those of them that may not have been synced.
-    unproven: Bytes,
+    /// The newest segment's records that may not have been synced.
+    maybe_unsynced: Bytes,
 }
 
 fn names(disk: &dyn Disk) -> Result<Vec<String>, LogStoreError> {
@@ -31,7 +31,7 @@ fn names(disk: &dyn Disk) -> Result<Vec<String>, LogStoreError> {
     names.map_err(LogStoreError::io("list", disk.path("")))
 }
 
-/// Reads the folder and changes nothing.
+/// Reads the directory without modifying it.
 pub(super) fn read(disk: &dyn Disk) -> Result<Recovered, LogStoreError> {
     let mut recovered = Recovered::default();
     let Some(last) = names(disk)?.iter().filter_map(|name| number_of(name)).max() else {
@@ -55,7 +55,7 @@ pub(super) fn read(disk: &dyn Disk) -> Result<Recovered, LogStoreError> {
     Ok(recovered)
 }
 
-/// Opens a segment that has to be there.
+/// Opens a segment that must exist.
 fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
     let name = name(number);
     let path = disk.path(&name);
@@ -87,7 +87,7 @@ fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
 }
 
 impl Recovered {
-    /// Follows the records of one segment: up to `sealed`, if another one comes behind it.
+    /// Replays the records of one segment. `sealed` is its end offset, if a later segment exists.
     fn replay(&mut self, segment: Arc<Segment>, sealed: Option<u32>) -> Result<(), LogStoreError> {
         let Header {
             number,
@@ -96,7 +96,7 @@ impl Recovered {
             ..
         } = segment.header;
         let read = || -> io::Result<Bytes> {
-            // No segment is longer, and of a longer file only this is read.
+            // No valid segment is longer than this, so any excess is ignored.
             let size = u32::try_from(segment.file.size()?).unwrap_or(u32::MAX);
             let mut bytes = vec![0; to_usize(sealed.unwrap_or(u32::MAX).min(size))];
             segment.file.read(0, &mut bytes)?;
@@ -117,13 +117,13 @@ impl Recovered {
         let records = ended.end.saturating_sub(to_usize(opening_end));
         self.usage.written(number, records);
         self.segments.insert(number, segment);
-        self.unproven = bytes.slice(ended.synced..ended.end);
+        self.maybe_unsynced = bytes.slice(ended.synced..ended.end);
         self.ended = ended;
         Ok(())
     }
 
-    /// Makes the folder ready to be written: what a crash has torn is cut, what may not be on the disk is written
-    /// again, and files that do not count any more are deleted.
+    /// Prepares the directory for writing: truncates a torn write, rewrites data that may not be on
+    /// disk, and deletes obsolete files.
     pub(super) fn resume(
         &mut self,
         disk: &Arc<dyn Disk>,
@@ -134,10 +134,10 @@ impl Recovered {
                 self.repair(newest)?;
                 Journal::resume(Arc::clone(disk), Arc::clone(newest), self.ended.end, ahead)
             }
-            // The first segment.
+            // Create the first segment.
             None => Journal::create(Arc::clone(disk), 1, 1, 0, &[], ahead)?,
         };
-        // The name of the newest segment may have come shortly before a crash.
+        // The newest segment may have been renamed just before a crash, so sync the directory.
         let synced = disk.sync();
         synced.map_err(LogStoreError::io("sync", disk.path("")))?;
         let current = Arc::clone(&journal.current);
@@ -162,14 +162,14 @@ impl Recovered {
                 file = %path.display(),
                 offset = end,
                 bytes = torn,
-                "cut the torn end of the last write before a crash; none of it had been acknowledged",
+                "truncated a write that was torn by a crash; none of it had been acknowledged",
             );
         }
-        // What may not have been synced is written again before anybody relies on it: after a sync that failed it may
-        // be in the memory of the system alone, and another sync would not write it.
+        // Rewrite possibly unsynced data before anything relies on it. After a failed sync it may
+        // exist only in the page cache, and another sync would not write it.
         let repair = || {
             file.cut(end as u64)?;
-            file.write(synced as u64, &self.unproven)?;
+            file.write(synced as u64, &self.maybe_unsynced)?;
             file.sync()
         };
         repair().map_err(LogStoreError::io("repair", path))

@@ -1,4 +1,4 @@
-//! One file of the log: its name, and reading an entry back.
+//! One segment file of the log: its name, and how entries are read from it.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use super::error::LogStoreError;
 use super::format::{Damage, Header, Kind, Record, to_usize};
 use super::index::Place;
 
-/// A segment that can be read, also after its file was deleted.
+/// An open segment. It stays readable after its file is deleted.
 pub(super) struct Segment {
     pub(super) header: Header,
     pub(super) path: PathBuf,
@@ -25,19 +25,19 @@ impl fmt::Debug for Segment {
     }
 }
 
-/// The name of a segment's file. While it is made it has another one.
+/// Returns the file name of a segment. A temporary name is used while the file is being created.
 pub(super) fn name(number: u32) -> String {
     format!("{number:010}.log")
 }
 
-/// The number in the name of a file, if it is a segment's.
+/// Returns the segment number in `file`, or `None` if it is not a segment's file name.
 pub(super) fn number_of(file: &str) -> Option<u32> {
     let number = file.strip_suffix(".log")?.parse().ok()?;
     (name(number) == file).then_some(number)
 }
 
 impl Segment {
-    /// The entry that stands at a place.
+    /// Reads and verifies the entry at `place`.
     pub(super) fn entry(
         &self,
         group: GroupId,
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_segments_own_name_is_one() {
+    fn only_canonical_segment_names_are_recognized() {
         assert_eq!(name(12), "0000000012.log");
         assert_eq!(number_of("0000000012.log"), Some(12));
         assert_eq!(number_of(&name(u32::MAX)), Some(u32::MAX));

@@ -1,7 +1,8 @@
-//! What readers, callers and the writer know together: the groups, the segments, and the first failure.
+//! The state shared by readers, callers and the writer: the groups, the segments and the first
+//! failure.
 //!
-//! Locks are taken in this order: the groups, one group, the segments. No code panics while it holds one, so a poisoned
-//! one is still whole.
+//! Locks are taken in this order: the map of groups, one group, the segments. No code panics while
+//! holding a lock, so the data in a poisoned lock is still consistent.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,21 +22,21 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// See the module.
+/// The shared state of a store. See the module documentation for the lock order.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
     pub(super) groups: Mutex<BTreeMap<GroupId, Arc<Group>>>,
     pub(super) segments: Mutex<BTreeMap<u32, Arc<Segment>>>,
-    /// Bytes of entries that are held in memory.
+    /// The total size in bytes of the cached entries.
     pub(super) held: AtomicUsize,
-    /// Writes that were synced.
+    /// The number of writes that were synced.
     pub(super) syncs: AtomicU64,
-    /// Why nothing is written any more.
+    /// The error that stopped the writer.
     pub(super) failure: SetOnce<LogStoreError>,
 }
 
 impl Shared {
-    /// What was read from a folder.
+    /// Creates the shared state from a recovered directory.
     pub(super) fn new(
         groups: BTreeMap<GroupId, Written>,
         segments: BTreeMap<u32, Arc<Segment>>,
@@ -49,25 +50,25 @@ impl Shared {
         }
     }
 
-    /// Why a call cannot be served any more.
+    /// Returns the error for calls made after the writer has stopped.
     pub(super) fn ended(&self) -> LogStoreError {
         let failure = self.failure.get().cloned();
         failure.unwrap_or(LogStoreError::Closed)
     }
 
-    /// A group that is stored, or is open.
+    /// Returns a group that has stored data or has been opened.
     pub(super) fn group(&self, id: GroupId) -> Option<Arc<Group>> {
         lock(&self.groups).get(&id).cloned()
     }
 
-    /// The ids of all groups of which something is stored, in their order.
+    /// Returns the IDs of all groups that have stored data, in ascending order.
     pub(super) fn stored(&self) -> Vec<GroupId> {
         let groups = lock(&self.groups);
         let stored = groups.values().filter(|group| !group.is_empty());
         stored.map(|group| group.id).collect()
     }
 
-    /// A group for one caller, who has it alone; a new one, if nothing is stored of it.
+    /// Gives the caller exclusive use of a group, creating the group if it does not exist.
     pub(super) fn lend(&self, id: GroupId) -> Result<Lent, LogStoreError> {
         let mut groups = lock(&self.groups);
         let group = groups.entry(id);
@@ -79,7 +80,7 @@ impl Shared {
     }
 }
 
-/// A group that nobody else has until this is dropped.
+/// A guard that grants exclusive use of a group until it is dropped.
 #[derive(Debug)]
 pub(super) struct Lent(pub(super) Arc<Group>);
 
@@ -97,20 +98,20 @@ pub(super) struct Group {
     pub(super) state: Mutex<State>,
 }
 
-/// What is on the disk, and what openraft sees.
+/// A group's state on disk, and its state as openraft sees it.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) written: Written,
     pub(super) tail: Tail,
-    /// Whether the writer has it among those whose entries can be let go.
+    /// Whether the group is in the writer's list of groups with evictable entries.
     pub(super) is_evictable: bool,
 }
 
-/// Where an entry is.
+/// The location of an entry: in the cache or on disk.
 #[derive(Debug)]
 pub(super) enum Found {
     Held(Bytes),
-    /// The entry of this index, at this place.
+    /// An entry on disk: its segment, log index and location.
     Stored(Arc<Segment>, u64, Place),
 }
 
@@ -132,7 +133,8 @@ impl Group {
         state.written.is_empty() && state.tail.next().is_none()
     }
 
-    /// The entries of `range` that the log has: up to `limit` bytes, but at least one.
+    /// Locates the entries of `range` that are in the log, up to `limit` bytes but at least one
+    /// entry.
     pub(super) fn find(
         &self,
         shared: &Shared,
@@ -156,7 +158,7 @@ impl Group {
         Ok(found)
     }
 
-    /// Where an entry is on the disk.
+    /// Locates an entry on disk.
     pub(super) fn stored(
         &self,
         written: &Written,
@@ -166,14 +168,15 @@ impl Group {
         let group = self.id;
         let hole = || LogStoreError::Hole { group, index };
         let place = written.places.get(index).ok_or_else(hole)?;
-        // A segment goes after its last entry did, which takes the lock that is held here.
+        // A segment is deleted only after its last entry is removed, which needs the group lock
+        // that the caller holds.
         let segment = lock(&shared.segments).get(&place.segment).cloned();
         Ok(Found::Stored(segment.ok_or_else(hole)?, index, place))
     }
 }
 
 impl Found {
-    /// Bytes of the encoded entry.
+    /// Returns the size of the encoded entry in bytes.
     fn size(&self) -> usize {
         match self {
             Self::Held(entry) => entry.len(),
@@ -181,7 +184,7 @@ impl Found {
         }
     }
 
-    /// The encoded entry. Blocks if it has to be read from the disk.
+    /// Returns the encoded entry. Blocks if it has to be read from disk.
     pub(super) fn load(self, group: GroupId) -> Result<Bytes, LogStoreError> {
         match self {
             Self::Held(entry) => Ok(entry),

@@ -1,7 +1,7 @@
-//! openraft's log storage of one group: what is asked for is queued for the writer, in its order.
+//! Implements openraft's log storage for one group by queueing operations for the writer, in order.
 //!
-//! Votes and truncations are waited for. An append can be read at once, and its callback comes when it is durable. A
-//! purge is seen at once.
+//! Votes and truncations wait until they are durable. Appended entries are readable immediately,
+//! and their callback runs once they are durable. A purge is visible immediately.
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -22,11 +22,11 @@ use super::reader::GroupLogReader;
 use super::shared::{Lent, lock};
 use super::store::Inner;
 
-/// The log and the vote of one group, for one `Raft`. While it is there the store stays open, and the group is given to
-/// nobody else.
+/// The storage for the log and the vote of one group, to be passed to one `Raft`. It keeps the
+/// store open, and has exclusive use of the group until it is dropped.
 ///
-/// An entry that has more than 16 MiB, or would not be read back as it is, is refused, and the `Raft` stops: give it no
-/// such command.
+/// An entry that is larger than 16 MiB, or that would not decode to the same value, is rejected,
+/// which stops the `Raft`. Do not propose such commands.
 pub struct GroupLog<C> {
     store: Arc<Inner>,
     reader: GroupLogReader<C>,
@@ -48,7 +48,7 @@ impl<C: RaftTypeConfig> GroupLog<C> {
         }
     }
 
-    /// The record of an entry that follows `last`, or else the log.
+    /// Encodes `entry`, checking that it follows `last`, or the end of the log if `last` is `None`.
     fn entry(&self, entry: &EntryOf<C>, last: Option<&Record>) -> Result<Record, LogStoreError> {
         let (group, index) = (self.lent.0.id, entry.index());
         let next = match last {
@@ -104,8 +104,11 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         let unwritable = LogStoreError::unwritable(group.id, "committed log id");
         let committed = encode(&committed).map_err(unwritable)?;
         let committed = Record::new(Kind::Committed, group.id, 0, committed);
-        let nobody = Done::tell(drop);
-        Ok(self.store.queue(group, vec![committed], nobody).await?)
+        let no_callback = Done::tell(drop);
+        Ok(self
+            .store
+            .queue(group, vec![committed], no_callback)
+            .await?)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {
@@ -123,10 +126,10 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         let (mut part, mut bytes) = (Vec::new(), 0);
         for entry in entries {
             let entry = self.entry(&entry, part.last())?;
-            // A long append is queued in parts, so that each fits.
+            // Queue a long append in parts, so that each part fits in the queue.
             if !part.is_empty() && bytes + entry.body.len() > APPEND_BYTES {
-                let (part, nobody) = (std::mem::take(&mut part), Done::tell(drop));
-                self.store.queue(group, part, nobody).await?;
+                let (part, no_callback) = (std::mem::take(&mut part), Done::tell(drop));
+                self.store.queue(group, part, no_callback).await?;
                 bytes = 0;
             }
             bytes += entry.body.len();
@@ -144,7 +147,8 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         let group = &self.lent.0;
         let from = last.map_or(0, |last| last.index + 1);
         let truncate = Record::new(Kind::Truncate, group.id, from, Bytes::new());
-        // openraft may install a snapshot next, which has to find no entry that it replaces.
+        // Wait for the disk: openraft may install a snapshot next, and the entries that it replaces
+        // must be gone by then.
         Ok(self.store.write(group, truncate, None).await?)
     }
 
@@ -153,7 +157,7 @@ impl<C: RaftTypeConfig> RaftLogStorage<C> for GroupLog<C> {
         let unwritable = LogStoreError::unwritable(group.id, "purged log id");
         let purged = encode(&upto).map_err(unwritable)?;
         let purge = Record::new(Kind::Purge, group.id, upto.index, purged);
-        let nobody = Done::tell(drop);
-        Ok(self.store.queue(group, vec![purge], nobody).await?)
+        let no_callback = Done::tell(drop);
+        Ok(self.store.queue(group, vec![purge], no_callback).await?)
     }
 }

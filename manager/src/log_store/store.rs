@@ -1,4 +1,4 @@
-//! The store of a process: opening it, its groups, and closing it.
+//! The public handle to the log store, which opens and closes it and provides each group's storage.
 
 use std::fs;
 use std::path::Path;
@@ -23,25 +23,27 @@ use super::shared::{Group, Lent, Shared, lock};
 use super::storage::GroupLog;
 use super::writer::Writer;
 
-/// The logs and votes of all groups of a node, in one folder. Clones are the same store.
+/// A store for the logs and votes of all groups on a node, in one directory. May be cloned to
+/// obtain another handle to the same store.
 ///
-/// Its one thread ends when the last clone and the last [`GroupLog`] are dropped; [`close`](Self::close) waits for it.
+/// The writer thread stops when the last clone and the last [`GroupLog`] are dropped. Use
+/// [`close`](Self::close) to wait for it.
 #[derive(Clone, Debug)]
 pub struct LogStore {
     inner: Arc<Inner>,
 }
 
-/// How much a store has written since it was opened.
+/// Counters of a store's writes since it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogStoreStats {
-    /// Appends, over all groups.
+    /// The number of appends, across all groups.
     pub appends: u64,
-    /// Syncs that they, votes and truncations shared.
+    /// The number of syncs, which appends, votes and truncations share.
     pub syncs: u64,
 }
 
-/// What clones and groups share.
+/// The state shared by all clones of a store and its group logs.
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) shared: Arc<Shared>,
@@ -52,15 +54,15 @@ pub(super) struct Inner {
 }
 
 impl LogStore {
-    /// Opens the logs in `folder`, which is made if it is not there.
+    /// Opens the logs in the directory `folder`, creating it if necessary.
     ///
-    /// Blocks while it reads the whole folder. What a crash has torn of the last write is cut, and a line of the log
-    /// says so.
+    /// Blocks while it reads the whole directory. If a crash tore the last write, that write is
+    /// truncated and a warning is logged.
     ///
     /// # Errors
     ///
-    /// [`LogStoreError`]: the folder is open already, damaged, of a later release, or cannot be read or written. Then
-    /// its logs are as they were.
+    /// Returns a [`LogStoreError`] if the directory is already open, is damaged, has a newer
+    /// format, or cannot be read or written. The stored logs are then unchanged.
     pub fn open(folder: impl AsRef<Path>, options: LogStoreOptions) -> Result<Self, LogStoreError> {
         options.check()?;
         let folder = folder.as_ref();
@@ -89,23 +91,23 @@ impl LogStore {
         })
     }
 
-    /// The storage of a group, for its `Raft`. It is empty if the group is new.
+    /// Returns the storage for a group's `Raft`. The storage of a new group is empty.
     ///
     /// # Errors
     ///
-    /// [`LogStoreError::GroupInUse`] as long as another one of this group is not dropped: that of a `Raft` is when
-    /// its `shutdown` has returned.
+    /// Returns [`LogStoreError::GroupInUse`] if another [`GroupLog`] for this group still exists. A
+    /// `Raft` has dropped its storage once its `shutdown` returns.
     pub fn group<C: RaftTypeConfig>(&self, id: GroupId) -> Result<GroupLog<C>, LogStoreError> {
         let lent = self.inner.shared.lend(id)?;
         Ok(GroupLog::new(Arc::clone(&self.inner), lent))
     }
 
-    /// The groups of which something is stored, in the order of their ids.
+    /// Returns the IDs of all groups that have stored data, in ascending order.
     pub fn groups(&self) -> Vec<GroupId> {
         self.inner.shared.stored()
     }
 
-    /// How much was written since the store was opened.
+    /// Returns the write counters since the store was opened.
     pub fn stats(&self) -> LogStoreStats {
         LogStoreStats {
             appends: self.inner.appends.load(Ordering::Relaxed),
@@ -113,16 +115,19 @@ impl LogStore {
         }
     }
 
-    /// Deletes the log and the vote of a group, and returns when they are gone for good; `false` if nothing was
-    /// stored of it. A node that takes part in the group again has to join as a new one.
+    /// Deletes the log and the vote of a group, and waits until the deletion is durable. Returns
+    /// `false` if nothing was stored for the group.
+    ///
+    /// To take part in the group again, the node must join it as a new member.
     ///
     /// # Errors
     ///
-    /// [`LogStoreError::GroupInUse`] as long as its [`GroupLog`] is not dropped; else what kept it from being written.
+    /// Returns [`LogStoreError::GroupInUse`] if the group's [`GroupLog`] still exists, or the write
+    /// error if the deletion could not be stored.
     ///
     /// # Cancel safety
     ///
-    /// The group is deleted or untouched.
+    /// If the future is dropped, the group is either completely deleted or unchanged.
     pub async fn delete_group(&self, id: GroupId) -> Result<bool, LogStoreError> {
         if self.inner.shared.group(id).is_none() {
             return Ok(false);
@@ -135,33 +140,37 @@ impl LogStore {
         Ok(is_stored)
     }
 
-    /// Waits until the store has failed, and says why: nothing that it is given from then on is written, and its groups
-    /// end one after the other. End the node, so that its peers elect other leaders. It never ends for a store that
-    /// works, or that was closed.
+    /// Waits until the store fails, and returns the cause. Never completes for a store that is
+    /// healthy or was closed.
+    ///
+    /// A failed store writes nothing more, so its groups stop one after another. Shut the node
+    /// down, so that its peers elect other leaders.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn failed(&self) -> LogStoreError {
         self.inner.shared.failure.wait().await.clone()
     }
 
-    /// Writes what was asked for before, and returns when the folder is free. Later calls give
-    /// [`LogStoreError::Closed`]; reading goes on. Shut the groups' Rafts down first.
+    /// Finishes all queued writes and waits until the directory is unlocked. Shut down the groups'
+    /// Rafts first.
+    ///
+    /// Later writes fail with [`LogStoreError::Closed`], but reads keep working.
     ///
     /// # Errors
     ///
-    /// The one with which the store has failed, if it has.
+    /// Returns the error that stopped the store, if it has failed.
     ///
     /// # Cancel safety
     ///
-    /// The store is closed, but the folder may not be free yet.
+    /// If the future is dropped, the store still closes, but the directory may not be unlocked yet.
     pub async fn close(&self) -> Result<(), LogStoreError> {
-        // It is closed already if nobody takes this.
+        // If the send fails, the store is already closed.
         drop(self.inner.sender.send(Message::Stop).await);
         let writer = lock(&self.inner.writer).take();
         if let Some(writer) = writer {
-            // It does not panic, and what ended it stands in `failure`.
+            // The writer does not panic, and stores its error in `failure`.
             drop(tokio::task::spawn_blocking(|| writer.join()).await);
         }
         match self.inner.shared.failure.get() {
@@ -171,7 +180,7 @@ impl LogStore {
     }
 }
 
-/// Makes the folder so that it is there after a crash.
+/// Creates the directory and any missing parents durably.
 fn make(folder: &Path) -> Result<(), LogStoreError> {
     let ancestors = folder.ancestors();
     let missing = ancestors.take_while(|it| !it.as_os_str().is_empty() && !it.is_dir());
@@ -187,7 +196,8 @@ fn make(folder: &Path) -> Result<(), LogStoreError> {
 }
 
 impl Inner {
-    /// Queues records of a group as soon as there is room, and changes at the same time what openraft sees of it.
+    /// Waits for room in the queue, then queues a group's records and makes them visible to
+    /// openraft in one step.
     pub(super) async fn queue(
         &self,
         group: &Arc<Group>,
@@ -195,13 +205,13 @@ impl Inner {
         done: Done,
     ) -> Result<(), LogStoreError> {
         let bytes = entry_bytes(&records);
-        // What is larger than the queue has it alone.
+        // An operation larger than the whole budget gets the queue to itself.
         let permits = u32::try_from(bytes.min(QUEUE_BYTES)).unwrap_or(u32::MAX);
         let permit = Arc::clone(&self.budget).acquire_many_owned(permits).await;
         let permit = permit.map_err(|_| self.shared.ended())?;
         let place = self.sender.reserve().await;
         let place = place.map_err(|_| self.shared.ended())?;
-        // From here nothing waits, so what can be read is also queued.
+        // There is no await after this point, so every readable record is also queued.
         let append = match bytes {
             0 => 0,
             _ => self.appends.fetch_add(1, Ordering::Relaxed) + 1,
@@ -221,7 +231,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Queues a record, and returns when it is durable. Until then the group stays `lent`, also if nobody waits.
+    /// Queues a record and waits until it is durable. `lent` is held until then, even if the future
+    /// is dropped.
     pub(super) async fn write(
         &self,
         group: &Arc<Group>,

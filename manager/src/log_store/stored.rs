@@ -1,4 +1,4 @@
-//! A folder of logs that is looked at and not changed.
+//! Read-only access to a log directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,22 +11,24 @@ use super::reader::GroupLogReader;
 use super::recover;
 use super::shared::Shared;
 
-/// The logs in a folder as they were when it was read. Nothing in the folder is changed, also not what a crash has
-/// torn.
+/// A read-only view of the logs in a directory at the time it was read. The directory is never
+/// modified, not even to repair a torn write.
 #[derive(Clone, Debug)]
 pub struct StoredLogs {
     shared: Arc<Shared>,
 }
 
 impl StoredLogs {
-    /// Reads a folder, also a copy of one. Blocks as [`LogStore::open`](super::LogStore::open) does.
+    /// Reads a log directory, or a copy of one. Blocks like
+    /// [`LogStore::open`](super::LogStore::open).
     ///
-    /// It takes no lock. Beside a store that writes it may find a segment gone that the store has just replaced, and
-    /// say so as [`LogStoreError::MissingSegment`]; try it again then.
+    /// This takes no lock. If a store is writing to the directory, it may delete a segment during
+    /// the read, which results in [`LogStoreError::MissingSegment`]. Retry in that case.
     ///
     /// # Errors
     ///
-    /// [`LogStoreError`]: the folder is damaged, of a later release, or cannot be read.
+    /// Returns a [`LogStoreError`] if the directory is damaged, has a newer format, or cannot be
+    /// read.
     pub fn read(folder: impl AsRef<Path>) -> Result<Self, LogStoreError> {
         let recovered = recover::read(&folder.as_ref().to_owned())?;
         let shared = Shared::new(recovered.groups, recovered.segments);
@@ -35,12 +37,12 @@ impl StoredLogs {
         })
     }
 
-    /// The groups of which something is stored, in the order of their ids.
+    /// Returns the IDs of all groups that have stored data, in ascending order.
     pub fn groups(&self) -> Vec<GroupId> {
         self.shared.stored()
     }
 
-    /// Reads the log and the vote of a group; `None` if nothing is stored of it.
+    /// Returns a reader for a group's log and vote, or `None` if nothing is stored for the group.
     pub fn group<C: RaftTypeConfig>(&self, id: GroupId) -> Option<GroupLogReader<C>> {
         let group = self.shared.group(id)?;
         Some(GroupLogReader::new(Arc::clone(&self.shared), group))

@@ -1,5 +1,5 @@
-//! The one thread that writes. It takes what all groups wait for, writes it together, and tells everybody: any number
-//! of appends share one sync.
+//! The writer thread. It collects the queued operations of all groups, writes them in one batch and
+//! notifies each caller, so any number of appends share one sync.
 
 use quicraft_transport::folder_lock::FolderLock;
 use tokio::sync::mpsc::{Receiver, error::TryRecvError};
@@ -9,22 +9,22 @@ use super::ledger::Ledger;
 use super::limits::{BATCH_BYTES, BATCH_OPERATIONS};
 use super::queue::{Message, Queued, entry_bytes};
 
-/// What the thread has.
+/// The state of the writer thread.
 pub(super) struct Writer {
     pub(super) ledger: Ledger,
     pub(super) receiver: Receiver<Message>,
-    /// The lock of the folder, which outlives the last write.
+    /// The directory lock, held until after the last write.
     pub(super) _lock: Option<FolderLock>,
 }
 
 impl Writer {
-    /// Writes until it is told to stop, nobody can ask any more, or a write fails.
+    /// Writes until a stop message arrives, all senders are dropped, or a write fails.
     pub(super) fn run(mut self) {
         if let Err(error) = self.work() {
-            tracing::error!(target: "quicraft::log_store", "nothing is written any more: {error}");
+            tracing::error!(target: "quicraft::log_store", "log store stopped writing: {error}");
             drop(self.ledger.shared.failure.set(error));
         }
-        // Whoever has room in the queue still sends, and has to learn that it was in vain.
+        // Callers that already reserved a queue slot will still send, and must receive an error.
         self.receiver.close();
         while let Some(message) = self.receiver.blocking_recv() {
             if let Message::Work(mut queued) = message {
@@ -62,7 +62,8 @@ impl Writer {
     fn write(&mut self, work: Vec<Queued>) -> Result<(), LogStoreError> {
         let written = self.ledger.write(&work);
         if let Err(error) = &written {
-            // Before anybody is told, so that whoever asks again learns the same. What fails next is a consequence.
+            // Store the error before notifying callers, so that a retry sees the same error. Later
+            // failures are only consequences of this one.
             drop(self.ledger.shared.failure.set(error.clone()));
         }
         for mut queued in work {

@@ -1,4 +1,4 @@
-//! Reading and writing a file at an offset, on systems that do it in one step.
+//! Positional file reads and writes on Unix, which supports them directly.
 
 use std::fs::File;
 use std::io;

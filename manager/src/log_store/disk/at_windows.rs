@@ -1,4 +1,5 @@
-//! Reading and writing a file at an offset, on Windows: it moves the cursor, but every call says where it begins.
+//! Positional file reads and writes on Windows. They move the file cursor, which is harmless
+//! because every call passes its own offset.
 
 use std::fs::File;
 use std::io;

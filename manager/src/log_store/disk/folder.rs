@@ -1,4 +1,4 @@
-//! A folder of the file system.
+//! Implements the disk traits for a directory in the real file system.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -15,7 +15,7 @@ impl Disk for PathBuf {
     fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(self)? {
-            // A name that is no text is none of ours.
+            // Skip names that are not valid Unicode. The store never creates any.
             names.extend(entry?.file_name().into_string());
         }
         Ok(names)
@@ -30,7 +30,7 @@ impl Disk for PathBuf {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         let path = self.join(name);
-        // A folder that is only looked at may be on a disk that cannot be written.
+        // Fall back to read-only, because a directory being inspected may be on a read-only disk.
         let file = options.read(true).write(true).open(&path);
         Ok(Arc::new(file.or_else(|_| File::open(&path))?))
     }
@@ -44,7 +44,7 @@ impl Disk for PathBuf {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // Only where a folder can be opened as a file is there a way to sync it.
+        // A directory can be synced only on systems that can open it as a file.
         if cfg!(unix) {
             File::open(self)?.sync_all()?;
         }
@@ -69,7 +69,7 @@ impl DiskFile for File {
         self.set_len(size)
     }
 
-    /// Without the times of the file, which nobody reads.
+    /// Syncs the data but not the file's timestamps, which the store does not use.
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }

@@ -1,4 +1,4 @@
-//! The few things that the store does with files, so that a test can be the disk.
+//! The file operations that the store needs, as traits so that tests can simulate a disk.
 
 #[cfg(unix)]
 #[path = "at_unix.rs"]
@@ -15,29 +15,29 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// A folder of files.
+/// A directory of files.
 pub(crate) trait Disk: Debug + Send + Sync {
-    /// Where a file is, for messages.
+    /// Returns the path of a file, for use in messages.
     fn path(&self, name: &str) -> PathBuf;
-    /// The names of all files.
+    /// Returns the names of all files.
     fn names(&self) -> io::Result<Vec<String>>;
-    /// A new file, empty, in place of one that there may be.
+    /// Creates an empty file, replacing any existing file of that name.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// A file that is there.
+    /// Opens an existing file.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Returns when files that were created, renamed and removed are so after a crash.
+    /// Makes all earlier file creations, renames and removals durable.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A file that is read by several threads and written by one.
+/// A file with several reader threads and one writer thread.
 pub(crate) trait DiskFile: Debug + Send + Sync {
     fn size(&self) -> io::Result<u64>;
-    /// Fills the buffer with the bytes from `offset` on.
+    /// Fills `buffer` with the bytes that start at `offset`.
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     fn cut(&self, size: u64) -> io::Result<()>;
-    /// Returns when all that was written is there after a crash.
+    /// Makes all earlier writes durable.
     fn sync(&self) -> io::Result<()>;
 }

@@ -1,7 +1,8 @@
-//! A disk in memory that fails when it is told to, and loses in a crash any part of what was not synced.
+//! An in-memory disk that fails on demand, and loses an arbitrary part of its unsynced data in a
+//! crash.
 //!
-//! A sync that fails loses what it should have written, and says nothing of it later: the system has it in memory
-//! still, and takes it for written. Linux does so.
+//! As on Linux, a failed sync loses the data that it should have written, and later syncs do not
+//! report that. The data stays in the page cache, marked as clean.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,12 +15,12 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Disk, DiskFile};
 
-/// What a crash leaves of what was not synced.
+/// The kind of crash, which determines how much unsynced data survives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
-    /// All: only the process has ended.
+    /// Only the process dies, so all data survives.
     Process,
-    /// Any part of it.
+    /// The power fails, so an arbitrary part survives.
     Power,
 }
 
@@ -44,17 +45,17 @@ impl Change {
 
 #[derive(Debug, Default)]
 struct Contents {
-    /// As the process sees it.
+    /// The contents as the process sees them.
     now: Vec<u8>,
     synced: Vec<u8>,
-    /// What was done since.
+    /// The changes since the last sync.
     pending: Vec<Change>,
 }
 
-/// When the disk fails, and how often it was synced.
+/// The fault injection state and the sync counter.
 #[derive(Debug, Default)]
 struct Health {
-    /// Changes until one fails, and whether all behind it do, too; 0 is never.
+    /// The number of operations up to and including the one that fails, or 0 if none fails.
     left: AtomicU64,
     syncs: AtomicU64,
 }
@@ -64,7 +65,7 @@ impl Health {
         let left = self.left.load(Ordering::Relaxed);
         self.left.store(left.saturating_sub(1), Ordering::Relaxed);
         if left == 1 {
-            return Err(io::Error::other("the disk fails"));
+            return Err(io::Error::other("simulated disk failure"));
         }
         Ok(())
     }
@@ -79,16 +80,16 @@ struct SimulatedFile {
 type Names = BTreeMap<String, Arc<SimulatedFile>>;
 
 #[derive(Debug, Default)]
-struct Folders {
+struct Listings {
     now: Names,
-    /// Since the last sync, oldest first; the first one is what that left.
+    /// The directory listings since the last sync, oldest first. The first one is the synced state.
     former: Vec<Names>,
 }
 
-/// The disk.
+/// The simulated disk.
 #[derive(Debug, Default)]
 pub(crate) struct Simulated {
-    folders: Mutex<Folders>,
+    listings: Mutex<Listings>,
     health: Arc<Health>,
 }
 
@@ -100,7 +101,7 @@ impl SimulatedFile {
     fn change(&self, change: Change) -> io::Result<()> {
         let failed = self.health.change();
         let mut contents = self.contents();
-        // One that fails may be done in part.
+        // A failed write may be partially applied.
         let change = match (change, &failed) {
             (Change::Write(offset, bytes), Err(_)) => {
                 Change::Write(offset, bytes[..bytes.len() / 2].to_vec())
@@ -150,50 +151,50 @@ impl DiskFile for SimulatedFile {
 }
 
 impl Simulated {
-    fn folders(&self) -> MutexGuard<'_, Folders> {
-        self.folders.lock().unwrap()
+    fn listings(&self) -> MutexGuard<'_, Listings> {
+        self.listings.lock().unwrap()
     }
 
     fn change(&self, change: impl FnOnce(&mut Names) -> io::Result<()>) -> io::Result<()> {
         self.health.change()?;
-        let mut folders = self.folders();
-        let former = folders.now.clone();
-        folders.former.push(former);
-        change(&mut folders.now)
+        let mut listings = self.listings();
+        let former = listings.now.clone();
+        listings.former.push(former);
+        change(&mut listings.now)
     }
 
-    /// The change with this number from now on fails, if it is not 0.
+    /// Makes the `change`th operation from now fail. 0 disables the failure.
     pub(crate) fn fail_at(&self, change: u64) {
         self.health.left.store(change, Ordering::Relaxed);
     }
 
-    /// How often a file was synced.
+    /// Returns the number of file syncs so far.
     pub(crate) fn syncs(&self) -> u64 {
         self.health.syncs.load(Ordering::Relaxed)
     }
 
-    /// Changes a byte of a file behind the back of everybody.
+    /// Silently corrupts one byte of a file.
     pub(crate) fn damage(&self, name: &str, offset: usize, change: u8) {
-        let file = Arc::clone(&self.folders().now[name]);
+        let file = Arc::clone(&self.listings().now[name]);
         file.contents().now[offset] ^= change;
     }
 
-    /// The disk as the next process finds it.
+    /// Simulates a crash, and returns the disk that the next process finds.
     pub(crate) fn crash(&self, crash: Crash, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let folders = self.folders();
-        let names = match (crash, folders.former.len()) {
+        let listings = self.listings();
+        let names = match (crash, listings.former.len()) {
             (Crash::Power, changes @ 1..) => {
                 let kept = random.random_range(0..=changes);
-                folders.former.get(kept).unwrap_or(&folders.now)
+                listings.former.get(kept).unwrap_or(&listings.now)
             }
-            _ => &folders.now,
+            _ => &listings.now,
         };
         let left = Self::default();
         let files = names.iter().map(|(name, file)| {
             let contents = file.contents();
             let contents = match crash {
-                // What a failed sync has lost is still not on the disk.
+                // Data lost by a failed sync is still not on the disk.
                 Crash::Process => Contents {
                     now: contents.now.clone(),
                     synced: contents.synced.clone(),
@@ -208,7 +209,8 @@ impl Simulated {
             (name.clone(), Arc::new(file))
         });
         let now: Names = files.collect();
-        // After a process alone, names that were not synced may still be lost later.
+        // After a process crash, unsynced directory changes can still be lost in a later power
+        // failure.
         let former = match crash {
             Crash::Process => {
                 let known = |names: &Names| {
@@ -217,16 +219,17 @@ impl Simulated {
                         .map(|(name, file)| (name.clone(), Arc::clone(file)))
                         .collect()
                 };
-                folders.former.iter().map(known).collect()
+                listings.former.iter().map(known).collect()
             }
             Crash::Power => Vec::new(),
         };
-        *left.folders() = Folders { now, former };
+        *left.listings() = Listings { now, former };
         left
     }
 }
 
-/// Any part of what was not synced, in pieces of any size.
+/// Returns the synced contents plus a random subset of the unsynced changes, in pieces of random
+/// size.
 fn torn(contents: &Contents, random: &mut StdRng) -> Contents {
     let mut bytes = contents.synced.clone();
     let (kept, piece) = (random.random_range(0..=4), random.random_range(1..200));
@@ -257,7 +260,7 @@ impl Disk for Simulated {
     }
 
     fn names(&self) -> io::Result<Vec<String>> {
-        Ok(self.folders().now.keys().cloned().collect())
+        Ok(self.listings().now.keys().cloned().collect())
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -274,7 +277,7 @@ impl Disk for Simulated {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.folders().now.get(name).cloned();
+        let file = self.listings().now.get(name).cloned();
         Ok(file.ok_or(io::ErrorKind::NotFound)?)
     }
 
@@ -295,7 +298,7 @@ impl Disk for Simulated {
 
     fn sync(&self) -> io::Result<()> {
         self.health.change()?;
-        self.folders().former.clear();
+        self.listings().former.clear();
         Ok(())
     }
 }

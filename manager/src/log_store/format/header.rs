@@ -1,34 +1,34 @@
-//! The first bytes of a segment: that it is one, in which version, and what it follows.
+//! The segment header, which identifies the file, its format version and the preceding segments.
 
 use bytes::{Buf as _, BufMut as _};
 
 use super::sum;
 
-/// Bytes of a header.
+/// The size of a header in bytes.
 pub(crate) const HEADER_BYTES: usize = 36;
-/// The version of the format that this release writes. It reads this one and those before it.
+/// The format version that this release writes, which is also the newest that it reads.
 pub(crate) const VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"QUICRLOG";
 
-/// What a segment says of itself.
+/// The decoded header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// The same as in its name; the first is 1.
+    /// The segment number, which matches the file name. Numbers start at 1.
     pub(crate) number: u32,
-    /// The first segment that still counts. Those before it may be there or not.
+    /// The oldest segment that is still needed. Earlier segments may or may not exist.
     pub(crate) oldest: u32,
-    /// Where the records of the segment before it end; what stands behind that never counted.
+    /// The offset at which the previous segment's records end. Any bytes after it are ignored.
     pub(crate) previous_end: u32,
-    /// Where the records end that were written and synced together with this header.
+    /// The end offset of the records that were written and synced together with this header.
     pub(crate) opening_end: u32,
-    /// Drawn at random, for the checksums of its records.
+    /// A random value that seeds the checksums of the segment's records.
     pub(crate) salt: u32,
 }
 
-/// Why bytes are no header.
+/// The reason why a header could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoHeader {
-    /// Of a later version, this one.
+    /// The header has this newer format version.
     Newer(u32),
     Damaged,
 }
@@ -46,11 +46,11 @@ impl Header {
         bytes
     }
 
-    /// The header at the begin of `bytes`.
+    /// Decodes the header at the start of `bytes`.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, NoHeader> {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(NoHeader::Damaged)?;
         let mut fields = bytes.strip_prefix(&MAGIC).ok_or(NoHeader::Damaged)?;
-        // Before the checksum: a later version may have it elsewhere.
+        // Check the version first, because a newer format may put the checksum elsewhere.
         let version = fields.get_u32_le();
         if version > VERSION {
             return Err(NoHeader::Newer(version));
@@ -84,7 +84,7 @@ mod tests {
     };
 
     #[test]
-    fn a_header_comes_back_unless_a_byte_changed() {
+    fn header_round_trips_and_detects_corruption() {
         let bytes = HEADER.bytes();
         assert_eq!(Header::read(&bytes), Ok(HEADER));
         for place in 0..HEADER_BYTES {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_named() {
+    fn newer_version_is_reported() {
         let mut bytes = HEADER.bytes();
         bytes[8] = 2;
         assert_eq!(Header::read(&bytes), Err(NoHeader::Newer(2)));

@@ -1,4 +1,4 @@
-//! The bytes of a segment. Nothing here reads or writes a file.
+//! The byte format of a segment. This module performs no I/O.
 
 mod header;
 mod record;
@@ -12,20 +12,21 @@ pub(super) use self::{
 
 use crc32fast::Hasher;
 
-/// The checksum of `bytes`, which another `seed` makes another one: CRC-32. A record is some hundred bytes, for which
-/// it takes a tenth of the time of BLAKE3, and nobody forges the files of a node.
+/// Returns the CRC-32 of `bytes`, starting from `seed`. It only has to detect corruption, not
+/// forgery, and is much faster than BLAKE3 for records of a few hundred bytes.
 fn sum(seed: u32, bytes: &[u8]) -> u32 {
     let mut hasher = Hasher::new_with_initial(seed);
     hasher.update(bytes);
     hasher.finalize()
 }
 
-/// A place in a segment, or a length there, as it is stored: the journal writes nothing that is longer.
+/// Converts an offset or length to its stored form. The journal never writes beyond `u32::MAX`.
 pub(super) fn to_u32(place: usize) -> u32 {
     u32::try_from(place).unwrap_or(u32::MAX)
 }
 
-/// The same as it is used: every platform that openraft runs on has 32 bits.
+/// Converts a stored offset or length to `usize`, which has at least 32 bits on every platform that
+/// openraft supports.
 pub(super) fn to_usize(place: u32) -> usize {
     usize::try_from(place).unwrap_or(usize::MAX)
 }

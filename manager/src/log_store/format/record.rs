@@ -1,11 +1,12 @@
-//! One record: a head of fixed length with a checksum of its own, and a body.
+//! The record format: a fixed-size head with its own checksum, followed by a body.
 //!
-//! Because the head has its own, the group of a damaged body is known. The checksum of a head depends on the salt of
-//! the segment and on the place of the record, so that the bytes of another log in a command are no records, and old
-//! ones at the wrong place neither.
+//! The separate head checksum makes it possible to name the group of a corrupt body. It is seeded
+//! with the segment's salt and the record's offset, so that neither log data embedded in a command
+//! nor a stale record at the wrong offset is mistaken for a record.
 //!
 //! ```text
-//!  own checksum u32 | checksum of the body u32 | length of the body u32 | synced u32 | kind u8 | group u64 | index u64
+//!  head checksum u32 | body checksum u32 | body length u32 | synced u32
+//!    | kind u8 | group u64 | index u64
 //! ```
 
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -13,25 +14,25 @@ use quicraft_transport::GroupId;
 
 use super::{sum, to_u32, to_usize};
 
-/// Bytes of a record without its body.
+/// The size in bytes of a record without its body.
 pub(crate) const HEAD_BYTES: usize = 33;
 
-/// What a record says.
+/// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Nothing but what each head says: up to where the segment is synced.
+    /// Carries only the field that every head has: the offset up to which the segment is synced.
     Mark = 1,
-    /// The entry at `index`. One that was carried forward from an older segment stands there a second time.
+    /// The entry at `index`. An entry that was copied forward from an older segment appears twice.
     Entry = 2,
-    /// The entries from `index` on are gone.
+    /// Removes the entries from `index` onwards.
     Truncate = 3,
-    /// The entries up to `index` are gone; the body is the last one's log id.
+    /// Removes the entries up to and including `index`. The body is the last purged log ID.
     Purge = 4,
-    /// The vote.
+    /// The group's vote.
     Vote = 5,
-    /// The log id up to which entries are committed.
+    /// The last committed log ID.
     Committed = 6,
-    /// Everything of the group is gone.
+    /// Removes all of the group's data.
     Delete = 7,
 }
 
@@ -51,26 +52,26 @@ impl Kind {
     }
 }
 
-/// A record as it is asked for, written and read.
+/// A decoded record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) kind: Kind,
-    /// 0 for a mark.
+    /// The group ID, or 0 for a mark.
     pub(crate) group: GroupId,
-    /// 0 where it says nothing.
+    /// The log index, or 0 for kinds that have none.
     pub(crate) index: u64,
     pub(crate) body: Bytes,
 }
 
-/// The bytes at a place are no whole record.
+/// The bytes at an offset are not an intact record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Damage {
     pub(crate) offset: u32,
-    /// Whose it is, if the head is whole.
+    /// The record's group, if its head is intact.
     pub(crate) group: Option<GroupId>,
 }
 
-/// What the head says of its record.
+/// The decoded head of a record.
 pub(super) struct Head {
     /// The record without its body.
     record: Record,
@@ -80,10 +81,11 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// The head at the begin of `bytes`, if it was written at `offset`; whatever became of the body.
+    /// Decodes the head at the start of `bytes`, if it was written at `offset`. Does not check the
+    /// body.
     pub(super) fn read(bytes: &[u8], salt: u32, offset: u32) -> Option<Self> {
         let mut fields = bytes.get(..HEAD_BYTES)?;
-        // Most bytes that are no head are known by this and the next test, which are cheaper than the checksum.
+        // This check and the next reject most invalid bytes more cheaply than the checksum does.
         let kind = Kind::of(fields[16])?;
         let own = fields.get_u32_le();
         let summed = fields;
@@ -113,12 +115,13 @@ impl Record {
         }
     }
 
-    /// Bytes that it takes in a file.
+    /// Returns the record's size on disk in bytes.
     pub(crate) const fn size(&self) -> usize {
         HEAD_BYTES + self.body.len()
     }
 
-    /// Appends it as it is to stand at `offset` of a file that was synced up to `synced`.
+    /// Appends the encoded record to `into`, for position `offset` in a file that is synced up to
+    /// `synced`.
     pub(crate) fn write(&self, salt: u32, offset: u32, synced: u32, into: &mut Vec<u8>) {
         let start = into.len();
         into.put_u32_le(0);
@@ -133,8 +136,8 @@ impl Record {
         into.put_slice(&self.body);
     }
 
-    /// The record at the begin of `bytes`, if it was written at `offset`; more may follow it. With it comes up to
-    /// where the file had been synced.
+    /// Decodes the record at the start of `bytes`, if it was written at `offset`, and ignores
+    /// trailing bytes. Also returns the offset up to which the file was synced at the time.
     pub(crate) fn read(bytes: &Bytes, salt: u32, offset: u32) -> Result<(Self, u32), Damage> {
         let damage = |group| Damage { offset, group };
         let head = Head::read(bytes, salt, offset).ok_or_else(|| damage(None))?;
@@ -161,9 +164,9 @@ mod tests {
         Record::new(Kind::ALL[kind], group.into(), index, body)
     }
 
-    /// A later release reads these bytes.
+    /// Later releases must be able to read these exact bytes.
     #[test]
-    fn the_bytes_of_a_record_stay() {
+    fn record_encoding_is_stable() {
         let mut bytes = Vec::new();
         record(1, 7, 300, b"ab").write(5, 72, 36, &mut bytes);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -175,7 +178,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_comes_back_at_its_place_alone(
+        fn record_decodes_only_at_its_own_offset(
             kind in 0..7_usize,
             group: u64,
             index: u64,
@@ -215,7 +218,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_record_or_none(bytes: Vec<u8>, salt: u32, offset: u32) {
+        fn arbitrary_bytes_are_rejected(bytes: Vec<u8>, salt: u32, offset: u32) {
             prop_assert!(Record::read(&bytes.into(), salt, offset).is_err());
         }
     }

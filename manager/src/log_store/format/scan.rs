@@ -1,28 +1,30 @@
-//! The records of a segment, and whether what is broken in it may be: the last write may be torn by a crash, and
-//! nothing before it.
+//! Scans the records of a segment, and distinguishes a torn write from corruption. A crash can tear
+//! only the last write.
 //!
-//! The pages of a torn write may reach the disk in any order, so whole records behind a broken one do not yet mean
-//! that something was lost. Each head says up to where the file had been synced; one behind the broken record that
-//! names a later place does mean it.
+//! The pages of a torn write may reach the disk in any order, so intact records after a broken one
+//! do not by themselves mean that data was lost. Each head stores the offset up to which the file
+//! had been synced. Data was lost if a later head reports a synced offset beyond the start of the
+//! broken record.
 
 use bytes::Bytes;
 
 use super::record::{Damage, HEAD_BYTES, Head, Record};
 use super::{HEADER_BYTES, to_u32, to_usize};
 
-/// Where the records of a segment end.
+/// The position at which a segment's records end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ended {
-    /// Behind the last whole one.
+    /// The offset just after the last intact record.
     pub(crate) end: usize,
-    /// Up to where all of them are known to have been synced.
+    /// The offset up to which the records are known to have been synced.
     pub(crate) synced: usize,
-    /// Bytes behind the end, if a crash has torn them; 0 if there is nothing but zeros.
+    /// The number of bytes after `end` if a crash left a torn write there, or 0 if they are all
+    /// zeros.
     pub(crate) torn: usize,
 }
 
-/// Calls `visit` with each record of a segment, and with its offset. The bytes before `synced` are known to have
-/// been synced; a record among them that is not whole is an error.
+/// Calls `visit` with each record of a segment and its offset. The bytes before `synced` are known
+/// to have been synced, so a broken record among them is an error.
 pub(crate) fn scan(
     bytes: &Bytes,
     salt: u32,
@@ -33,8 +35,8 @@ pub(crate) fn scan(
     let damage = loop {
         let offset = to_u32(end);
         match Record::read(&bytes.slice(end.min(bytes.len())..), salt, offset) {
-            Ok((record, proven)) => {
-                synced = synced.max(to_usize(proven));
+            Ok((record, reported)) => {
+                synced = synced.max(to_usize(reported));
                 end += record.size();
                 visit(&record, offset);
             }
@@ -42,7 +44,7 @@ pub(crate) fn scan(
         }
     };
     let rest = bytes.get(end..).unwrap_or_default();
-    if end < synced || is_proven(rest, salt, end) {
+    if end < synced || was_synced_past(rest, salt, end) {
         return Err(damage);
     }
     let is_torn = rest.iter().any(|&byte| byte != 0);
@@ -53,8 +55,9 @@ pub(crate) fn scan(
     })
 }
 
-/// Whether a head in `rest`, wherever it begins, says that more than the bytes before `end` had been synced.
-fn is_proven(rest: &[u8], salt: u32, end: usize) -> bool {
+/// Returns whether `rest` contains, at any position, a head that reports a synced offset beyond
+/// `end`.
+fn was_synced_past(rest: &[u8], salt: u32, end: usize) -> bool {
     let mut heads = (end..).zip(rest.windows(HEAD_BYTES));
     heads.any(|(offset, head)| {
         let head = Head::read(head, salt, to_u32(offset));
@@ -71,7 +74,7 @@ mod tests {
 
     const SALT: u32 = 77;
 
-    /// Writes as the journal does: each batch is synced before the next.
+    /// Writes batches the way the journal does, syncing each before the next.
     fn batches(sizes: &[Vec<usize>]) -> (Vec<u8>, Vec<usize>) {
         let (mut bytes, mut ends) = (vec![9; 36], vec![36]);
         for batch in sizes {
@@ -100,7 +103,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whole_segments_are_read_to_their_end(sizes in sizes(), zeros in 0..99_usize) {
+        fn intact_segments_are_read_to_their_end(sizes in sizes(), zeros in 0..99_usize) {
             let (mut bytes, ends) = batches(&sizes);
             let end = bytes.len();
             bytes.resize(end + zeros, 0);
@@ -110,8 +113,8 @@ mod tests {
             prop_assert_eq!(records, sizes.iter().map(Vec::len).sum::<usize>());
         }
 
-        /// Any part of the last write may be missing, and is cut. What is broken before it is an error as long as one
-        /// head of a later write is whole.
+        /// Any part of the last write may be missing, and is then truncated. Earlier damage is an
+        /// error, provided that one head of a later write is intact.
         #[test]
         fn damage_is_an_error_unless_it_is_in_the_last_write(
             sizes in sizes(),
@@ -142,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_that_ends_before_what_was_synced_is_damaged() {
+    fn segment_shorter_than_its_synced_offset_is_damaged() {
         let (bytes, ends) = batches(&[vec![3], vec![4]]);
         let bytes = Bytes::copy_from_slice(&bytes[..ends[1]]);
         let ended = scan(&bytes, SALT, ends[2], |_, _| ());

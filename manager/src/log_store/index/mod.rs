@@ -1,4 +1,5 @@
-//! What is known in memory of the records: where the entries stand, and which segments are needed. No I/O.
+//! The in-memory index: where each entry is stored, and which segments are still needed. This
+//! module performs no I/O.
 
 mod places;
 mod tail;

@@ -1,16 +1,16 @@
-//! Where the entries of one group stand: 12 bytes for each.
+//! The disk locations of one group's entries, at 12 bytes per entry.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Where a record stands.
+/// The location of a record on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// The number of the segment.
+    /// The segment number.
     pub(crate) segment: u32,
-    /// Its first byte there.
+    /// The record's offset in the segment.
     pub(crate) offset: u32,
-    /// Its bytes, with the head; 0 is no record.
+    /// The record's size in bytes, including its head. 0 marks an empty slot.
     pub(crate) size: u32,
 }
 
@@ -20,25 +20,26 @@ impl Place {
     }
 }
 
-/// The places of entries by their index.
+/// A map from log index to disk location.
 ///
-/// While a folder is read some may be missing: entries that were carried forward stand behind younger ones. All that
-/// are missing were there together with the others once, so there are never more than the log had entries.
+/// There may be gaps during recovery, because entries that were copied forward are stored after
+/// newer ones. The missing entries were once in the log together with the others, so the gaps never
+/// exceed the log's former length.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
-    /// The index of the first.
+    /// The log index of the first slot.
     first: u64,
     places: VecDeque<Place>,
 }
 
 impl Places {
-    /// How many places stand before that of `index`.
+    /// Returns the number of slots before the slot for `index`.
     fn before(&self, index: u64) -> usize {
         let before = usize::try_from(index.saturating_sub(self.first));
         before.unwrap_or(usize::MAX).min(self.places.len())
     }
 
-    /// Puts an entry at `index`, and returns where the former one was.
+    /// Sets the location of the entry at `index`, and returns its previous location.
     pub(crate) fn insert(&mut self, index: u64, place: Place) -> Option<Place> {
         if self.places.is_empty() {
             self.first = index;
@@ -59,14 +60,14 @@ impl Places {
         self.places.get(at).copied().filter(Place::exists)
     }
 
-    /// The first and the last index.
+    /// Returns the first and the last index.
     pub(crate) fn ends(&self) -> Option<(u64, u64)> {
         let first = self.places.iter().position(Place::exists)?;
         let last = self.places.iter().rposition(Place::exists)?;
         Some((self.first + first as u64, self.first + last as u64))
     }
 
-    /// Removes entries at one end of the log, and returns where they were.
+    /// Removes entries at one end of the log, and returns their locations.
     pub(crate) fn remove(&mut self, indexes: Range<u64>) -> Vec<Place> {
         let (start, end) = (self.before(indexes.start), self.before(indexes.end));
         let gone = self
@@ -77,12 +78,12 @@ impl Places {
         if start == 0 {
             self.first += end as u64;
         }
-        // A log that was long once gives its memory back.
+        // Release the memory of a log that used to be long.
         self.places.shrink_to(2 * self.places.len());
         gone
     }
 
-    /// The indexes of the entries that stand in `segment`.
+    /// Returns the indexes of the entries that are stored in `segment`.
     pub(crate) fn in_segment(&self, segment: u32) -> impl Iterator<Item = u64> {
         let places = (self.first..).zip(&self.places);
         let there = places.filter(move |(_, place)| place.segment == segment && place.exists());
@@ -115,7 +116,7 @@ mod tests {
     }
 
     proptest! {
-        /// It is a map.
+        /// `Places` behaves like a `BTreeMap`.
         #[test]
         fn places_are_kept_by_index(steps in prop::collection::vec(step(), 0..200)) {
             let mut places = Places::default();

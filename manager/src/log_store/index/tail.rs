@@ -1,7 +1,8 @@
-//! A group's log as openraft sees it, and its newest entries in memory.
+//! A group's log as openraft sees it, with a cache of its newest entries.
 //!
-//! openraft reads an entry as soon as `append` has returned, which is before it is written; until then it is only
-//! here. Later it stays as long as there is room, so that replication seldom reads the disk.
+//! openraft may read an entry as soon as `append` returns, before the entry is written, so the
+//! cache briefly holds the only copy. Written entries stay cached while there is room, so that
+//! replication rarely reads the disk.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,25 +17,25 @@ use crate::log_store::format::{Kind, Record};
 struct Held {
     index: u64,
     entry: Bytes,
-    /// The append that brought it.
+    /// The sequence number of the append that added the entry.
     append: u64,
 }
 
-/// The ends of a log, and its newest entries.
+/// The bounds of a log, and its cached newest entries.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
-    /// The indexes that are there.
+    /// The indexes of the entries in the log.
     pub(crate) range: Range<u64>,
     pub(crate) purged: Option<Record>,
     pub(crate) committed: Option<Record>,
-    /// The last ones of the range.
+    /// The cached entries, which are a suffix of `range`.
     held: VecDeque<Held>,
-    /// Appends up to this one are written.
+    /// The sequence number of the last append that has been written.
     written: u64,
 }
 
 impl Tail {
-    /// That of a log that was just read from the disk.
+    /// Creates the tail of a log that was just recovered from disk.
     pub(crate) fn of(written: &Written) -> Self {
         let behind_purged = written.purged.as_ref().map_or(0, |purged| purged.index + 1);
         let ends = written.places.ends();
@@ -48,12 +49,14 @@ impl Tail {
         }
     }
 
-    /// The index at which the next entry has to be; any, if there never was one.
+    /// Returns the index that the next entry must have, or `None` if the log is new and any index
+    /// is allowed.
     pub(crate) fn next(&self) -> Option<u64> {
         (!self.range.is_empty() || self.purged.is_some()).then_some(self.range.end)
     }
 
-    /// Follows a record that is queued with the append of this number. `held` counts the bytes that all groups hold.
+    /// Applies a record that is being queued as part of append number `append`. `held` counts the
+    /// cached bytes of all groups.
     pub(crate) fn apply(&mut self, record: &Record, append: u64, held: &AtomicUsize) {
         let index = record.index;
         let range = &mut self.range;
@@ -97,25 +100,26 @@ impl Tail {
         });
     }
 
-    /// The entry at `index`, if it is held.
+    /// Returns the entry at `index`, if it is cached.
     pub(crate) fn get(&self, index: u64) -> Option<&Bytes> {
         let place = index.checked_sub(self.held.front()?.index)?;
         let held = self.held.get(usize::try_from(place).ok()?)?;
         Some(&held.entry)
     }
 
-    /// This append is written, and so is every one before it.
+    /// Records that `append` and all earlier appends have been written.
     pub(crate) fn written(&mut self, append: u64) {
         self.written = self.written.max(append);
     }
 
-    /// The append of the oldest entry that can be let go, because it is written.
+    /// Returns the append number of the oldest cached entry, if it has been written and can be
+    /// evicted.
     pub(crate) fn oldest(&self) -> Option<u64> {
         let append = self.held.front()?.append;
         (append <= self.written).then_some(append)
     }
 
-    /// Lets the oldest written entries go until all groups hold `most` bytes.
+    /// Evicts the oldest written entries until all groups together cache at most `most` bytes.
     pub(crate) fn evict(&mut self, held: &AtomicUsize, most: usize) {
         while held.load(Ordering::Relaxed) > most && self.oldest().is_some() {
             let gone = self.held.pop_front().map_or(0, |it| it.entry.len());
@@ -128,12 +132,12 @@ impl Tail {
 mod tests {
     use super::*;
 
-    /// A log, and the bytes that it holds.
+    /// A log and its count of cached bytes.
     #[derive(Default)]
     struct Log(Tail, AtomicUsize);
 
     impl Log {
-        /// Appends so many entries of 10 bytes, each with its number among them.
+        /// Appends `count` entries of 10 bytes, each filled with its position in the append.
         fn append(&mut self, first: u64, count: u8, append: u64) {
             let bodies = (0..count).map(|number| vec![number; 10]);
             for (index, body) in (first..).zip(bodies) {
@@ -142,14 +146,14 @@ mod tests {
             }
         }
 
-        /// Returns how many bytes are held behind it.
+        /// Applies a record, and returns the number of bytes cached afterwards.
         fn follow(&mut self, kind: Kind, index: u64) -> usize {
             let record = Record::new(kind, 1.into(), index, Bytes::new());
             self.0.apply(&record, 0, &self.1);
             self.1.load(Ordering::Relaxed)
         }
 
-        /// Returns how many bytes it has let go.
+        /// Tries to evict `bytes`, and returns the number of bytes evicted.
         fn evict(&mut self, bytes: usize) -> usize {
             let held = self.1.load(Ordering::Relaxed);
             self.0.evict(&self.1, held.saturating_sub(bytes));
@@ -167,7 +171,7 @@ mod tests {
         assert_eq!(log.evict(1), 0);
         log.0.written(1);
         assert_eq!(log.0.oldest(), Some(1));
-        // One byte more than an entry has takes two.
+        // Evicting one byte more than an entry's size removes two entries.
         assert_eq!(log.evict(11), 20);
         assert_eq!(log.0.get(6), None);
         assert_eq!(log.0.get(7).unwrap()[0], 2);
@@ -178,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_at_either_end_is_not_held() {
+    fn truncated_and_purged_entries_leave_the_cache() {
         let mut log = Log::default();
         log.append(0, 10, 1);
         assert_eq!(log.follow(Kind::Truncate, 8), 80);
@@ -188,7 +192,7 @@ mod tests {
         assert_eq!(log.0.range, 3..8);
         assert_eq!(log.follow(Kind::Truncate, 0), 0);
         assert_eq!((log.0.range.clone(), log.0.next()), (3..3, Some(3)));
-        // A snapshot reaches further than the log.
+        // A snapshot extends beyond the end of the log.
         assert_eq!(log.follow(Kind::Purge, 20), 0);
         assert_eq!((log.0.range.clone(), log.0.next()), (21..21, Some(21)));
         log.append(21, 1, 2);

@@ -1,41 +1,41 @@
-//! How much of each segment is still needed, and so which can go.
+//! Tracks the live bytes in each segment, to decide which segments can be deleted.
 //!
-//! Segments go in their order, the oldest first: a record that says that entries are gone is needed as long as these
-//! entries are there.
+//! Segments are deleted strictly oldest first, because a record that removes entries is needed for
+//! as long as those entries are on disk.
 
 use std::collections::BTreeMap;
 
 use super::places::Place;
 
-/// Segments that may be there beyond twice the bytes of all entries. With fewer an idle store would copy its entries
-/// for little; each is the size of one segment on the disk.
+/// The number of segments allowed beyond twice the size of all live entries. With fewer, an idle
+/// store would copy its entries for little gain. Each costs one segment of disk space.
 const SPARE_SEGMENTS: u64 = 2;
 
-/// Bytes of one segment.
+/// The byte counts of one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Bytes {
-    /// All records, the state that it opened with apart: that is in each.
+    /// The size of all records, except the opening state that every segment repeats.
     written: u64,
-    /// Those of entries that are still there.
+    /// The size of the entries that are still live.
     live: u64,
 }
 
-/// The bytes of all segments.
+/// The byte counts of all segments.
 #[derive(Debug, Default)]
 pub(crate) struct Usage(BTreeMap<u32, Bytes>);
 
 impl Usage {
-    /// There is a segment, with so many bytes of records.
+    /// Records that `segment` holds `bytes` bytes of records.
     pub(crate) fn written(&mut self, segment: u32, bytes: usize) {
         self.0.entry(segment).or_default().written = bytes as u64;
     }
 
-    /// An entry stands there now.
+    /// Records a live entry at `place`.
     pub(crate) fn add(&mut self, place: Place) {
         self.0.entry(place.segment).or_default().live += u64::from(place.size);
     }
 
-    /// Entries are gone, or stand elsewhere.
+    /// Records that the entries at `places` were removed or moved.
     pub(crate) fn remove(&mut self, places: impl IntoIterator<Item = Place>) {
         for place in places {
             if let Some(bytes) = self.0.get_mut(&place.segment) {
@@ -44,24 +44,25 @@ impl Usage {
         }
     }
 
-    /// The first segment that is still needed; `current` always is.
+    /// Returns the oldest segment that is still needed. `current` is always needed.
     pub(crate) fn oldest(&self, current: u32) -> u32 {
         let needed = self.0.range(..current).find(|(_, bytes)| bytes.live > 0);
         needed.map_or(current, |(&segment, _)| segment)
     }
 
-    /// How many segments are not needed, and are still there.
+    /// Returns the number of segments that still exist but can be deleted.
     pub(crate) fn idle(&self, current: u32) -> usize {
         self.0.range(..self.oldest(current)).count()
     }
 
-    /// The segments before `oldest` are deleted.
+    /// Forgets the segments before `oldest`, which have been deleted.
     pub(crate) fn forget_before(&mut self, oldest: u32) {
         self.0 = self.0.split_off(&oldest);
     }
 
-    /// The segment whose entries are to be copied to `current`, so that it and what follows it can go: the oldest, as
-    /// soon as all take more than twice what is in them.
+    /// Returns the oldest segment if its entries should be copied to `current`, so that it and
+    /// later unused segments can be deleted. That happens once the segments exceed twice their live
+    /// bytes plus the spare segments.
     pub(crate) fn to_carry(&self, current: u32, segment_bytes: u64) -> Option<u32> {
         let oldest = self.oldest(current);
         let sum = |part: fn(&Bytes) -> u64| self.0.range(oldest..).map(|(_, it)| part(it)).sum();
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_go_from_the_oldest_as_soon_as_they_hold_nothing() {
+    fn empty_segments_are_released_oldest_first() {
         let mut usage = Usage::default();
         for segment in 1..=4 {
             usage.written(segment, 100);
@@ -103,14 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_is_carried_when_more_than_half_is_gone() {
+    fn oldest_segment_is_compacted_when_over_half_is_garbage() {
         let mut usage = Usage::default();
         usage.written(1, 100);
         usage.add(place(1, 60));
         usage.written(2, 100);
         usage.written(3, 100);
         usage.written(4, 20);
-        // Twice 60, and two segments.
+        // The threshold is twice the 60 live bytes plus two segments.
         assert_eq!(usage.to_carry(4, 100), None);
         usage.written(4, 21);
         assert_eq!(usage.to_carry(4, 100), Some(1));

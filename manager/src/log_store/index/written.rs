@@ -1,5 +1,5 @@
-//! What the records of one group come to. The same lines follow what is being written and what is read when a folder
-//! is opened, so that both come to the same.
+//! The state that results from one group's records. Writing and recovery share this code, so they
+//! reach the same state.
 
 use bytes::Bytes;
 
@@ -7,27 +7,28 @@ use super::places::{Place, Places};
 use super::usage::Usage;
 use crate::log_store::format::{Kind, Record};
 
-/// A group, as it is on the disk.
+/// The on-disk state of a group.
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     pub(crate) places: Places,
-    /// The last purge. With the two others it is written at the begin of each segment.
+    /// The last purge record. Like `vote` and `committed`, it is repeated at the start of each
+    /// segment.
     pub(crate) purged: Option<Record>,
     pub(crate) vote: Option<Record>,
     pub(crate) committed: Option<Record>,
 }
 
 impl Written {
-    /// Follows one record that stands at `place`.
+    /// Applies one record that is stored at `place`.
     pub(crate) fn apply(&mut self, record: &Record, place: Place, usage: &mut Usage) {
         let kept = || {
-            // The record may be a part of a whole segment, which would stay in memory with it.
+            // Copy the body, because it may be a slice that would keep a whole segment in memory.
             let body = Bytes::copy_from_slice(&record.body);
             Some(Record::new(record.kind, record.group, record.index, body))
         };
         match record.kind {
             Kind::Mark => {}
-            // What it replaces was truncated before, or is the same one.
+            // Any entry that this one replaces was truncated earlier, or is the same entry.
             Kind::Entry => {
                 usage.add(place);
                 usage.remove(self.places.insert(record.index, place));
@@ -49,18 +50,19 @@ impl Written {
         }
     }
 
-    /// The records that say all of it but the entries. Each segment begins with those of all groups.
+    /// Returns the records that describe everything but the entries. Each segment starts with these
+    /// records for all groups.
     pub(crate) fn state(&self) -> impl Iterator<Item = &Record> {
         let state = [&self.purged, &self.vote, &self.committed];
         state.into_iter().flatten()
     }
 
-    /// Whether the store knows nothing of the group.
+    /// Returns whether nothing is stored for the group.
     pub(crate) fn is_empty(&self) -> bool {
         self.places.ends().is_none() && self.state().next().is_none()
     }
 
-    /// The first index that should be there and is not.
+    /// Returns the first index that is missing from the log.
     pub(crate) fn hole(&self) -> Option<u64> {
         let (first, last) = self.places.ends()?;
         let start = self.purged.as_ref().map_or(first, |it| it.index + 1);
@@ -89,7 +91,7 @@ mod tests {
         assert_eq!(hole_after(Kind::Entry, 8), Some(6));
         assert_eq!(hole_after(Kind::Entry, 6), Some(7));
         assert_eq!(hole_after(Kind::Entry, 7), None);
-        // What follows the last purged one is there, too.
+        // The entry after the last purged one must exist too.
         assert_eq!(hole_after(Kind::Purge, 6), None);
         assert_eq!(hole_after(Kind::Truncate, 7), None);
         assert_eq!(hole_after(Kind::Entry, 8), Some(7));

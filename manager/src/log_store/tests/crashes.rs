@@ -1,5 +1,5 @@
-//! Crashes at any moment, on a disk that fails and forgets: what was acknowledged is there, and nothing that was
-//! truncated comes back.
+//! Crashes the store at random points on a disk that fails and loses data. Acknowledged data must
+//! survive, and truncated entries must not reappear.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::super::queue::Queued;
 use super::super::shared::Shared;
 use super::model::{GROUPS, Model, in_memory, open, read, small};
 
-/// Writes until something fails or it is enough; whether all of it is on the disk.
+/// Performs a random number of writes. Returns `Ok` if all of them are on disk.
 fn live(
     ledger: &mut Ledger,
     shared: &Shared,
@@ -46,7 +46,7 @@ fn play(seed: u64) {
     let mut disk = Arc::new(Simulated::default());
     let mut model = Model::new();
     for _ in 0..6 {
-        // In large segments several writes fit into the zeros that one of them has left ahead.
+        // In large segments, several writes fit in the space that one write preallocated.
         let most = [3_000, 60_000][random.random_range(0..2)];
         let options = small(random.random_range(100..most));
         let change = random.random_range(0..80);
@@ -69,7 +69,7 @@ fn play(seed: u64) {
         let crash = [Crash::Power, Crash::Process][random.random_range(0..2)];
         disk = Arc::new(disk.crash(crash, random.random()));
         let found = read(&disk).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-        // Openraft relies on what it finds from the moment when the folder is open.
+        // openraft relies on the recovered state as soon as the directory is open.
         if open(&disk, options).is_ok() {
             assert_eq!(read(&disk).unwrap(), found, "seed {seed}");
             model.check(&found, seed);
@@ -77,9 +77,9 @@ fn play(seed: u64) {
     }
 }
 
-/// A seed that fails replays by `play(seed)`; `LOG_STORE_SEEDS` asks for more of them.
+/// Replay a failing seed with `play(seed)`. Set `LOG_STORE_SEEDS` to run more seeds.
 #[test]
-fn what_was_acknowledged_survives_every_crash() {
+fn acknowledged_writes_survive_every_crash() {
     let seeds = std::env::var("LOG_STORE_SEEDS").map_or(300, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         play(seed);

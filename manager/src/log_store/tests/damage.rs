@@ -1,4 +1,4 @@
-//! Bytes that changed on the disk: an error, or nothing is missing.
+//! Corrupts bytes on disk. Recovery must either report an error or lose nothing.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::super::disk::simulated::Simulated;
 use super::super::segment::number_of;
 use super::model::{GROUPS, Model, open, read, small};
 
-/// Some segments, written and closed.
+/// Returns a disk with several segments that were written and closed.
 fn written(seed: u64) -> (Arc<Simulated>, Model) {
     let mut random = StdRng::seed_from_u64(seed);
     let disk = Arc::new(Simulated::default());
@@ -25,7 +25,7 @@ fn written(seed: u64) -> (Arc<Simulated>, Model) {
     (disk, model)
 }
 
-/// Each byte of each file, in turn.
+/// Corrupts every byte of every file in turn.
 #[test]
 fn a_changed_byte_is_noticed_or_does_not_matter() {
     let mut errors = 0;

@@ -1,4 +1,4 @@
-//! The store as a whole: openraft's own suite, crashes, damage, and many groups at once.
+//! Tests of the whole store: openraft's storage suite, crashes, corruption and concurrent groups.
 
 mod crashes;
 mod damage;

@@ -1,5 +1,5 @@
-//! What the records of some groups should come to, worked out beside the code: a crash may take back the last steps
-//! that nobody was told of, and no other.
+//! A reference model of the expected state of several groups. A crash may undo only the most
+//! recent, unacknowledged steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use super::super::shared::{Shared, lock};
 
 pub(super) const GROUPS: u64 = 4;
 
-/// Segments so small that each test has many.
+/// Returns options with a tiny cache and the given segment size, so that tests can span many
+/// segments.
 pub(super) fn small(segment_bytes: u64) -> LogStoreOptions {
     LogStoreOptions {
         segment_bytes,
@@ -29,7 +30,7 @@ pub(super) fn small(segment_bytes: u64) -> LogStoreOptions {
     }
 }
 
-/// One group.
+/// The state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Log {
     entries: BTreeMap<u64, Bytes>,
@@ -45,7 +46,7 @@ impl Log {
     }
 }
 
-/// What a disk holds, read as at a start.
+/// Reads a disk the way recovery does.
 pub(super) fn read(disk: &Simulated) -> Result<BTreeMap<u64, Log>, LogStoreError> {
     let recovered = recover::read(disk)?;
     let mut logs = BTreeMap::new();
@@ -81,8 +82,14 @@ pub(super) fn open(
     Ok((ledger, shared))
 }
 
-/// Records of a group as the writer gets them; those of an append have its number.
-pub(super) fn queued(shared: &Shared, group: u64, append: u64, records: Vec<Said>) -> Queued {
+/// Builds the writer's work item for a group's records. `append` is the sequence number if they are
+/// entries.
+pub(super) fn queued(
+    shared: &Shared,
+    group: u64,
+    append: u64,
+    records: Vec<RecordParts>,
+) -> Queued {
     let id = GroupId::new(group);
     let group = shared.group(id);
     let records = records.into_iter();
@@ -97,17 +104,17 @@ pub(super) fn queued(shared: &Shared, group: u64, append: u64, records: Vec<Said
 }
 
 /// A record without its group.
-pub(super) type Said = (Kind, u64, Bytes);
+pub(super) type RecordParts = (Kind, u64, Bytes);
 
-/// A group and how it came to be: after a crash it is as after one of the steps that were not promised, or the last
-/// one that was.
+/// The history of a group. After a crash, the group must be in the last acknowledged state or a
+/// later one.
 #[derive(Debug)]
 struct Steps {
     logs: Vec<Log>,
     promised: usize,
 }
 
-/// All groups.
+/// The model of all groups.
 #[derive(Debug)]
 pub(super) struct Model {
     groups: BTreeMap<u64, Steps>,
@@ -128,7 +135,7 @@ impl Model {
         }
     }
 
-    /// Everything until now was acknowledged.
+    /// Marks all steps so far as acknowledged.
     pub(super) fn promise(&mut self) {
         for steps in self.groups.values_mut() {
             steps.logs.drain(..steps.logs.len() - 1);
@@ -136,14 +143,15 @@ impl Model {
         }
     }
 
-    /// The groups as they are if nothing is lost.
+    /// Returns the state of the groups if nothing is lost.
     pub(super) fn whole(&self) -> BTreeMap<u64, Log> {
         let last = |(&group, steps): (&u64, &Steps)| (group, steps.logs.last().unwrap().clone());
         let groups = self.groups.iter().map(last);
         groups.filter(|(_, log)| *log != Log::default()).collect()
     }
 
-    /// Fails unless `found` keeps every promise. What was found is one from now on: openraft relies on it.
+    /// Asserts that `found` contains every acknowledged step. `found` then counts as acknowledged,
+    /// because openraft relies on it.
     #[track_caller]
     pub(super) fn check(&mut self, found: &BTreeMap<u64, Log>, seed: u64) {
         for (group, steps) in &mut self.groups {
@@ -165,7 +173,7 @@ impl Model {
         Bytes::from(body)
     }
 
-    /// Any operation on a group that could come next.
+    /// Generates a random valid next operation for `group`.
     pub(super) fn step(&mut self, shared: &Shared, group: u64, random: &mut StdRng) -> Queued {
         let body = self.body(random);
         let log = self.groups[&group].logs.last().unwrap().clone();
@@ -218,7 +226,8 @@ impl Model {
     }
 }
 
-/// What is known in memory is what would be read.
+/// Returns each group's first and last index from the in-memory state, for comparison with the
+/// disk.
 pub(super) fn in_memory(shared: &Shared) -> BTreeMap<u64, Option<(u64, u64)>> {
     let groups = lock(&shared.groups);
     let ends = groups.iter().map(|(&id, group)| {

@@ -1,4 +1,5 @@
-//! How fast it is, printed: `cargo test --release -p quicraft-manager --lib -- --nocapture log_store::tests::pace`.
+//! Prints the store's throughput. Run with `cargo test --release -p quicraft-manager --lib --
+//! --nocapture log_store::tests::pace`.
 
 use std::time::Duration;
 
@@ -29,8 +30,8 @@ fn entry(index: u64) -> EntryOf<TypeConfig> {
     )
 }
 
-/// 16 groups append 4 entries each, and each waits until they are durable. Returns the commits and the entries a
-/// second.
+/// Has 16 groups repeatedly append 4 entries and wait until they are durable. Returns commits per
+/// second and entries per second.
 async fn measure(folder: TempDir) -> (f64, f64) {
     let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
     let start = Instant::now();
@@ -53,12 +54,12 @@ async fn measure(folder: TempDir) -> (f64, f64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commits_a_second_and_time_an_entry() {
+async fn prints_commit_rate_and_time_per_entry() {
     let (commits, _) = measure(tempfile::tempdir().unwrap()).await;
-    println!("{commits:.0} commits a second");
-    // Where a sync takes no time, the rest is seen.
+    println!("{commits:.0} commits per second");
+    // Syncs are free on a RAM disk, which exposes the remaining cost.
     if let Ok(memory) = tempfile::tempdir_in("/dev/shm") {
         let (_, entries) = measure(memory).await;
-        println!("{:.1} us an entry without the disk", 1e6 / entries);
+        println!("{:.1} us per entry without the disk", 1e6 / entries);
     }
 }

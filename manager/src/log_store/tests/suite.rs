@@ -1,4 +1,4 @@
-//! openraft's own tests of a log storage.
+//! Runs openraft's test suite for log storage implementations.
 
 use std::sync::Arc;
 
@@ -26,15 +26,15 @@ impl StoreBuilder<TypeConfig, GroupLog<TypeConfig>, Arc<MemStateMachine>, TempDi
 }
 
 #[tokio::test]
-async fn it_is_a_log_storage_of_openraft() {
+async fn passes_the_openraft_suite() {
     Suite::test_all(Builder(LogStoreOptions::default()))
         .await
         .unwrap();
 }
 
-/// Everything is read from the disk.
+/// Without a cache, every entry is read from disk.
 #[tokio::test]
-async fn it_is_one_without_a_cache() {
+async fn passes_the_openraft_suite_without_a_cache() {
     let options = LogStoreOptions {
         cache_bytes: 0,
         ..LogStoreOptions::default()

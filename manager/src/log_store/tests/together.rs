@@ -1,4 +1,4 @@
-//! Many groups in one store: they share syncs, memory and segments.
+//! Tests that many groups in one store share syncs, memory and segments.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::super::shared::{Shared, lock};
 use super::super::writer::Writer;
 use super::model::{open, queued, read, small};
 
-/// Entries of 50 bytes.
+/// Builds an append of `count` entries of 50 bytes each.
 fn append(shared: &Shared, group: u64, first: u64, count: u64, append: u64) -> Queued {
     let entries = first..first + count;
     let entries = entries.map(|index| (Kind::Entry, index, vec![7; 50].into()));
@@ -30,12 +30,12 @@ fn all_groups_that_wait_share_one_sync() {
     let disk = Arc::new(Simulated::default());
     let (ledger, shared) = open(&disk, small(1 << 20)).unwrap();
     let (sender, receiver) = mpsc::channel(100);
-    let (told, ends) = std::sync::mpsc::channel();
+    let (results, ends) = std::sync::mpsc::channel();
     for group in 1..=16 {
         let mut queued = append(&shared, group, 0, 4, group);
-        let told = told.clone();
+        let results = results.clone();
         let at = Arc::clone(&disk);
-        queued.done = Done::tell(move |result| told.send((result.is_ok(), at.syncs())).unwrap());
+        queued.done = Done::tell(move |result| results.send((result.is_ok(), at.syncs())).unwrap());
         sender.try_send(Message::Work(queued)).unwrap();
     }
     drop(sender);
@@ -50,7 +50,7 @@ fn all_groups_that_wait_share_one_sync() {
     assert_eq!(ends, vec![(true, before + 1); 16]);
 }
 
-/// A node may leave its groups and come back as often as its operator likes.
+/// A node may leave and rejoin its groups any number of times without leaking memory.
 #[test]
 fn nothing_of_a_deleted_group_stays_in_memory() {
     let disk = Arc::new(Simulated::default());
@@ -67,22 +67,22 @@ fn nothing_of_a_deleted_group_stays_in_memory() {
     assert_eq!(Arc::strong_count(&group), 1);
 }
 
-/// Nothing is acknowledged behind a sync that failed, although the disk would take it.
+/// Nothing is acknowledged after a failed sync, even if the disk would accept later writes.
 #[test]
 fn a_store_that_failed_writes_nothing_more() {
     let disk = Arc::new(Simulated::default());
     let (ledger, shared) = open(&disk, small(1 << 20)).unwrap();
     let (sender, receiver) = mpsc::channel(5_000);
-    let (told, ends) = std::sync::mpsc::channel();
-    // More than one write takes.
+    let (results, ends) = std::sync::mpsc::channel();
+    // Queue more operations than fit in one batch.
     for mark in 1..=4_100 {
         let mut queued = append(&shared, 1, mark - 1, 1, mark);
-        let told = told.clone();
-        queued.done = Done::tell(move |result| told.send(result).unwrap());
+        let results = results.clone();
+        queued.done = Done::tell(move |result| results.send(result).unwrap());
         sender.try_send(Message::Work(queued)).unwrap();
     }
     drop(sender);
-    // The write, and its sync.
+    // The write succeeds and its sync fails.
     disk.fail_at(2);
     let writer = Writer {
         ledger,
@@ -99,9 +99,9 @@ fn a_store_that_failed_writes_nothing_more() {
     assert!(shared.failure.get().is_some());
 }
 
-/// A caller whose place in the queue is behind the end is told so, and does not wait for ever.
+/// A caller that queues work after the stop message gets an error instead of waiting forever.
 #[tokio::test]
-async fn what_comes_behind_the_end_is_refused() {
+async fn work_queued_after_stop_is_refused() {
     let disk = Arc::new(Simulated::default());
     let (ledger, shared) = open(&disk, small(1 << 20)).unwrap();
     let (sender, receiver) = mpsc::channel(2);
@@ -114,20 +114,20 @@ async fn what_comes_behind_the_end_is_refused() {
     };
     let writer = std::thread::spawn(move || writer.run());
     sender.closed().await;
-    let (told, ends) = std::sync::mpsc::channel();
+    let (results, ends) = std::sync::mpsc::channel();
     let mut queued = append(&shared, 1, 0, 1, 1);
-    queued.done = Done::tell(move |result| told.send(result).unwrap());
+    queued.done = Done::tell(move |result| results.send(result).unwrap());
     place.send(Message::Work(queued));
     let refused = ends.recv().unwrap().unwrap_err();
     assert!(matches!(refused, LogStoreError::Closed), "{refused}");
     writer.join().unwrap();
 }
 
-/// A sync takes longer when the file has grown, so most writes find it long enough.
+/// A sync is slower when the file has grown, so most writes should fit in preallocated space.
 #[test]
 fn the_file_grows_once_for_many_writes() {
     let disk = Arc::new(Simulated::default());
-    // The 64th part is 1 KiB, 12 of these records.
+    // 1/64 of the segment is 1 KiB, which holds 12 of these records.
     let (mut ledger, shared) = open(&disk, small(64 << 10)).unwrap();
     let mut sizes = BTreeSet::new();
     for index in 0..50 {
@@ -147,7 +147,7 @@ fn carry(ledger: &mut Ledger) {
 }
 
 #[test]
-fn an_idle_group_is_carried_forward_and_old_segments_go() {
+fn idle_group_is_copied_forward_and_old_segments_are_deleted() {
     let disk = Arc::new(Simulated::default());
     let (mut ledger, shared) = open(&disk, small(2_000)).unwrap();
     let vote = (Kind::Vote, 0, Bytes::from_static(b"vote"));
@@ -172,7 +172,7 @@ fn an_idle_group_is_carried_forward_and_old_segments_go() {
     assert!(disk.names().unwrap()[0].as_str() > "0000000010.log");
 }
 
-/// Puts an append into memory as a group's storage does.
+/// Caches and writes an append the way a group's storage does.
 fn hold(shared: &Shared, ledger: &mut Ledger, group: u64, first: u64, mark: u64) {
     let queued = append(shared, group, first, 1, mark);
     let state = &queued.group.state;
@@ -185,9 +185,9 @@ fn hold(shared: &Shared, ledger: &mut Ledger, group: u64, first: u64, mark: u64)
 }
 
 #[test]
-fn memory_is_bounded_at_the_limit_and_one_past_it() {
+fn cache_evicts_oldest_entries_above_its_limit() {
     let disk = Arc::new(Simulated::default());
-    // 100 bytes of cache.
+    // The cache holds 100 bytes.
     let (mut ledger, shared) = open(&disk, small(1 << 20)).unwrap();
     let is_held = |group: u64, index| {
         let group = shared.group(group.into()).unwrap();
@@ -197,7 +197,7 @@ fn memory_is_bounded_at_the_limit_and_one_past_it() {
     hold(&shared, &mut ledger, 1, 0, 1);
     hold(&shared, &mut ledger, 2, 0, 2);
     assert!(is_held(1, 0) && is_held(2, 0));
-    // The oldest goes first, whatever its group.
+    // The oldest entry is evicted first, regardless of its group.
     hold(&shared, &mut ledger, 2, 1, 3);
     assert!(!is_held(1, 0) && is_held(2, 0) && is_held(2, 1));
     hold(&shared, &mut ledger, 1, 1, 4);
@@ -206,13 +206,13 @@ fn memory_is_bounded_at_the_limit_and_one_past_it() {
 }
 
 #[test]
-fn a_read_is_bounded_at_the_limit_and_one_past_it() {
+fn read_stops_at_the_byte_limit() {
     let disk = Arc::new(Simulated::default());
     let (mut ledger, shared) = open(&disk, small(1 << 20)).unwrap();
     for index in 0..4 {
         hold(&shared, &mut ledger, 1, index, index + 1);
     }
-    // Each has 50 bytes, and the first two are on the disk alone.
+    // Each entry has 50 bytes, and the first two are only on disk.
     let group = shared.group(1.into()).unwrap();
     for (limit, count) in [(0, 1), (99, 1), (100, 2), (149, 2), (150, 3), (200, 4)] {
         let found = group.find(&shared, &(0..9), limit).unwrap();

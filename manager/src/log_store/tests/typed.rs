@@ -1,4 +1,4 @@
-//! The store as a host uses it, with types of its own, in a folder.
+//! Tests the store the way an application uses it: with custom types, in a real directory.
 
 use std::fmt;
 use std::io;
@@ -18,7 +18,7 @@ use super::super::codec::{decode_entry, encode_entry};
 use super::super::limits::{APPEND_BYTES, ENTRY_BYTES_MAX};
 use super::super::{GroupLog, LogStore, LogStoreError, LogStoreOptions, StoredLogs};
 
-/// Without the names of its fields it would be another one.
+/// A command that only round-trips if it is encoded with field names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Transfer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -34,7 +34,7 @@ impl fmt::Display for Transfer {
 }
 
 openraft::declare_raft_types!(
-    /// Nodes have names.
+    /// A type config with string node IDs.
     Named:
         D = Transfer,
         R = (),
@@ -59,8 +59,9 @@ fn with_text(index: u64, text: String) -> EntryOf<Named> {
     EntryOf::<Named>::new(id, EntryPayload::Normal(transfer))
 }
 
-/// What an entry with a long text takes beside it, whose length has 5 bytes.
-fn size_beside_text() -> usize {
+/// Returns the encoded size of an entry excluding its text, for a long text whose length prefix
+/// takes 5 bytes.
+fn size_without_text() -> usize {
     let bytes = 1 << 16;
     let entry = with_text(1, "x".repeat(bytes));
     encode_entry::<Named>(&entry).unwrap().len() - bytes
@@ -77,7 +78,7 @@ fn source(error: &io::Error) -> &LogStoreError {
 }
 
 #[tokio::test]
-async fn a_log_of_any_types_is_there_after_a_restart() {
+async fn log_with_custom_types_survives_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path().join("a/b");
     let store = LogStore::open(&folder, LogStoreOptions::default()).unwrap();
@@ -108,7 +109,7 @@ async fn a_log_of_any_types_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_folder_and_a_group_have_one_user_at_a_time() {
+async fn directory_and_group_have_one_user_at_a_time() {
     let folder = tempfile::tempdir().unwrap();
     let options = LogStoreOptions::default();
     let store = LogStore::open(folder.path(), options).unwrap();
@@ -129,7 +130,7 @@ async fn a_folder_and_a_group_have_one_user_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_deleted_group_is_empty_for_good() {
+async fn deleted_group_stays_empty() {
     let folder = tempfile::tempdir().unwrap();
     let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
     for id in [7, 8] {
@@ -142,7 +143,7 @@ async fn a_deleted_group_is_empty_for_good() {
     assert!(indexes(&mut store.group(GROUP).unwrap()).await.is_empty());
     assert_eq!(store.groups(), [8.into()]);
 
-    // A look at it beside the store.
+    // Read the directory while the store is still open.
     let stored = StoredLogs::read(folder.path()).unwrap();
     assert_eq!(stored.groups(), [8.into()]);
     assert!(stored.group::<Named>(GROUP).is_none());
@@ -153,7 +154,7 @@ async fn a_deleted_group_is_empty_for_good() {
 }
 
 #[tokio::test]
-async fn what_does_not_follow_or_is_too_large_is_refused() {
+async fn out_of_order_and_oversized_entries_are_refused() {
     let folder = tempfile::tempdir().unwrap();
     let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
     let mut log = store.group::<Named>(GROUP).unwrap();
@@ -167,7 +168,7 @@ async fn what_does_not_follow_or_is_too_large_is_refused() {
         );
     }
     let text = |bytes| "x".repeat(bytes);
-    let rest = size_beside_text();
+    let rest = size_without_text();
     let past = with_text(1, text(ENTRY_BYTES_MAX - rest + 1));
     let refused = log.append([past], IOFlushed::noop()).await.unwrap_err();
     let bytes = ENTRY_BYTES_MAX + 1;
@@ -180,12 +181,12 @@ async fn what_does_not_follow_or_is_too_large_is_refused() {
     assert_eq!(indexes(&mut log).await, [0, 1]);
 }
 
-/// How many parts an append of such entries is queued in.
+/// Returns the number of parts that an append of entries with these `sizes` is split into.
 async fn parts(sizes: &[usize]) -> u64 {
     let folder = tempfile::tempdir().unwrap();
     let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
     let mut log = store.group::<Named>(GROUP).unwrap();
-    let rest = size_beside_text();
+    let rest = size_without_text();
     let entries = (0..).zip(sizes);
     let entries = entries.map(|(index, size)| with_text(index, "x".repeat(size - rest)));
     log.blocking_append(entries).await.unwrap();
@@ -194,7 +195,7 @@ async fn parts(sizes: &[usize]) -> u64 {
 }
 
 #[tokio::test]
-async fn a_long_append_is_queued_in_parts_at_the_limit_and_one_past_it() {
+async fn append_is_split_only_above_the_size_limit() {
     let (half, more) = (APPEND_BYTES / 2, APPEND_BYTES / 2 + 1);
     assert_eq!(parts(&[half, half]).await, 1);
     assert_eq!(parts(&[half, more]).await, 2);
@@ -202,9 +203,9 @@ async fn a_long_append_is_queued_in_parts_at_the_limit_and_one_past_it() {
     assert_eq!(parts(&[APPEND_BYTES + 1, half, half]).await, 2);
 }
 
-/// A later release reads these bytes, whatever it sends then.
+/// Later releases must be able to read these exact bytes, even if the wire format changes.
 #[test]
-fn the_bytes_of_an_entry_stay() {
+fn entry_encoding_is_stable() {
     let blank = EntryOf::<Named>::new_blank(transfer(5).log_id);
     for (entry, expected) in [
         (
