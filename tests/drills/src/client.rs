@@ -1,7 +1,7 @@
-//! Clients of the cluster: one request, repeated until it is answered, over plain HTTP.
+//! HTTP clients of the cluster, which retry each request until they get a response.
 //!
-//! A client knows the nodes' URLs and remembers who answered for a group last; any node does. It knows
-//! nothing of how the nodes are started or killed.
+//! Any node can serve any request. The clients remember which node last acknowledged a write for
+//! each group, and try that node first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,67 +19,68 @@ use super::limits::{ATTEMPT, BACKOFF, CONNECT, IDLE, READ, RESTING, SERVED, WRIT
 use super::status::Status;
 use super::workload::Workload;
 
-/// Asks a node for what it has itself, whoever leads.
+/// The query that reads a node's local state without contacting the leader.
 const LOCAL: &str = "?consistency=local";
 
-/// What became of one attempt to write.
+/// The outcome of one write attempt.
 enum Attempt {
     Acknowledged,
-    /// Nothing was done.
+    /// The write was not applied.
     Refused(String),
-    /// Nobody knows whether it was done.
+    /// The write may or may not have been applied.
     Unknown(String),
 }
 
-/// What one acknowledged write took.
+/// Timing and retry counts of one acknowledged write.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Written {
-    /// When the attempt that was acknowledged began.
+    /// When the successful attempt began.
     pub attempted: Instant,
-    /// When it was acknowledged.
+    /// When the write was acknowledged.
     pub acknowledged: Instant,
-    /// From the first attempt to the acknowledgement.
+    /// Time from the first attempt to the acknowledgement.
     pub took: Duration,
-    /// Attempts that were refused or had no answer.
+    /// Number of attempts that were refused or got no response.
     pub retries: u64,
-    /// Of these, attempts whose fate is unknown.
+    /// Number of failed attempts whose outcome is unknown.
     pub unknown: u64,
-    /// Why the last attempt that failed did.
+    /// The reason for the last failed attempt.
     pub last: Option<String>,
 }
 
-/// What a node has under a key.
+/// The result of comparing a node's value for a key with the value written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Held {
-    /// Exactly the bytes that were written.
+    /// The node has exactly the bytes that were written.
     Same,
-    /// Something else, or nothing.
+    /// The node has a different value or no value, as described by the string.
     Other(String),
 }
 
-/// All clients together: they share connections and what they know of leaders.
+/// The state shared by all clients: the connection pool and the last known leaders.
 #[derive(Debug)]
 pub struct Clients {
     pub(super) http: reqwest::Client,
-    /// `http://host:port` of each node.
+    /// The base URL (`http://host:port`) of each node.
     urls: RwLock<Vec<String>>,
-    /// For each group the place in `urls` of who answered for it last.
+    /// For each group, the index in `urls` of the node that last acknowledged a write.
     leaders: Vec<AtomicUsize>,
-    /// Until when nodes are not asked that said they are stopping, by their URLs.
+    /// The URLs of nodes that are shutting down, each with the time until which it is avoided.
     resting: RwLock<BTreeMap<String, Instant>>,
-    /// Whether each write begins at another node than the one before.
+    /// Whether consecutive writes start at different nodes.
     spread: AtomicBool,
     workload: Workload,
 }
 
 impl Clients {
-    /// Clients of the nodes at `urls`, of which at most `connections` to each node are kept open.
+    /// Creates clients for the nodes at `urls`, keeping at most `connections` idle connections to
+    /// each.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::Http`].
+    /// Returns [`ClusterError::Http`] if the HTTP client cannot be created.
     pub fn new(
         urls: Vec<String>,
         groups: u64,
@@ -107,34 +108,34 @@ impl Clients {
         })
     }
 
-    /// What is written.
+    /// Returns the workload that generates the keys and values.
     pub const fn workload(&self) -> &Workload {
         &self.workload
     }
 
-    /// The status of the node at place `node`, or why there is none.
+    /// Fetches the status of the node at index `node`.
     ///
     /// # Errors
     ///
-    /// In words, for a message about what is missing.
+    /// Returns a description of the failure if the node does not respond with a valid status.
     pub async fn status(&self, node: usize) -> Result<Status, String> {
         let url = format!("{}/status", self.url(node));
-        let answer = self.http.get(url).send().await.map_err(in_words)?;
+        let answer = self.http.get(url).send().await.map_err(describe)?;
         if answer.status() != StatusCode::OK {
             return Err(format!("HTTP {}", answer.status()));
         }
-        answer.json().await.map_err(in_words)
+        answer.json().await.map_err(describe)
     }
 
-    /// Writes key and value `number` until they are acknowledged.
+    /// Performs write `number` of the workload, retrying until it is acknowledged.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotAcknowledged`] after [`WRITE`].
+    /// Returns [`ClusterError::NotAcknowledged`] after [`WRITE`].
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, nobody knows whether the write happened.
+    /// If the future is dropped, the write may or may not have been applied.
     pub async fn write(&self, number: u64) -> Result<Written, ClusterError> {
         let key = self.workload.key(number);
         let value = self.workload.value(number);
@@ -148,15 +149,16 @@ impl Clients {
         })
     }
 
-    /// Writes `value` under `key` until it is acknowledged, first at place `node`.
+    /// Writes `value` to `key`, starting with the node at index `node` and retrying until
+    /// acknowledged.
     ///
     /// # Errors
     ///
-    /// The last answer in words, after [`WRITE`].
+    /// Returns a description of the last failure after [`WRITE`].
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, nobody knows whether the write happened.
+    /// If the future is dropped, the write may or may not have been applied.
     pub async fn put(&self, key: &str, value: &[u8], node: usize) -> Result<Written, String> {
         let group = self.workload.group(key);
         let started = Instant::now();
@@ -194,11 +196,12 @@ impl Clients {
         }
     }
 
-    /// Writes from number `first` on until every group has a new entry. Returns the number after the last.
+    /// Performs writes, starting with number `first`, until every group has a new entry. Returns
+    /// the next unused write number.
     ///
     /// # Errors
     ///
-    /// As [`Clients::write`].
+    /// See [`Clients::write`].
     pub async fn touch(&self, first: u64) -> Result<u64, ClusterError> {
         let mut left: BTreeSet<u64> = (0..self.leaders.len() as u64).collect();
         let mut number = first;
@@ -215,15 +218,15 @@ impl Clients {
         let url = format!("{base}/kv/{key}");
         let answer = match self.http.put(url).body(value.to_vec()).send().await {
             Ok(answer) => self.heard(&base, answer),
-            // Not a byte of the request was sent.
-            Err(error) if error.is_connect() => return Attempt::Refused(in_words(error)),
-            Err(error) => return Attempt::Unknown(in_words(error)),
+            // The connection failed, so no part of the request was sent.
+            Err(error) if error.is_connect() => return Attempt::Refused(describe(error)),
+            Err(error) => return Attempt::Unknown(describe(error)),
         };
         let status = answer.status();
-        // Read to its end, so that the connection can be used again.
+        // Read the complete body so that the connection can be reused.
         let body = answer.text().await;
         match (status, body) {
-            // The answer may be half, but it says that the write was done.
+            // The body may be truncated, but the status code confirms the write.
             (StatusCode::OK, _) => Attempt::Acknowledged,
             (StatusCode::SERVICE_UNAVAILABLE, body) => {
                 Attempt::Refused(format!("HTTP {status}: {}", body.unwrap_or_default()))
@@ -232,56 +235,56 @@ impl Clients {
         }
     }
 
-    /// Looks at what `node` itself has under key `number`.
+    /// Checks whether the local state of the node at index `node` contains write `number`.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotInTime`], when the node does not answer.
+    /// Returns [`ClusterError::NotInTime`] if the node does not respond.
     pub async fn read(&self, node: usize, number: u64) -> Result<Held, ClusterError> {
         let (key, value) = (self.workload.key(number), self.workload.value(number));
         self.held(node, &key, &value).await
     }
 
-    /// Looks whether `node` itself has `value` under `key`.
+    /// Checks whether the local state of the node at index `node` has `value` for `key`.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotInTime`], when the node does not answer.
+    /// Returns [`ClusterError::NotInTime`] if the node does not respond.
     pub async fn held(&self, node: usize, key: &str, value: &[u8]) -> Result<Held, ClusterError> {
         let found = self.look_up(key, LOCAL, node, READ, |node| node);
         let found = found.await.map_err(|last| ClusterError::NotInTime {
-            what: "the answer to a read",
+            what: "the response to a read",
             limit: READ,
             missing: format!("{}/kv/{key}{LOCAL} ({last})", self.url(node)),
         })?;
         Ok(match found {
             Some(bytes) if bytes == value => Held::Same,
-            Some(bytes) => Held::Other(format!("{} other bytes", bytes.len())),
-            None => Held::Other("nothing".to_owned()),
+            Some(bytes) => Held::Other(format!("a different value ({} bytes)", bytes.len())),
+            None => Held::Other("no value".to_owned()),
         })
     }
 
-    /// Reads key `number` at any node and looks whether it is what was written.
+    /// Reads the key of write `number` through any node and checks that it has the value written.
     ///
     /// # Errors
     ///
-    /// What the last answer was, after [`SERVED`].
+    /// Returns a description of the mismatch, or of the last failure after [`SERVED`].
     pub async fn read_anywhere(&self, number: u64) -> Result<(), String> {
         let key = self.workload.key(number);
-        // Another node than the one that took the write.
+        // Start at a different node from the one that received the write.
         let node = self.first(self.workload.group(&key), number + 1);
         match self.get(&key, node, SERVED).await? {
             Some(bytes) if bytes == self.workload.value(number) => Ok(()),
-            Some(bytes) => Err(format!("{} other bytes", bytes.len())),
-            None => Err(format!("{key} is gone")),
+            Some(bytes) => Err(format!("a different value ({} bytes)", bytes.len())),
+            None => Err(format!("{key} was not found")),
         }
     }
 
-    /// Reads what is under `key` now, linearizably, first at place `node`.
+    /// Performs a linearizable read of `key`, starting with the node at index `node`.
     ///
     /// # Errors
     ///
-    /// What the last answer was, after `limit`.
+    /// Returns a description of the last failure after `limit`.
     pub async fn get(
         &self,
         key: &str,
@@ -293,7 +296,8 @@ impl Clients {
             .await
     }
 
-    /// Asks for what is under `key`, first at place `node`, and each time at the `next` place.
+    /// Reads `key` from the node at index `node`. After each failure, `next` chooses the node to
+    /// try.
     async fn look_up(
         &self,
         key: &str,
@@ -311,11 +315,11 @@ impl Clients {
             let last = match answer.map(|answer| self.heard(&base, answer)) {
                 Ok(answer) if answer.status() == StatusCode::OK => match answer.bytes().await {
                     Ok(bytes) => return Ok(Some(bytes)),
-                    Err(error) => in_words(error),
+                    Err(error) => describe(error),
                 },
                 Ok(answer) if answer.status() == StatusCode::NOT_FOUND => return Ok(None),
                 Ok(answer) => format!("HTTP {} for {key}", answer.status()),
-                Err(error) => in_words(error),
+                Err(error) => describe(error),
             };
             if started.elapsed() >= limit {
                 return Err(last);
@@ -325,17 +329,17 @@ impl Clients {
         }
     }
 
-    /// From now on each write begins at another node than the one before.
+    /// Makes consecutive writes start at different nodes from now on.
     pub fn spread(&self) {
         self.spread.store(true, Ordering::Relaxed);
     }
 
-    /// One more node, at the last place.
+    /// Appends a node to the list.
     pub fn add(&self, url: String) {
         self.urls_mut().push(url);
     }
 
-    /// The node at place `node` is asked no more; those behind it move up by one place.
+    /// Removes the node at index `node`. The indices of later nodes decrease by one.
     pub fn remove(&self, node: usize) {
         let mut urls = self.urls_mut();
         if node < urls.len() {
@@ -343,12 +347,12 @@ impl Clients {
         }
     }
 
-    /// How many nodes are asked.
+    /// Returns the number of nodes.
     pub fn nodes(&self) -> usize {
         self.urls().len()
     }
 
-    /// Remembers who leads a group.
+    /// Records that the node at index `node` leads `group`.
     pub fn remember(&self, group: u64, node: usize) {
         if let Some(leader) = usize::try_from(group)
             .ok()
@@ -378,7 +382,7 @@ impl Clients {
         self.awake((node + 1) % self.nodes().max(1))
     }
 
-    /// The node itself or the next one that has not said it is stopping; itself if all have.
+    /// Returns the first node from `node` onwards that is not shutting down, or `node` if all are.
     fn awake(&self, node: usize) -> usize {
         let resting = self.resting.read().unwrap_or_else(PoisonError::into_inner);
         if resting.is_empty() {
@@ -393,7 +397,7 @@ impl Clients {
         nodes.find(|node| !rests(node)).unwrap_or(node)
     }
 
-    /// Notes that a node is stopping, if its answer says so: it refuses and closes its connection.
+    /// Records that a node is shutting down if its response has `Connection: close`.
     fn heard(&self, base: &str, answer: reqwest::Response) -> reqwest::Response {
         let closes = answer
             .headers()
@@ -407,14 +411,15 @@ impl Clients {
         answer
     }
 
-    /// Where a node serves; a place beyond the last begins again with the first.
+    /// Returns the base URL of the node at index `node`. Indices past the end wrap around.
     pub(super) fn url(&self, node: usize) -> String {
         let urls = self.urls();
         let place = node.checked_rem(urls.len()).unwrap_or(0);
         urls.get(place).cloned().unwrap_or_default()
     }
 
-    /// No code panics while it holds this lock, so a poisoned one is still whole.
+    /// Locks the URLs for reading. Poisoning is ignored because no code panics while holding the
+    /// lock.
     fn urls(&self) -> std::sync::RwLockReadGuard<'_, Vec<String>> {
         self.urls.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -424,8 +429,8 @@ impl Clients {
     }
 }
 
-/// Waits between attempts: each twice as long as the one before, and jittered, so that clients
-/// that failed together do not come back together.
+/// Exponential backoff between attempts, with jitter so that clients that failed together do not
+/// retry together.
 pub(super) struct Backoff {
     next: Duration,
 }
@@ -442,7 +447,7 @@ impl Backoff {
     }
 }
 
-/// An error of the HTTP client with all its reasons; the outermost only says that it failed.
-pub(super) fn in_words(error: reqwest::Error) -> String {
+/// Formats an HTTP client error with its sources, because the outermost error gives no cause.
+pub(super) fn describe(error: reqwest::Error) -> String {
     one_line(&error.without_url())
 }

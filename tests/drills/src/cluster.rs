@@ -1,5 +1,7 @@
-//! A cluster that runs: waiting for something in what its nodes say, and the proof that nothing was lost. What an
-//! operator does to it is in [`change`](crate::change).
+//! A running cluster: waits for conditions on the nodes' status and verifies that no write was
+//! lost.
+//!
+//! Admin operations are in [`change`](crate::change).
 
 use std::time::Duration;
 
@@ -13,22 +15,22 @@ use super::readback::{read_back, settle};
 use super::status::Status;
 use super::wait::{Look, until};
 
-/// Nodes that run, who asks them, and what was seen of them.
+/// The running nodes, their clients and the observations made so far.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Cluster<'a> {
-    /// The processes.
+    /// The node processes.
     pub nodes: &'a mut Nodes,
-    /// Who asks them.
+    /// The clients that send requests to the nodes.
     pub clients: &'a Clients,
-    /// What was seen so far.
+    /// The observations made so far.
     pub observed: &'a mut Observed,
-    /// What went wrong with single nodes and ended nothing, in words.
+    /// Problems with individual nodes that did not abort the job.
     pub faults: Vec<String>,
 }
 
 impl<'a> Cluster<'a> {
-    /// A cluster of which nothing is known to be wrong.
+    /// Creates a cluster handle with no recorded problems.
     pub const fn new(
         nodes: &'a mut Nodes,
         clients: &'a Clients,
@@ -42,11 +44,11 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Looks once at what all nodes say.
+    /// Fetches the status of all nodes once and evaluates `look` on it.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NodeEnded`].
+    /// Returns [`ClusterError::NodeEnded`] if a node has exited unexpectedly.
     pub async fn look<T>(
         &mut self,
         look: impl FnOnce(Vec<Status>) -> Look<T>,
@@ -56,11 +58,12 @@ impl<'a> Cluster<'a> {
         Ok(answers.map_or_else(Look::Missing, look))
     }
 
-    /// Looks again and again, until `what` is there.
+    /// Polls the status of all nodes until `look` succeeds. `what` names the condition in errors.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotInTime`] after `limit`, or [`ClusterError::NodeEnded`].
+    /// Returns [`ClusterError::NotInTime`] after `limit`, or [`ClusterError::NodeEnded`] if a node
+    /// exits unexpectedly.
     pub async fn until<T>(
         &mut self,
         what: &'static str,
@@ -70,7 +73,7 @@ impl<'a> Cluster<'a> {
         until(what, limit, async || self.look(&mut look).await).await
     }
 
-    /// Looks at every node for all writes of a load that has ended.
+    /// Checks that every node has all writes of a finished load.
     pub(crate) async fn prove(
         &mut self,
         written: u64,
@@ -92,19 +95,19 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// What is there of the writes of a load.
+/// The result of verifying the writes of a load.
 #[derive(Debug)]
 pub(crate) struct Proof {
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub(crate) written: u64,
-    /// What they took.
+    /// Latency and retry statistics of the writes.
     pub(crate) totals: Totals,
-    /// Those that some node does not have as they were sent.
+    /// Number of acknowledged writes that are missing or different on some node.
     pub(crate) lost: u64,
     /// Groups whose digests differ between nodes at the same applied index.
     pub(crate) digests_differ: Vec<u64>,
-    /// The most live connections of a pair of nodes so far.
+    /// The highest number of simultaneous links between any two nodes so far.
     pub(crate) links_max: u64,
-    /// Elections so far, after the first of each group.
+    /// Number of elections so far, excluding the first in each group.
     pub(crate) elections: u64,
 }

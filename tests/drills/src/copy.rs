@@ -1,17 +1,18 @@
-//! Copies of a node's data folder, as a backup or a cloned machine has them.
+//! Copies a node's data directory, as a backup or a cloned machine would.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::error::{ClusterError, file};
 
-/// Copies a folder with all that is in it to `to`, which must not be there yet. Returns `to`.
+/// Recursively copies the directory `from` to `to`, which must not exist yet. Returns `to`.
 ///
-/// What changes meanwhile may be half in the copy, as with any copy of a running machine's disk.
+/// Files that change during the copy may be inconsistent, as in any copy of a running machine's
+/// disk.
 ///
 /// # Errors
 ///
-/// [`ClusterError::File`].
+/// Returns [`ClusterError::File`] if a file or directory cannot be read or created.
 pub fn copy(from: &Path, to: &Path) -> Result<PathBuf, ClusterError> {
     fs::create_dir(to).map_err(file("create", to))?;
     let entries = fs::read_dir(from).map_err(file("read", from))?;

@@ -1,7 +1,4 @@
-//! A drill: a node that dies in the middle of a change, at a point that whoever asks for the change
-//! has named.
-//!
-//! It knows the points of a change, and nothing of how a change is asked for.
+//! Fault injection that aborts a node at a chosen point of a membership change.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,85 +8,88 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use quicraft_manager::{ChangeObserver, ChangePoint, ChangeStep, GroupName, InvalidGroupName};
 
-/// Where a change kills the node that runs it, as text: `before,promote,kv/3`, or `after,note-member`
-/// for a step that is not one of a group. A step of a group without one is met in the first group
-/// that comes to it.
+/// The point of a membership change at which the node that drives the change aborts.
+///
+/// The text form is `before,promote,kv/3` for a per-group step, or `after,note-member` for a step
+/// that runs once per change. A per-group step without a group matches the first group to reach it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DieAt {
-    /// After the step instead of before it.
+    /// Whether to abort after the step rather than before it.
     pub done: bool,
-    /// The step.
+    /// The step at which to abort.
     pub step: ChangeStep,
-    /// The group, for the steps of one.
+    /// The group, for a per-group step.
     pub group: Option<GroupName>,
 }
 
-/// Why a text names no point of a change.
+/// The error returned when parsing a [`DieAt`] fails.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidDieAt {
-    /// It is not written as one.
-    #[error("{text:?} is no point of a change; write WHEN,STEP or WHEN,STEP,GROUP")]
+    /// The text does not have two or three comma-separated fields.
+    #[error("invalid abort point {text:?}; expected WHEN,STEP or WHEN,STEP,GROUP")]
     Malformed {
-        /// The text.
+        /// The text that was given.
         text: String,
     },
-    /// It says neither before nor after.
-    #[error("{when:?} is no time; write before or after")]
+    /// The first field is neither `before` nor `after`.
+    #[error("invalid WHEN {when:?}; expected before or after")]
     When {
-        /// What it says.
+        /// The first field.
         when: String,
     },
-    /// There is no such step.
-    #[error("{step:?} is no step of a change; note-joining, add-learner and promote are some")]
+    /// The step is unknown.
+    #[error("unknown step {step:?}; examples are note-joining, add-learner and promote")]
     Step {
-        /// What it says.
+        /// The step that was given.
         step: String,
     },
-    /// There can be no such group.
-    #[error("{group:?} is no group")]
+    /// The group name is invalid.
+    #[error("invalid group name {group:?}")]
     Group {
-        /// What it says.
+        /// The group name that was given.
         group: String,
-        /// Why.
+        /// The reason why the name is invalid.
         #[source]
         source: InvalidGroupName,
     },
-    /// A step that is not one of a group stands with a group.
-    #[error("{} is no step of a group; leave {group} out", name(*step))]
+    /// A group was given for a step that runs once per change.
+    #[error("{} is not a per-group step; leave {group} out", name(*step))]
     NoGroup {
-        /// The step.
+        /// The step that was given.
         step: ChangeStep,
-        /// The group.
+        /// The group that was given.
         group: GroupName,
     },
 }
 
 impl DieAt {
-    /// Before a step, or after it.
+    /// Creates the point after `step` if `done` is true, or before it otherwise.
     pub const fn new(done: bool, step: ChangeStep, group: Option<GroupName>) -> Self {
         Self { done, step, group }
     }
 
-    /// Whether a change that is at `point` is where it kills.
+    /// Returns whether a change that has reached `point` should abort.
     pub fn is_at(&self, point: &ChangePoint) -> bool {
         let group = self.group.is_none() || self.group == point.group;
         (self.done, self.step) == (point.done, point.step) && group
     }
 
-    /// The step as it is written: `note-joining`.
+    /// Returns the step's name in text form, such as `note-joining`.
     pub fn step_name(&self) -> String {
         name(self.step)
     }
 
-    /// The group whose leader has to be the node that leaves, or a change does not come there.
+    /// Returns the group that the departing node must lead for a change to reach this point, if
+    /// any.
     pub fn group_to_hand_over(&self) -> Option<&GroupName> {
         let group = self.group.as_ref();
         group.filter(|_| self.step == ChangeStep::MoveLeader)
     }
 
-    /// Ends this process there. Nothing is tidied up: not a file is flushed, not a peer told.
+    /// Returns an observer that aborts the process at this point, without flushing files or
+    /// notifying peers.
     pub fn observer(self) -> Arc<dyn ChangeObserver> {
         Arc::new(Dying(self))
     }
@@ -145,7 +145,7 @@ fn group_named(text: &str) -> Result<GroupName, InvalidDieAt> {
     })
 }
 
-/// A step as it is written: `NoteJoining` is `note-joining`.
+/// Returns the text form of a step, such as `note-joining` for `NoteJoining`.
 pub fn name(step: ChangeStep) -> String {
     let mut name = String::new();
     for letter in format!("{step:?}").chars() {
@@ -157,7 +157,7 @@ pub fn name(step: ChangeStep) -> String {
     name
 }
 
-/// Whether each group takes the step by itself; the others are taken once in a change.
+/// Returns whether the step runs once per group, as opposed to once per change.
 const fn is_of_a_group(step: ChangeStep) -> bool {
     !matches!(
         step,
@@ -176,7 +176,7 @@ struct Dying(DieAt);
 impl ChangeObserver for Dying {
     fn at(&self, point: ChangePoint) -> BoxFuture<'static, ()> {
         if self.0.is_at(&point) {
-            tracing::warn!(target: "quicraft::kv", %point, "this node dies here, as it was told");
+            tracing::warn!(target: "quicraft::kv", %point, "aborting at the requested point");
             std::process::abort();
         }
         async {}.boxed()
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_step_can_be_named() {
+    fn every_step_round_trips_through_text() {
         for step in ChangeStep::ALL {
             for done in [false, true] {
                 let group = is_of_a_group(step).then(|| "kv/3".parse().unwrap());
@@ -201,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_point_is_refused_in_words() {
+    fn invalid_points_are_rejected_with_a_reason() {
         for (text, word) in [
             ("", "WHEN,STEP"),
             ("before", "WHEN,STEP"),
             ("before,promote,kv/3,", "WHEN,STEP"),
             ("at,promote", "before or after"),
-            ("before,Promote", "no step"),
-            ("after,promote,KV", "no group"),
+            ("before,Promote", "unknown step"),
+            ("after,promote,KV", "invalid group name"),
             ("after,note-member,kv/3", "leave kv/3 out"),
         ] {
             let error = text.parse::<DieAt>().unwrap_err().to_string();

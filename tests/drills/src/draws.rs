@@ -1,12 +1,12 @@
-//! Numbers that follow from a seed. Pure: no process, no clock.
+//! Deterministic pseudo-random numbers derived from a seed.
 
-/// Numbers that follow from a seed. A hash, because no generator promises the same numbers in its
-/// next version.
+/// A stream of pseudo-random numbers. It uses a hash because random number generators do not
+/// guarantee the same output across versions.
 #[derive(Debug)]
 pub(super) struct Draws(blake3::OutputReader);
 
 impl Draws {
-    /// For one purpose; the same seed gives another purpose other numbers.
+    /// Creates a stream for `purpose`. Different purposes get different numbers from the same seed.
     pub(super) fn new(purpose: &str, seed: u64) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher
@@ -15,7 +15,7 @@ impl Draws {
         Self(hasher.finalize_xof())
     }
 
-    /// A number from the first to the last of `bounds`, both included.
+    /// Returns a number in `first..=last`.
     pub(super) fn between(&mut self, (first, last): (u64, u64)) -> u64 {
         let mut bytes = [0; 8];
         self.0.fill(&mut bytes);
@@ -26,7 +26,7 @@ impl Draws {
         self.between((1, number)) == 1
     }
 
-    /// The place of one of so many; 0 if there is none.
+    /// Returns an index in `0..number`, or 0 if `number` is 0.
     pub(super) fn one_of(&mut self, number: usize) -> usize {
         let last = (number as u64).saturating_sub(1);
         usize::try_from(self.between((0, last))).unwrap_or(0)

@@ -1,5 +1,5 @@
-//! The bad day: the node that leads the most groups is killed with SIGKILL, restarted on the same
-//! ports, and watched until it has caught up.
+//! The failover drill: kills the node that leads the most groups with SIGKILL, restarts it on the
+//! same ports, and waits until it has caught up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,27 +16,29 @@ use super::observed::Observed;
 use super::status::Status;
 use super::wait::{Look, until};
 
-/// What the kill and the restart have shown.
+/// The measurements from killing and restarting a node.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Drill {
-    /// The node that was killed.
+    /// The ID of the killed node.
     pub node: u64,
-    /// The groups that it led.
+    /// The groups that the killed node led.
     pub led: Vec<u64>,
-    /// From the first packet between the restarted node and a peer to admission; the slowest peer.
+    /// Time from the first packet between the restarted node and a peer until admission, for the
+    /// slowest peer.
     pub admitted: Duration,
-    /// From the start of the restarted node's transport to its last link.
+    /// Time from the start of the restarted node's transport until it had links to all peers.
     pub linked: Duration,
-    /// From the restart to the moment when it had applied all that was committed before it.
+    /// Time from the restart until the node had applied every entry committed before the restart.
     pub recovered: Duration,
 }
 
-/// Kills, restarts and watches, while the load goes on.
+/// Kills the node that leads the most groups, restarts it and waits for it to catch up, all under
+/// load.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when something does not come in time or a node ends by itself.
+/// Fails if a step times out or a node exits unexpectedly.
 pub async fn drill(
     nodes: &mut Nodes,
     clients: &Clients,
@@ -46,8 +48,8 @@ pub async fn drill(
     seed: u64,
 ) -> Result<Drill, ClusterError> {
     let mut cluster = Cluster::new(nodes, clients, observed);
-    // Its counters end with it, so this look also notes the links of its first run.
-    let most = cluster.until("a node that leads", START, |all| most_leading(&all, seed));
+    // The victim's counters are lost when it dies, so this poll also records its link statistics.
+    let most = cluster.until("a leader", START, |all| most_leading(&all, seed));
     let (victim, led) = most.await?;
     let killed = cluster.nodes.kill(victim).await?;
     load.watch_outage(groups, killed, Instant::now());
@@ -64,7 +66,7 @@ pub async fn drill(
     })
 }
 
-/// The place of the node that leads the most groups, by the leaders' own word, and these groups.
+/// Returns the index of the node that reports leading the most groups, and those groups.
 fn most_leading(all: &[Status], seed: u64) -> Look<(usize, Vec<u64>)> {
     let led: Vec<_> = all.iter().map(Status::led).enumerate().collect();
     let most = led.iter().map(|(_, led)| led.len()).max().unwrap_or(0);
@@ -75,30 +77,28 @@ fn most_leading(all: &[Status], seed: u64) -> Look<(usize, Vec<u64>)> {
         .into_iter()
         .filter(|(_, led)| led.len() == most)
         .collect();
-    // Of those that lead as many, the seed chooses, so that nodes that dial and nodes that
-    // are dialled are both killed.
+    // The seed breaks ties, so that both dialling and dialled nodes are killed across runs.
     let chosen = usize::try_from(seed % most.len() as u64).unwrap_or(0);
     Look::There(most.swap_remove(chosen))
 }
 
 impl Cluster<'_> {
-    /// Starts the node at place `node` again, and waits until it has its links and all that was committed
-    /// without it.
+    /// Restarts the node at index `node`, and waits until it has all its links and has applied the
+    /// entries committed while it was down.
     pub(crate) async fn bring_back(&mut self, node: usize) -> Result<Status, ClusterError> {
         let started = Instant::now();
         let committed = self.committed(node).await?;
         self.nodes.start(node)?;
-        until(
-            "a restarted node with all its groups",
-            CATCH_UP,
-            async || self.look_at_restarted(node, started, &committed).await,
-        )
+        until("the restarted node to catch up", CATCH_UP, async || {
+            self.look_at_restarted(node, started, &committed).await
+        })
         .await
     }
 
-    /// How far each group is committed, as far as the nodes that are left know.
+    /// Returns the highest commit index of each group among all nodes except the one at index
+    /// `without`.
     async fn committed(&mut self, without: usize) -> Result<BTreeMap<u64, u64>, ClusterError> {
-        until("the status of the nodes that are left", START, async || {
+        until("the status of the remaining nodes", START, async || {
             self.nodes.check()?;
             let mut committed = BTreeMap::new();
             for node in (0..self.nodes.len()).filter(|&node| node != without) {
@@ -120,7 +120,7 @@ impl Cluster<'_> {
         .await
     }
 
-    /// The restarted node, when it lacks nothing any more.
+    /// Polls the restarted node once, and returns its status if it has fully recovered.
     async fn look_at_restarted(
         &mut self,
         node: usize,
@@ -129,7 +129,7 @@ impl Cluster<'_> {
     ) -> Result<Look<Status>, ClusterError> {
         match self.nodes.check() {
             Ok(()) => {}
-            // Somebody took a port meanwhile; it may be free again soon.
+            // Another process has taken one of the ports, which may be free again soon.
             Err(ClusterError::NodeEnded { node: id, status })
                 if id == self.nodes.id(node)
                     && lost_its_port(status)
@@ -150,13 +150,13 @@ impl Cluster<'_> {
     }
 }
 
-/// What a restarted node still lacks.
+/// Describes the links or entries that a restarted node still lacks, if any.
 fn behind(own: &Status, nodes: usize, committed: &BTreeMap<u64, u64>) -> Option<String> {
     let linked = own.links.iter().filter(|link| link.connected).count();
     if linked + 1 < nodes {
         let down = own.links.iter().find(|link| !link.connected);
         let problem = down.and_then(|link| link.last_problem.as_deref());
-        let (all, problem) = (nodes - 1, problem.unwrap_or("no problem known"));
+        let (all, problem) = (nodes - 1, problem.unwrap_or("no error reported"));
         return Some(format!("links: it has {linked} of {all} ({problem})"));
     }
     committed.iter().find_map(|(&group, &index)| {
@@ -167,9 +167,10 @@ fn behind(own: &Status, nodes: usize, committed: &BTreeMap<u64, u64>) -> Option<
     })
 }
 
-/// How long the slowest peer took to let the node in: for a link that the node dialled from the
-/// start of its transport, failed dials included; for one that the peer dialled from the first
-/// packet of that dial.
+/// Returns how long the slowest peer took to admit the node.
+///
+/// For a link that the node dialled, the time runs from the start of its transport and includes
+/// failed dials. For a link that the peer dialled, it runs from the first packet of that dial.
 fn admitted(own: &Status) -> Duration {
     slowest(own.links.iter().map(|link| {
         if link.dialled_by == Some(own.node) {
@@ -180,7 +181,8 @@ fn admitted(own: &Status) -> Duration {
     }))
 }
 
-/// From the start of the node's transport to its last link, whoever dialled it.
+/// Returns the time from the start of the node's transport until its last link, whichever end
+/// dialled.
 fn linked(own: &Status) -> Duration {
     slowest(own.links.iter().map(|link| link.established_in_ms))
 }
@@ -209,19 +211,19 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_back_with_all_links_and_entries() {
+    fn recovery_requires_all_links_and_entries() {
         let committed = BTreeMap::from([(0, 10)]);
         assert_eq!(behind(&restarted(10, true), 3, &committed), None);
         let named = behind(&restarted(9, true), 3, &committed).unwrap();
         assert!(named.contains("applied 9 of 10"), "{named}");
         let named = behind(&restarted(10, false), 3, &committed).unwrap();
         assert!(named.contains("1 of 2"), "{named}");
-        // A link that is not known at all is missing as well.
+        // A link that the node does not list at all also counts as missing.
         assert!(behind(&restarted(10, true), 4, &committed).is_some());
     }
 
     #[test]
-    fn a_peers_own_waits_do_not_count_as_admission() {
+    fn admission_time_excludes_the_peers_dial_backoff() {
         let own = restarted(10, true);
         assert_eq!(admitted(&own), Duration::from_millis(9));
         assert_eq!(linked(&own), Duration::from_millis(700));

@@ -1,5 +1,5 @@
-//! Why the main job could not be done. Faults that it finds in the cluster are not errors but part
-//! of its report.
+//! Errors that prevent a job from finishing. Problems that a job finds in the cluster go in its
+//! report instead.
 
 use std::error::Error;
 use std::io;
@@ -12,145 +12,146 @@ use quicraft_certs::{AuthorityError, InvalidClusterName, InvalidNodeId, WriteErr
 use quicraft_manager::InvalidGroupName;
 use tokio::task::JoinError;
 
-/// Why the main job ended early.
+/// The reason why a job ended early.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {
-    /// A flag does not fit another.
-    #[error("--kill-leader needs at least 3 nodes: 2 have no majority when one is gone")]
+    /// `--kill-leader` was used with fewer than 3 nodes.
+    #[error("--kill-leader needs at least 3 nodes: 2 nodes lose their majority if one dies")]
     TooFewNodes,
-    /// Who brings nodes in and out is not there.
+    /// A membership change or rolling restart was requested with openraft 0.9, which has no
+    /// manager.
     #[error(
-        "--grow, --shrink and --rolling-restart are the manager's work, and it runs openraft 0.10 only"
+        "--grow, --shrink and --rolling-restart need the manager, which requires --openraft 0.10"
     )]
     NoManager,
-    /// More nodes are to go than there are beside a majority.
+    /// `--shrink` would leave fewer than 3 nodes.
     #[error("--shrink {shrink} would leave fewer than 3 of {nodes} nodes")]
     TooManyGone {
-        /// How many are to go.
+        /// The number of nodes to remove.
         shrink: u64,
-        /// How many there are when they do.
+        /// The number of nodes before the removal.
         nodes: u64,
     },
-    /// A node refused what an operator asked for.
-    #[error("{what} was refused: {answer}")]
+    /// An admin request or an external command failed.
+    #[error("{what} failed: {answer}")]
     Refused {
-        /// What was asked.
+        /// The request or command.
         what: String,
-        /// The answer.
+        /// The response or error output.
         answer: String,
     },
-    /// There is no node at this place.
-    #[error("there is no node at place {place}")]
+    /// The node index is out of range.
+    #[error("there is no node at index {place}")]
     NoSuchNode {
-        /// The place, from 0.
+        /// The zero-based index.
         place: usize,
     },
-    /// There is no node with this id.
-    #[error("there is no node {node}")]
+    /// No node has this ID.
+    #[error("there is no node with ID {node}")]
     NoSuchId {
-        /// The id.
+        /// The node ID.
         node: u64,
     },
-    /// A file or folder of the cluster.
+    /// An operation on a file or directory failed.
     #[error("cannot {action} {}", path.display())]
     File {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The operating system gives no ports, threads or signals.
+    /// An operating system call failed, for example for ports, threads or signals.
     #[error("the operating system refused {what}")]
     System {
-        /// What.
+        /// The resource or operation that was requested.
         what: &'static str,
-        /// What it said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The cluster's name is none.
-    #[error("the name of the cluster is wrong")]
+    /// The cluster name is invalid.
+    #[error("invalid cluster name")]
     ClusterName(#[from] InvalidClusterName),
-    /// A node's id is none.
-    #[error("the id of a node is wrong")]
+    /// A node ID is invalid.
+    #[error("invalid node ID")]
     NodeId(#[from] InvalidNodeId),
-    /// The name of a group is none.
-    #[error("the name of a group is wrong")]
+    /// A group name is invalid.
+    #[error("invalid group name")]
     GroupName(#[from] InvalidGroupName),
-    /// No authority, or no certificate from it.
-    #[error("the certificates cannot be made")]
+    /// Creating the CA or issuing a certificate failed.
+    #[error("cannot create the certificates")]
     Authority(#[from] AuthorityError),
-    /// A certificate cannot be written.
-    #[error("the certificates cannot be written")]
+    /// Writing a certificate failed.
+    #[error("cannot write the certificates")]
     Certificate(#[from] WriteError),
-    /// A configuration is no TOML.
-    #[error("a configuration cannot be written")]
+    /// Serializing a node's configuration as TOML failed.
+    #[error("cannot serialize a node's configuration")]
     Toml(#[from] toml::ser::Error),
-    /// No HTTP client.
-    #[error("the HTTP client cannot be made")]
+    /// Creating the HTTP client failed.
+    #[error("cannot create the HTTP client")]
     Http(#[from] reqwest::Error),
-    /// Other processes took ports each time.
-    #[error("other processes took the ports {attempts} times; try again")]
+    /// Another process took one of the chosen ports on every attempt to start.
+    #[error("other processes took the chosen ports in all {attempts} attempts; try again")]
     Ports {
-        /// How often it was tried.
+        /// The number of attempts.
         attempts: usize,
     },
-    /// A node ended by itself.
-    #[error("node {node} ended by itself ({status}); its log says why")]
+    /// A node exited unexpectedly.
+    #[error("node {node} exited unexpectedly ({status}); see its log for the cause")]
     NodeEnded {
-        /// The node.
+        /// The node ID.
         node: u64,
-        /// How.
+        /// The exit status.
         status: ExitStatus,
     },
-    /// Something did not come in time.
-    #[error("{what} did not come within {} s; missing: {missing}", limit.as_secs())]
+    /// Waiting for a condition timed out.
+    #[error("timed out after {} s waiting for {what}; missing: {missing}", limit.as_secs())]
     NotInTime {
-        /// What was waited for.
+        /// The condition that was awaited.
         what: &'static str,
-        /// How long.
+        /// The timeout.
         limit: Duration,
-        /// What was missing at the last look.
+        /// A description of what was missing at the last poll.
         missing: String,
     },
     /// A write was not acknowledged in time.
     #[error(
-        "write {number} to group {group} was not acknowledged within {} s; the last answer: {last}",
+        "write {number} to group {group} was not acknowledged within {} s; last response: {last}",
         limit.as_secs()
     )]
     NotAcknowledged {
         /// The number of the write.
         number: u64,
-        /// Its group.
+        /// The group of the write.
         group: u64,
-        /// How long it was tried.
+        /// The timeout.
         limit: Duration,
-        /// The last answer.
+        /// The last response or error.
         last: String,
     },
     /// A request was not served in time.
-    #[error("{what} was not served within {} s; the last answer: {last}", limit.as_secs())]
+    #[error("{what} was not served within {} s; last response: {last}", limit.as_secs())]
     NotServed {
-        /// What was asked for.
+        /// A description of the request.
         what: String,
-        /// How long it was tried.
+        /// The timeout.
         limit: Duration,
-        /// The last answer.
+        /// The last response or error.
         last: String,
     },
-    /// A part of the job panicked.
-    #[error("a part of the job panicked")]
+    /// One of the job's tasks panicked.
+    #[error("a task panicked")]
     Panicked(#[from] JoinError),
-    /// Ctrl-c, or SIGTERM.
+    /// The job received Ctrl-C or SIGTERM.
     #[error("interrupted")]
     Interrupted,
 }
 
-/// Names what was tried on a file or folder that the system refused.
+/// Returns a function that wraps an I/O error with the failed action and the path.
 pub(super) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ClusterError {
     let path = path.to_owned();
     move |source| ClusterError::File {
@@ -160,8 +161,8 @@ pub(super) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) 
     }
 }
 
-/// An error with all its reasons, without line breaks. A reason that the text before it has quoted already
-/// is not said twice.
+/// Formats an error and its sources on one line, skipping any source whose text is already
+/// included.
 pub(crate) fn one_line(error: &dyn Error) -> String {
     let reasons = iter::successors(error.source(), |&reason| reason.source());
     let line = reasons.fold(error.to_string(), |line, reason| {

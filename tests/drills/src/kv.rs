@@ -1,19 +1,21 @@
-//! What a node of `kv` promises to whoever runs it. The nodes are looked at from outside here, so their code
-//! has these values once more; a test of the examples compares them.
+//! Constants from the external interface of a `kv` node.
+//!
+//! This crate treats nodes as black boxes, so it duplicates these values. A test in the examples
+//! crate checks that the two copies match.
 
-/// Groups that the keys of a cluster can be spread over.
+/// The maximum number of groups that keys can be sharded across.
 pub const SHARDS: u64 = 4096;
 
-/// Bytes of the largest value that a node takes.
+/// The maximum size of a value, in bytes.
 pub const VALUE_BYTES: u64 = 1024 * 1024;
 
-/// The exit code of a node when another process has one of its addresses.
+/// The exit code of a node that finds one of its addresses in use.
 pub const ADDRESS_IN_USE: i32 = 3;
 
-/// The name of the group that holds the cluster.
+/// The name of the group that stores the cluster's metadata.
 pub const META: &str = "meta";
 
-/// The name of a group that holds keys.
+/// Returns the name of the data group with ID `group`.
 pub fn shard(group: u64) -> String {
     format!("kv/{group}")
 }

@@ -1,7 +1,7 @@
-//! Where the nodes of a cluster are, and what each is told of the others.
+//! The addresses of a cluster's nodes, and the configuration file of each node.
 //!
-//! Usually each is told the truth. A drill may tell a node to look for another where nobody is, or
-//! move one without telling the rest. No process is started here.
+//! Normally each node is configured with its peers' real addresses. A drill can give a node a wrong
+//! address for a peer, or move a node without updating the others.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,10 +15,10 @@ use super::error::{ClusterError, file};
 use super::options::OpenRaft;
 use super::ports::Ports;
 
-/// The cluster's name, in every certificate.
+/// The cluster name used in every certificate.
 pub const CLUSTER: &str = "kv-cluster.internal";
 
-/// A node's settings, as its file has them.
+/// The contents of a node's configuration file.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 struct NodeFile<'a> {
@@ -26,7 +26,7 @@ struct NodeFile<'a> {
     node: u64,
     data: &'a Path,
     listen: String,
-    /// Where others reach it, if not there.
+    /// The address that peers use, if it differs from `listen`.
     advertise: Option<String>,
     http: String,
     peers: Vec<String>,
@@ -41,28 +41,28 @@ struct NodeFile<'a> {
     tuning: Tuning,
 }
 
-/// What a drill sets otherwise than a node does by itself; what is absent stays as it is.
+/// Overrides for a node's settings. `None` keeps the node's default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct Tuning {
-    /// Log entries of a group after which it makes a snapshot.
+    /// Number of log entries after which a group takes a snapshot.
     pub snapshot_every: Option<u64>,
-    /// Log entries that are kept although a snapshot has them.
+    /// Number of log entries to keep even though a snapshot covers them.
     pub keep_entries: Option<u64>,
-    /// Memory of a node's database for its cache, in MiB.
+    /// Size of the database cache, in MiB.
     pub cache_mib: Option<u64>,
-    /// Milliseconds between two heartbeats of a leader.
+    /// The heartbeat interval, in milliseconds.
     pub heartbeat_ms: Option<u64>,
-    /// The shortest election timeout, in milliseconds.
+    /// The minimum election timeout, in milliseconds.
     pub election_min_ms: Option<u64>,
-    /// The longest election timeout, in milliseconds.
+    /// The maximum election timeout, in milliseconds.
     pub election_max_ms: Option<u64>,
 }
 
 impl Tuning {
-    /// Times with which a busy machine has no election and no link is given up within 4 s, for drills that count either as
-    /// a fault.
+    /// Returns timeouts long enough that a busy machine causes no election and no link times out
+    /// within 4 s. Drills that treat either as a failure use these.
     pub fn patient() -> Self {
         Self {
             heartbeat_ms: Some(200),
@@ -73,18 +73,18 @@ impl Tuning {
     }
 }
 
-/// Where a node really is.
+/// The real addresses of a node.
 #[derive(Debug, Clone, Copy)]
 struct Place {
     host: Ipv4Addr,
     raft: u16,
     http: u16,
-    /// The port at which all others are told to look for it, where something stands in between.
+    /// The port of the proxy in front of the node, if any. Peers connect to this port instead.
     front: Option<u16>,
 }
 
 impl Place {
-    /// Free ports of the loopback address.
+    /// Picks free ports on the loopback address.
     fn take(ports: &mut Ports) -> Result<Self, ClusterError> {
         Ok(Self {
             host: Ipv4Addr::LOCALHOST,
@@ -98,38 +98,40 @@ impl Place {
         format!("{}:{port}", self.host)
     }
 
-    /// Where others are told to look for it.
-    fn told(self) -> u16 {
+    /// Returns the port that peers are configured to connect to.
+    fn advertised(self) -> u16 {
         self.front.unwrap_or(self.raft)
     }
 }
 
-/// Nodes with ids from 1, each at two ports of its own.
+/// The addresses and settings of all nodes. IDs start at 1, and each node has a Raft port and an
+/// HTTP port.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Layout {
     program: PathBuf,
     groups: u64,
     places: BTreeMap<u64, Place>,
-    /// For a node and a peer the port at which the node looks for it, where nobody told it better.
-    told: BTreeMap<(u64, u64), u16>,
+    /// Port overrides: for each `(node, peer)`, the port at which the node expects the peer.
+    overrides: BTreeMap<(u64, u64), u16>,
     ports: Ports,
-    /// Calls beside Raft that each node makes.
+    /// Rate of application calls (outside Raft) that each node makes.
     calls_per_second: u64,
-    /// Whether each node dies in the middle of a change when it is told to.
+    /// Whether nodes accept requests to abort during a membership change.
     drill_changes: bool,
     tuning: Tuning,
     openraft: OpenRaft,
-    /// The last id that was given to a node; none is given twice.
+    /// The last node ID assigned. IDs are never reused.
     last: u64,
 }
 
 impl Layout {
-    /// `nodes` nodes on ports that are free now. This very program will run them.
+    /// Creates a layout of `nodes` nodes on currently free ports, to be run by the current
+    /// executable.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::System`], when there are no ports or this program cannot be found.
+    /// Returns [`ClusterError::System`] if no port is free or the executable's path is unknown.
     pub fn new(nodes: u64, groups: u64) -> Result<Self, ClusterError> {
         let program = std::env::current_exe().map_err(|source| ClusterError::System {
             what: "the path of this program",
@@ -144,7 +146,7 @@ impl Layout {
             program,
             groups,
             places,
-            told: BTreeMap::new(),
+            overrides: BTreeMap::new(),
             ports,
             calls_per_second: 0,
             drill_changes: false,
@@ -154,47 +156,47 @@ impl Layout {
         })
     }
 
-    /// The same, but run by another program that knows the hidden subcommand for a node.
+    /// Sets the executable that runs the nodes. It must support the hidden node subcommand.
     pub fn run_by(mut self, program: impl Into<PathBuf>) -> Self {
         self.program = program.into();
         self
     }
 
-    /// The same, but each node makes so many calls a second to the others, beside Raft.
+    /// Sets how many application calls (outside Raft) each node makes to its peers per second.
     pub const fn calling(mut self, calls_per_second: u64) -> Self {
         self.calls_per_second = calls_per_second;
         self
     }
 
-    /// The same, but each node dies in the middle of a change when it is told to.
+    /// Lets nodes accept requests to abort during a membership change.
     pub const fn drilling_changes(mut self) -> Self {
         self.drill_changes = true;
         self
     }
 
-    /// The same, but with other settings of each node.
+    /// Overrides the settings of every node.
     pub const fn tuned(mut self, tuning: Tuning) -> Self {
         self.tuning = tuning;
         self
     }
 
-    /// The same, but with nodes on this openraft.
+    /// Sets the openraft version that the nodes run.
     pub const fn running(mut self, openraft: OpenRaft) -> Self {
         self.openraft = openraft;
         self
     }
 
-    /// The openraft of the nodes.
+    /// Returns the openraft version that the nodes run.
     pub const fn openraft(&self) -> OpenRaft {
         self.openraft
     }
 
-    /// The same, but each node is told to look for the others at ports where something has to pass its
-    /// packets on.
+    /// Gives each node a front port that its peers connect to. A proxy must forward packets from
+    /// there.
     ///
     /// # Errors
     ///
-    /// As [`Layout::new`].
+    /// See [`Layout::new`].
     pub(super) fn behind_fronts(mut self) -> Result<Self, ClusterError> {
         for place in self.places.values_mut() {
             place.front = Some(take(&mut self.ports)?);
@@ -202,14 +204,14 @@ impl Layout {
         Ok(self)
     }
 
-    /// For each node with a front: its id, the port of the front, and the port where it really is.
+    /// Returns the ID, front port and real port of each node that has a front port.
     pub(super) fn fronts(&self) -> Vec<(u64, u16, u16)> {
         let all = self.places.iter();
         all.filter_map(|(&id, place)| Some((id, place.front?, place.raft)))
             .collect()
     }
 
-    /// The same, but the nodes have addresses of their own.
+    /// Gives each node the IP address that `host` returns for its ID.
     pub(super) fn on_hosts(mut self, host: impl Fn(u64) -> Ipv4Addr) -> Self {
         for (&id, place) in &mut self.places {
             place.host = host(id);
@@ -217,22 +219,22 @@ impl Layout {
         self
     }
 
-    /// The same, but `node` looks for `peer` at `port`.
+    /// Configures `node` to expect `peer` at `port`.
     pub fn telling(mut self, node: u64, peer: u64, port: u16) -> Self {
-        self.told.insert((node, peer), port);
+        self.overrides.insert((node, peer), port);
         self
     }
 
-    /// The same on other ports that are free now. Who was told a port goes on believing it.
+    /// Returns a copy of this layout on newly chosen free ports. Port overrides are kept.
     ///
     /// # Errors
     ///
-    /// As [`Layout::new`].
+    /// See [`Layout::new`].
     pub fn redrawn(&self) -> Result<Self, ClusterError> {
         let nodes = self.places.len() as u64;
         let drawn = Self::new(nodes, self.groups)?;
         Ok(Self {
-            told: self.told.clone(),
+            overrides: self.overrides.clone(),
             program: self.program.clone(),
             calls_per_second: self.calls_per_second,
             drill_changes: self.drill_changes,
@@ -242,7 +244,7 @@ impl Layout {
         })
     }
 
-    /// One more node, with the next id: one that was removed may never enter again.
+    /// Adds a node and returns its ID. IDs are not reused because a removed node may never rejoin.
     pub(super) fn add(&mut self) -> Result<u64, ClusterError> {
         let id = self.last + 1;
         self.places.insert(id, Place::take(&mut self.ports)?);
@@ -250,22 +252,22 @@ impl Layout {
         Ok(id)
     }
 
-    /// One node less; nobody is told of it any more.
+    /// Removes a node, so that configurations written later omit it.
     pub(super) fn remove(&mut self, node: u64) {
         self.places.remove(&node);
     }
 
-    /// Where its peers reach a node, and where it serves HTTP: each `host:port`.
+    /// Returns a node's advertised Raft address and its HTTP address, each as `host:port`.
     pub(super) fn addresses(&self, node: u64) -> Option<(String, String)> {
         let place = self.places.get(&node)?;
-        Some((place.at(place.told()), place.at(place.http)))
+        Some((place.at(place.advertised()), place.at(place.http)))
     }
 
-    /// Gives a node another port for the others, and tells nobody but itself.
+    /// Moves a node to a new Raft port. The other nodes keep the old port in their configuration.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::System`], when there is no port.
+    /// Returns [`ClusterError::System`] if no port is free.
     pub(super) fn relocate(&mut self, node: u64) -> Result<(), ClusterError> {
         let port = take(&mut self.ports)?;
         let Some(place) = self.places.get_mut(&node) else {
@@ -273,17 +275,17 @@ impl Layout {
         };
         let old = std::mem::replace(&mut place.raft, port);
         for &other in self.places.keys().filter(|&&other| other != node) {
-            self.told.entry((other, node)).or_insert(old);
+            self.overrides.entry((other, node)).or_insert(old);
         }
         Ok(())
     }
 
-    /// The same as a second process of `node` sees it: it is elsewhere itself, and nobody else
+    /// Returns the layout for a second process with the ID `node`, on ports that no other node
     /// knows.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::System`], when there is no port.
+    /// Returns [`ClusterError::System`] if no port is free.
     pub(super) fn with_twin(&self, node: u64) -> Result<Self, ClusterError> {
         let mut twin = self.clone();
         let place = Place::take(&mut twin.ports)?;
@@ -291,40 +293,40 @@ impl Layout {
         Ok(twin)
     }
 
-    /// Where `node` serves HTTP: `http://host:port`.
+    /// Returns the base URL of `node`, as `http://host:port`.
     pub fn url(&self, node: u64) -> Option<String> {
         let place = self.places.get(&node)?;
         Some(format!("http://{}", place.at(place.http)))
     }
 
-    /// The program that runs the nodes.
+    /// Returns the executable that runs the nodes.
     pub fn program(&self) -> &Path {
         &self.program
     }
 
-    /// The Raft groups that every node has.
+    /// Returns the number of Raft groups on each node.
     pub const fn groups(&self) -> u64 {
         self.groups
     }
 
-    /// The ids of all nodes.
+    /// Returns the IDs of all nodes.
     pub fn ids(&self) -> impl Iterator<Item = u64> + '_ {
         self.places.keys().copied()
     }
 
-    /// Where each node serves HTTP: `http://host:port`.
+    /// Returns the base URL of each node, as `http://host:port`.
     pub fn urls(&self) -> Vec<String> {
         let urls = self.places.values();
         urls.map(|place| format!("http://{}", place.at(place.http)))
             .collect()
     }
 
-    /// The UDP ports at which the nodes really are.
+    /// Returns the UDP ports that the nodes actually bind.
     pub fn raft_ports(&self) -> Vec<u16> {
         self.places.values().map(|place| place.raft).collect()
     }
 
-    /// Writes the configuration of `node`, whose data are in `data`, into its `folder`.
+    /// Writes the configuration file of `node` into `folder`, with `data` as its data directory.
     pub(super) fn write(
         &self,
         node: u64,
@@ -337,8 +339,8 @@ impl Layout {
         };
         let peers = self.places.iter().filter(|&(&peer, _)| peer != node);
         let peers = peers.map(|(&peer, place)| {
-            let raft = self.told.get(&(node, peer)).copied();
-            let raft = place.at(raft.unwrap_or(place.told()));
+            let raft = self.overrides.get(&(node, peer)).copied();
+            let raft = place.at(raft.unwrap_or(place.advertised()));
             format!("{peer}={raft}@{}", place.at(place.http))
         });
         let text = toml::to_string(&NodeFile {
@@ -384,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn who_moves_tells_nobody() {
+    fn relocation_updates_only_the_moved_node() {
         let mut layout = Layout::new(3, 1).unwrap().telling(1, 2, 9);
         let old = layout.places[&3].raft;
         layout.relocate(3).unwrap();
@@ -399,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_tuned_is_written() {
+    fn only_overridden_settings_are_written() {
         let layout = Layout::new(1, 1).unwrap();
         assert!(!written(&layout, 1).contains("snapshot"));
         let tuning = Tuning {
@@ -412,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_told_of_a_front() {
+    fn peers_are_configured_with_the_front_port() {
         let layout = Layout::new(2, 1).unwrap().behind_fronts().unwrap();
         let fronts = layout.fronts();
         let [(1, first, real), (2, second, _)] = fronts.as_slice() else {
@@ -433,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn no_id_is_given_twice() {
+    fn node_ids_are_not_reused() {
         let mut layout = Layout::new(3, 1).unwrap();
         assert_eq!(layout.add().unwrap(), 4);
         layout.remove(4);

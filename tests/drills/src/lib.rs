@@ -1,10 +1,12 @@
-//! Clusters of node processes: what `kv-cluster` does, and what tests of whole processes stand on.
+//! Runs clusters of node processes. This crate implements `kv-cluster` and supports multi-process
+//! tests.
 //!
-//! The main job starts nodes on loopback, writes from many clients, kills a leader, and proves that no
-//! acknowledged write was lost. [`bad_days`], [`fire`], [`killed_changes`], [`power_on`], [`rotate`], [`soak`] and
-//! [`upgrade`] are jobs of their own on the same nodes; [`run()`] runs any of them.
+//! The default job is a failover demo. It starts nodes on loopback, writes from many clients, kills
+//! a leader, and verifies that no acknowledged write was lost. [`bad_days`], [`fire`],
+//! [`killed_changes`], [`power_on`], [`rotate`], [`soak`] and [`upgrade`] are further jobs that use
+//! the same nodes. [`run()`] runs any job.
 //!
-//! The nodes are seen only as an operator sees them: through their files, their processes and HTTP.
+//! Jobs observe nodes only as an operator can: through their files, their processes and HTTP.
 
 pub mod bad_days;
 pub mod change;

@@ -1,144 +1,148 @@
-//! Every bound of the main job, with its reason. A wait that reaches its bound says what was
-//! missing.
+//! The timeouts and limits of all jobs, each with its reason.
 
 use std::time::Duration;
 
-/// From the first process to a leader in every group and a link between every two nodes. An idle
-/// machine needs two seconds; 64 groups on two busy cores need many more.
+/// Timeout from starting the first process until every group has a leader and every pair of nodes
+/// has a link. An idle machine needs two seconds, but 64 groups on two busy cores need much longer.
 pub const START: Duration = Duration::from_secs(90);
 
-/// Starts with other ports, when another process takes one in between.
+/// Maximum attempts to start a cluster. Each retry uses new ports because another process took one.
 pub const START_ATTEMPTS: usize = 5;
 
-/// One write with all its retries. Six times the longest election timeout is 12 s; the rest is for
-/// machines that are busy with something else.
+/// Timeout for one write, including retries. Six maximum election timeouts take 12 s, and the rest
+/// allows for a busy machine.
 pub const WRITE: Duration = Duration::from_secs(120);
 
-/// One attempt of a request. The nodes answer within 5 s, if only that the fate of a write is
-/// unknown, so silence for longer means that the node is gone.
+/// Timeout for one request attempt. Nodes respond within 5 s, if only to report an unknown outcome,
+/// so a longer silence means that the node is down.
 pub const ATTEMPT: Duration = Duration::from_secs(8);
 
-/// Setting up one TCP connection; on loopback it takes microseconds or will not happen.
+/// Timeout for opening a TCP connection. On loopback it takes microseconds or never succeeds.
 pub const CONNECT: Duration = Duration::from_secs(2);
 
-/// After which a connection that nobody used is not used again. A node that stops answers for half a
-/// second that it does, and then closes what is idle; a request that crosses with that has no answer.
+/// Idle time after which a pooled connection is discarded. A stopping node announces its shutdown
+/// for half a second and then closes idle connections. A request racing with that close gets no
+/// response.
 pub const IDLE: Duration = Duration::from_millis(200);
 
-/// How long a node is not asked that said it is stopping. It says so for half a second, closes its
-/// port, hands its groups over and ends; a request that met the closing port would have no answer.
+/// How long clients avoid a node that announced its shutdown. The node announces it for half a
+/// second, closes its port, transfers leadership and exits. A request that hit the closing port
+/// would get no response.
 pub const RESTING: Duration = Duration::from_secs(2);
 
-/// The first and the longest wait before an attempt is repeated. The longest is also how exactly
-/// the time of a failover is measured.
+/// The initial and maximum delay before a retry. The maximum is also the resolution of the measured
+/// failover time.
 pub const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(80));
 
-/// Between two looks at a node's status, while something is waited for.
+/// Interval between status polls while waiting for a condition.
 pub const POLL: Duration = Duration::from_millis(50);
 
-/// The share of the writes after which the leader is killed, in percent: late enough that there is
-/// something to lose, and early enough that most writes meet the failure.
+/// Percentage of the writes after which the leader is killed. This is late enough that there is
+/// data to lose, and early enough that most writes come after the failure.
 pub const KILL_AT_PERCENT: u64 = 40;
 
-/// Sending a signal takes a shell, and so milliseconds; longer means that the system is in trouble.
+/// Timeout for sending a signal. It runs a shell, which takes milliseconds on a healthy system.
 pub const SIGNAL: Duration = Duration::from_secs(10);
 
-/// A killed process is gone at once; longer means that the system is in trouble.
+/// Timeout for a killed process to exit, which is immediate on a healthy system.
 pub const KILL: Duration = Duration::from_secs(10);
 
-/// From the kill to the restart: soon enough that the others still hold the old link, whose idle
-/// timeout is 4 s.
+/// Delay between the kill and the restart. It is short enough that the peers still hold the old
+/// link, whose idle timeout is 4 s.
 pub const RESTART_AFTER: Duration = Duration::from_secs(1);
 
-/// For a restarted node to get its ports again, should somebody have taken one meanwhile.
+/// Timeout for a restarted node to rebind its ports if another process has taken one.
 pub const PORTS_AGAIN: Duration = Duration::from_secs(15);
 
-/// For a restarted node to apply what was committed without it.
+/// Timeout for a restarted node to apply the entries committed while it was down.
 pub const CATCH_UP: Duration = Duration::from_secs(120);
 
-/// For all nodes to have applied the same in every group, after the last write.
+/// Timeout after the last write for all nodes to reach the same applied index in every group.
 pub const SETTLE: Duration = Duration::from_secs(60);
 
-/// For one read with all its retries.
+/// Timeout for one read, including retries.
 pub const READ: Duration = Duration::from_secs(30);
 
-/// For all nodes to stop in order when they are told to; those that do not are killed.
+/// Timeout for all nodes to shut down gracefully. Nodes that take longer are killed.
 pub const STOP: Duration = Duration::from_secs(30);
 
-/// Between two writes of one client while nodes have bad days: a load that meets every event but
-/// leaves few enough writes for all to be read back.
+/// Delay between one client's writes during fault injection. The load overlaps every event, yet
+/// makes few enough writes that all can be read back.
 pub const PACE: Duration = Duration::from_millis(10);
 
-/// How long a node that is about to be killed may take to say what it has seen; one that cannot
-/// answer in this time takes it along.
+/// Timeout for fetching the status of a node that is about to be killed. If the node does not
+/// respond in time, its counters are lost.
 pub const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// From the last event to a cluster at rest, as if nothing had happened.
+/// Timeout after the last event for the cluster to return to its baseline state.
 pub const REST: Duration = Duration::from_secs(10);
 
-/// From the last answer of a soak to nodes that hold no more than before it: connections that were
-/// replaced have drained, and streams for large calls have ended.
+/// Timeout after the last response of a soak test for resource usage to return to its baseline.
+/// Replaced connections must drain, and streams for large calls must end.
 pub const SOAK_REST: Duration = Duration::from_secs(60);
 
-/// How long nodes without load are looked at to find the fewest that they hold.
+/// How long idle nodes are sampled to find their baseline resource usage.
 pub const SOAK_FLOOR: Duration = Duration::from_secs(10);
 
-/// For the numbers of tasks and descriptors to stand still before the first event.
+/// Timeout for the task and file descriptor counts to stabilize before the first event.
 pub const STEADY: Duration = Duration::from_secs(30);
 
-/// Equal looks in a row that count as standing still: longer than a request takes to clean up.
+/// Number of consecutive equal samples that count as stable. They span more time than a request
+/// needs to clean up.
 pub const STEADY_LOOKS: usize = 5;
 
-/// Reads at the same time, when what was written is read back.
+/// Number of concurrent reads when reading back the writes.
 pub const READERS: usize = 64;
 
-/// Between two looks at what a node has bound or linked, when milliseconds are measured.
+/// Interval between polls of a node's sockets or links when measuring in milliseconds.
 pub const GLANCE: Duration = Duration::from_millis(2);
 
-/// From the first of all processes to the last one's socket.
+/// Timeout from starting the first process until the last one has bound its socket.
 pub const BOUND: Duration = Duration::from_secs(30);
 
-/// For a step of a rotation: the nodes look at their files twice a second, renew their links within
-/// five seconds, and the connections that were replaced drain for five at most. The rest is for a
-/// busy machine.
+/// Timeout for one step of a certificate rotation. Nodes check their files twice a second and renew
+/// their links within five seconds, and replaced connections drain for at most five more. The rest
+/// allows for a busy machine.
 pub const STEP: Duration = Duration::from_secs(60);
 
-/// Load before, between and after the steps of a rotation.
+/// How long the load runs before, between and after the steps of a rotation.
 pub const HOLD: Duration = Duration::from_secs(1);
 
-/// Lines of each node's log that are shown when something failed.
+/// Number of lines shown from the end of each node's log after a failure.
 pub const LOG_LINES: usize = 30;
 
-/// Lines of a node's log that are shown of its panics: the first has the message and the place, and
-/// a few more say whether it was one panic or one after the other.
+/// Number of panic lines shown from a node's log. The first has the message and location, and the
+/// rest show whether the node panicked repeatedly.
 pub const PANIC_LINES: usize = 5;
 
-/// Within which a write or a read is answered while nodes restart in turn, all attempts included:
-/// what an application would wait for. Later, or of unknown fate, is failed.
+/// The longest that an application would wait for a read or write, including retries, during a
+/// rolling restart. A slower request counts as failed, as does one with an unknown outcome.
 pub const SERVED: Duration = Duration::from_secs(5);
 
-/// Of so many writes one is read back at once, at another node, while nodes come and go.
+/// During membership changes, one in this many writes is immediately read back through another
+/// node.
 pub const READ_EVERY: u64 = 16;
 
-/// One call of an operator. It may be made again, and then goes on.
+/// Timeout for one admin request. A retried request resumes the operation.
 pub const OPERATION: Duration = Duration::from_secs(60);
 
-/// For a node to come or go, all calls together: on a busy machine every group takes a second.
+/// Timeout for adding or removing a node, including retries. On a busy machine each group takes a
+/// second.
 pub const CHANGE: Duration = Duration::from_secs(300);
 
-/// For a removed node to be told so: it dials the others again and again.
+/// Timeout for a removed node to learn of its removal, which it does by redialling its peers.
 pub const TOLD: Duration = Duration::from_secs(60);
 
-/// For one line of shell in a namespace: mounting, or filling a small disk.
+/// Timeout for one shell command in a namespace, such as mounting or filling a small disk.
 pub const ROOM: Duration = Duration::from_secs(60);
 
-/// For a cluster to be as before when a trouble is over: the longest pause between dials and some
-/// elections; the rest is for a busy machine.
+/// Timeout for the cluster to recover after a fault ends. It covers the maximum dial backoff and a
+/// few elections, and the rest allows for a busy machine.
 pub const BACK: Duration = Duration::from_secs(60);
 
-/// Between two troubles.
+/// Pause between two injected faults.
 pub const CALM: Duration = Duration::from_secs(2);
 
-/// For a node whose disk has failed to find out and to end: its next write or snapshot, and the five
-/// seconds that it has to say goodbye.
+/// Timeout for a node to detect a disk failure and exit. It covers the node's next write or
+/// snapshot, plus five seconds to shut down.
 pub const FAILS: Duration = Duration::from_secs(60);

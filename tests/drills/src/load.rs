@@ -1,4 +1,4 @@
-//! The writes: many clients at the same time, each taking the next number until none is left.
+//! The write load: concurrent clients that each take the next write number until none is left.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -15,18 +15,18 @@ use super::error::ClusterError;
 use super::limits::READ_EVERY;
 use super::phase::Phase;
 
-/// Writes of a load that ends when it is told to: more than a run can make, and so few that
-/// counting on past them does not overflow.
+/// The write count of a load that runs until stopped. No run can reach it, and counting past it
+/// does not overflow.
 const ENDLESS: u64 = u64::MAX / 2;
 
-/// When each group took a write again after a node was killed.
+/// Records when each group first accepted a write after a node was killed.
 #[derive(Debug)]
 pub struct Outage {
-    /// Just before the signal.
+    /// The time just before the signal was sent.
     killed: Instant,
-    /// When the process was surely gone: only attempts that began after it count.
+    /// The time by which the process had exited. Only attempts that began later count.
     gone: Instant,
-    /// For each group, from the kill to the first write that was acknowledged.
+    /// For each group, the time from the kill to the first acknowledged write.
     recovered: Vec<OnceLock<Duration>>,
 }
 
@@ -36,19 +36,19 @@ impl Outage {
         if let Some(recovered) = group.and_then(|group| self.recovered.get(group))
             && written.attempted >= self.gone
         {
-            // Only the first counts.
+            // Only the first write counts.
             recovered.get_or_init(|| written.acknowledged - self.killed);
         }
     }
 
-    /// From the kill to the first write to `group`, if there was one.
+    /// Returns the time from the kill to the first acknowledged write to `group`, if there was one.
     pub fn recovered(&self, group: u64) -> Option<Duration> {
         let group = usize::try_from(group).ok()?;
         self.recovered.get(group)?.get().copied()
     }
 }
 
-/// What the clients share.
+/// The state shared by the client tasks.
 #[derive(Debug)]
 struct Shared {
     clients: Arc<Clients>,
@@ -56,33 +56,33 @@ struct Shared {
     next: AtomicU64,
     /// How long each client waits between two writes.
     pace: Option<Duration>,
-    /// How often each client begins a write, whatever the one before it took; what was late is made
-    /// up for.
+    /// The interval at which each client starts writes, regardless of their latency. A client that
+    /// falls behind catches up.
     period: Option<Duration>,
     acknowledged: watch::Sender<u64>,
     outage: OnceLock<Outage>,
-    /// What is counted by itself now.
+    /// The phase being measured separately, if any.
     phase: Mutex<Option<Arc<Phase>>>,
-    /// Whether some of the writes are read back at once.
+    /// Whether some writes are read back immediately.
     reads: bool,
     bar: ProgressBar,
 }
 
-/// What the writes took, all together.
+/// Statistics over all writes of a load.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Totals {
-    /// Microseconds from a write's first attempt to its acknowledgement.
+    /// Time from each write's first attempt to its acknowledgement, in microseconds.
     pub latency: Histogram<u64>,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub acknowledged: u64,
-    /// Attempts that were refused or had no answer.
+    /// Number of attempts that were refused or got no response.
     pub retries: u64,
-    /// Of these, attempts whose fate is unknown.
+    /// Number of failed attempts whose outcome is unknown.
     pub unknown: u64,
-    /// Reads at another node, right after the write.
+    /// Number of reads made through another node immediately after a write.
     pub reads: u64,
-    /// Of these, reads that did not give what was written.
+    /// Descriptions of the reads that did not return the value written.
     pub reads_failed: Vec<String>,
 }
 
@@ -107,7 +107,7 @@ impl Totals {
     }
 
     fn merge(&mut self, other: &Self) {
-        // Both have the same bounds, so every value fits.
+        // Both histograms have the same bounds, so every value fits.
         self.latency += &other.latency;
         self.acknowledged += other.acknowledged;
         self.retries += other.retries;
@@ -117,16 +117,13 @@ impl Totals {
     }
 }
 
-/// From 1 µs to 10 minutes, to three digits.
-#[expect(
-    clippy::expect_used,
-    reason = "the bounds are constants that are valid"
-)]
+/// Creates a latency histogram from 1 µs to 10 minutes, with three significant digits.
+#[expect(clippy::expect_used, reason = "the bounds are valid constants")]
 pub(super) fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 600_000_000, 3).expect("1 is at least 1 and 3 at most 5")
+    Histogram::new_with_bounds(1, 600_000_000, 3).expect("the histogram bounds are valid")
 }
 
-/// Writes that are under way. Dropping it stops the clients.
+/// A running write load. Dropping it stops the clients.
 #[derive(Debug)]
 pub struct Load {
     shared: Arc<Shared>,
@@ -136,13 +133,13 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `number` clients that write `writes` times.
+    /// Starts `number` clients that make `writes` writes in total.
     pub fn start(clients: &Arc<Clients>, number: usize, writes: u64) -> Self {
         Self::spawn(number, Shared::new(clients, writes))
     }
 
-    /// Starts `number` clients that write from number `first` on, each waiting for `pace` between
-    /// two writes, until [`Load::enough`].
+    /// Starts `number` clients that write until [`Load::enough`] is called. Write numbers start at
+    /// `first`, and each client waits for `pace` between writes.
     pub fn endless(clients: &Arc<Clients>, number: usize, first: u64, pace: Duration) -> Self {
         let shared = Shared {
             next: AtomicU64::new(first),
@@ -153,8 +150,9 @@ impl Load {
         Self::spawn(number, shared)
     }
 
-    /// Starts `number` clients that each begin a write every `period`, at a node in turn, until
-    /// [`Load::enough`]. Some are read back at once, at another node.
+    /// Starts `number` clients that each begin a write every `period` until [`Load::enough`] is
+    /// called. Writes rotate through the nodes, and some are immediately read back through another
+    /// node.
     pub fn anywhere(clients: &Arc<Clients>, number: usize, period: Duration) -> Self {
         clients.spread();
         let shared = Shared {
@@ -166,12 +164,12 @@ impl Load {
         Self::spawn(number, shared)
     }
 
-    /// Counts the writes from now on by themselves, until [`Load::end_phase`].
+    /// Starts collecting separate statistics for the writes made until [`Load::end_phase`].
     pub fn begin_phase(&self) {
         *self.shared.phase() = Some(Arc::new(Phase::new()));
     }
 
-    /// What was counted since [`Load::begin_phase`].
+    /// Ends the phase and returns the statistics collected since [`Load::begin_phase`].
     pub fn end_phase(&self) -> Option<Arc<Phase>> {
         self.shared.phase().take()
     }
@@ -190,32 +188,34 @@ impl Load {
         }
     }
 
-    /// No write begins from now on. Returns the number that the next one would have had; all before
-    /// it are acknowledged when [`Load::finish`] returns.
-    #[must_use = "whoever does not know what was written cannot read it back"]
+    /// Stops starting new writes and returns the next unused write number. All earlier writes are
+    /// acknowledged by the time [`Load::finish`] returns.
+    #[must_use = "the number of writes is needed to read them back"]
     pub fn enough(&self) -> u64 {
-        // Every number that is drawn from here on is one too many.
+        // Every number taken from now on is past the limit, which stops the client that took it.
         let next = self.shared.next.swap(self.shared.writes, Ordering::Relaxed);
         next.min(self.shared.writes)
     }
 
-    /// Waits until `number` writes are acknowledged. Each write has its own deadline, so this ends.
+    /// Waits until `number` writes are acknowledged. The wait is bounded because each write has a
+    /// deadline.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when a write was not acknowledged in time.
+    /// Fails if a write is not acknowledged in time.
     pub async fn reached(&mut self, number: u64) -> Result<(), ClusterError> {
         let mut acknowledged = self.shared.acknowledged.subscribe();
         loop {
             tokio::select! {
-                // The sender is in `self.shared`, so it is not gone.
+                // `self.shared` owns the sender, so the channel cannot close.
                 _ = acknowledged.wait_for(|&now| now >= number) => return Ok(()),
                 Some(ended) = self.tasks.join_next() => self.absorb(ended)?,
             }
         }
     }
 
-    /// From now on the first write to each group after `gone` is noted, against `killed`.
+    /// Starts recording, for each group, the time from `killed` to the first acknowledged attempt
+    /// that began after `gone`.
     pub fn watch_outage(&self, groups: u64, killed: Instant, gone: Instant) {
         let recovered = (0..groups).map(|_| OnceLock::new()).collect();
         self.shared.outage.get_or_init(|| Outage {
@@ -225,12 +225,14 @@ impl Load {
         });
     }
 
-    /// Waits for the last write. Then writes once more to those of `groups` that no write came to
-    /// since the outage began: the same bytes under a key that is there already.
+    /// Waits for the last write and returns the statistics.
+    ///
+    /// If one of `groups` has had no write since the outage began, repeats an earlier write to that
+    /// group in order to measure its failover.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when a write was not acknowledged in time.
+    /// Fails if a write is not acknowledged in time.
     pub async fn finish(mut self, groups: &[u64]) -> Result<Finished, ClusterError> {
         while let Some(ended) = self.tasks.join_next().await {
             self.absorb(ended)?;
@@ -262,15 +264,16 @@ impl Load {
     }
 }
 
-/// All writes, acknowledged.
+/// The results of a load whose writes have all been acknowledged.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Finished {
-    /// What they took together.
+    /// Statistics over all writes.
     pub totals: Totals,
-    /// From the first attempt to the last acknowledgement.
+    /// Time from the first attempt to the last acknowledgement.
     pub took: Duration,
-    /// For each group of the killed node, from the kill to its next write.
+    /// For each group that the killed node led, the time from the kill to its next acknowledged
+    /// write.
     pub failovers: Vec<Duration>,
 }
 
@@ -290,7 +293,7 @@ impl Shared {
         }
     }
 
-    /// No code panics while it holds this lock, so a poisoned one is still whole.
+    /// Locks the phase. Poisoning is ignored because no code panics while holding the lock.
     fn phase(&self) -> MutexGuard<'_, Option<Arc<Phase>>> {
         self.phase.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -346,7 +349,7 @@ async fn client(shared: Arc<Shared>) -> Result<Totals, ClusterError> {
     }
 }
 
-/// A progress bar on standard error; it hides itself where nobody looks.
+/// Creates a progress bar on standard error. It is hidden unless that is a terminal.
 pub(super) fn bar(length: u64, what: &'static str) -> ProgressBar {
     let style = ProgressStyle::with_template("{msg:>10} [{bar:40}] {pos}/{len} {per_sec} {eta}");
     let bar = ProgressBar::new(length).with_message(what);

@@ -1,8 +1,8 @@
-//! What the nodes' logs tell when something is wrong: their ends, and panics. Pure: text in, text out.
+//! Extracts the last lines and any panics from the nodes' logs, for failure reports.
 
 use super::limits::{LOG_LINES, PANIC_LINES};
 
-/// The last lines of every node's log, given with the node's id.
+/// Formats the last lines of each log. `logs` yields pairs of node ID and log text.
 pub(super) fn last_lines(logs: impl Iterator<Item = (u64, String)>) -> String {
     let mut all = String::new();
     for (node, text) in logs {
@@ -17,17 +17,19 @@ pub(super) fn last_lines(logs: impl Iterator<Item = (u64, String)>) -> String {
     all
 }
 
-/// The nodes whose logs tell of a panic, each with the first lines that do. A group that panics has
-/// stopped on that node for ever, while the process and its other groups go on; so this is a fault
-/// also when nothing else is wrong.
+/// Returns a message for each node whose log mentions a panic, with the first matching lines.
+///
+/// A panic stops one group on that node permanently while the process and its other groups keep
+/// running. It therefore counts as a failure even if nothing else went wrong.
 pub(super) fn panics(logs: impl Iterator<Item = (u64, String)>) -> Vec<String> {
     logs.filter_map(|(node, text)| {
-        let told: Vec<&str> = text
+        let matching: Vec<&str> = text
             .lines()
             .filter(|line| line.contains("panicked"))
             .take(PANIC_LINES)
             .collect();
-        (!told.is_empty()).then(|| format!("node {node} has panicked:\n{}", told.join("\n")))
+        (!matching.is_empty())
+            .then(|| format!("node {node} has panicked:\n{}", matching.join("\n")))
     })
     .collect()
 }
@@ -36,13 +38,13 @@ pub(super) fn panics(logs: impl Iterator<Item = (u64, String)>) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// The logs of nodes 1, 2, ... with these texts.
+    /// Assigns the texts to nodes 1, 2 and so on.
     fn logs(texts: &[String]) -> impl Iterator<Item = (u64, String)> {
         (1..).zip(texts.iter().cloned())
     }
 
     #[test]
-    fn a_panic_is_found_however_long_the_log_went_on() {
+    fn panic_is_found_early_in_a_long_log() {
         let panic = "ERROR quicraft::kv: panicked node=2 place=a.rs:7:1 message_of_panic=\"x\"";
         let later = "ERROR openraft: AppendEntries: error: panicked\n".repeat(PANIC_LINES + 5);
         let text = format!(
@@ -59,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_ends_are_shown() {
+    fn only_the_last_lines_are_shown() {
         let long: String = (0..=LOG_LINES)
             .map(|line| format!("line {line}\n"))
             .collect();

@@ -1,5 +1,5 @@
-//! What was seen in the nodes' status over the whole job: a node that is killed takes its counters
-//! with it, so each answer is noted when it comes.
+//! Statistics accumulated from the nodes' status during a job. A killed node loses its counters, so
+//! each response is recorded when it arrives.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use super::client::Clients;
 use super::status::Status;
 
-/// High-water marks over all answers.
+/// High-water marks over all status responses.
 #[derive(Debug, Default)]
 pub struct Observed {
     links_max: u64,
@@ -16,11 +16,11 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// Asks all nodes at once and notes what they say.
+    /// Fetches the status of all nodes concurrently and records the responses.
     ///
     /// # Errors
     ///
-    /// In words, when a node does not answer; what the others say is noted.
+    /// Returns a description if a node does not respond. The other responses are still recorded.
     pub async fn ask_all(
         &mut self,
         clients: &Clients,
@@ -41,7 +41,7 @@ impl Observed {
         silent.map_or(Ok(all), Err)
     }
 
-    /// Notes one answer.
+    /// Records one status response.
     pub fn note(&mut self, status: &Status) {
         for link in &status.links {
             self.links_max = self.links_max.max(link.links_max);
@@ -52,12 +52,13 @@ impl Observed {
         }
     }
 
-    /// The most live connections of a pair of nodes at any time.
+    /// Returns the highest number of simultaneous links seen between any two nodes.
     pub const fn links_max(&self) -> u64 {
         self.links_max
     }
 
-    /// Elections after the first of each group. A group is founded in term 1.
+    /// Returns the number of elections, excluding the first in each group. A group starts in term
+    /// 1.
     pub fn elections(&self) -> u64 {
         self.terms.values().map(|term| term.saturating_sub(1)).sum()
     }
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_stay_when_a_node_starts_anew() {
+    fn high_water_marks_survive_a_node_restart() {
         let mut observed = Observed::default();
         let mut note = |term: u64, links_max: u64| {
             let json = serde_json::json!({

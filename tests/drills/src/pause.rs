@@ -1,6 +1,6 @@
-//! Signals to a process: one that asks it to stop, and a pause that ends however we end.
+//! Sends signals to terminate or pause a process. A pause always ends when this process exits.
 //!
-//! They are sent by the system's own shell, because a call of our own would need unsafe code.
+//! The signals are sent through `sh`, because sending them directly would need unsafe code.
 
 use std::process::Stdio;
 
@@ -11,44 +11,45 @@ use tokio::time::{Instant, timeout};
 use super::error::ClusterError;
 use super::limits::SIGNAL;
 
-/// Stops the process, says so, waits until our pipe ends, and lets the process go on. It ignores
-/// what a terminal sends to everybody: it has to be there at the end.
+/// A script that stops the process, prints a line, waits for its standard input to close, and
+/// resumes the process. It ignores terminal signals because it must survive to send SIGCONT.
 const PAUSE: &str =
     r#"trap '' INT TERM HUP; kill -STOP "$0" || exit 1; echo; read -r _; kill -CONT "$0""#;
 
-/// Asks a process to stop in order, with SIGTERM.
+/// Sends SIGTERM to request a graceful shutdown.
 ///
 /// # Errors
 ///
-/// [`ClusterError::System`] or [`ClusterError::NotInTime`], when the signal cannot be sent.
+/// Returns [`ClusterError::System`] or [`ClusterError::NotInTime`] if the signal cannot be sent.
 pub async fn terminate(pid: u32) -> Result<(), ClusterError> {
     let mut shell = shell(r#"kill -TERM "$0""#, pid)?;
-    ended(&mut shell, "a signal to stop").await
+    ended(&mut shell, "SIGTERM to be sent").await
 }
 
-/// A process that is stopped with SIGSTOP. Dropping it lets the process go on, and so does the end
-/// of this one, whatever ends it.
+/// A guard for a process paused with SIGSTOP. The process resumes when the guard is dropped or when
+/// this process exits for any reason.
 #[derive(Debug)]
 pub struct Pause {
     shell: Child,
 }
 
 impl Pause {
-    /// Stops the process `pid`; the signal is sent when this returns.
+    /// Pauses the process `pid`. The signal has been sent by the time this returns.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::System`] or [`ClusterError::NotInTime`], when the signal cannot be sent.
+    /// Returns [`ClusterError::System`] or [`ClusterError::NotInTime`] if the signal cannot be
+    /// sent.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the process goes on.
+    /// If the future is dropped, the process resumes.
     pub async fn begin(pid: u32) -> Result<Self, ClusterError> {
         let mut shell = shell(PAUSE, pid)?;
         let mut line = String::new();
         if let Some(said) = shell.stdout.take() {
             let said = timeout(SIGNAL, BufReader::new(said).read_line(&mut line)).await;
-            said.map_err(|_| late("a signal to pause", pid))?
+            said.map_err(|_| late("SIGSTOP to be sent", pid))?
                 .map_err(refused)?;
         }
         if line.is_empty() {
@@ -57,22 +58,22 @@ impl Pause {
         Ok(Self { shell })
     }
 
-    /// Lets the process go on with SIGCONT, if it is still there. Returns a moment at most a
-    /// shell's end after the signal.
+    /// Resumes the process with SIGCONT if it still exists. Returns the time at which the shell
+    /// exited, just after sending the signal.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::System`] or [`ClusterError::NotInTime`], when the shell does not end.
+    /// Returns [`ClusterError::System`] or [`ClusterError::NotInTime`] if the shell does not exit.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the process goes on.
+    /// If the future is dropped, the process resumes.
     pub async fn end(mut self) -> Result<Instant, ClusterError> {
         drop(self.shell.stdin.take());
         let ended = timeout(SIGNAL, self.shell.wait()).await;
-        // That the process is gone by now is no failure of ours.
+        // Ignore the shell's exit status: it is not an error if the process has already exited.
         ended
-            .map_err(|_| late("a signal to go on", 0))?
+            .map_err(|_| late("SIGCONT to be sent", 0))?
             .map_err(refused)?;
         Ok(Instant::now())
     }
@@ -103,7 +104,7 @@ async fn ended(shell: &mut Child, what: &'static str) -> Result<(), ClusterError
 
 const fn refused(source: std::io::Error) -> ClusterError {
     ClusterError::System {
-        what: "a signal to a node",
+        what: "to send a signal to a node",
         source,
     }
 }

@@ -1,4 +1,4 @@
-//! A part of a load that is counted by itself: what clients noticed of one thing that was done.
+//! Separate statistics for one phase of a load, which show how an operation affected clients.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::client::Written;
 use super::limits::SERVED;
 use super::load::histogram;
 
-/// What clients noticed.
+/// The write statistics of one phase.
 #[derive(Debug)]
 pub struct Phase {
     counts: Mutex<Counts>,
@@ -39,8 +39,8 @@ impl Phase {
         Self { counts }
     }
 
-    /// A write was acknowledged. One that took too long, or whose fate was unknown at first, counts
-    /// as failed: an application would not have had its answer.
+    /// Records an acknowledged write. It counts as failed if it was too slow or had an attempt with
+    /// an unknown outcome, because an application would not have received a result.
     pub(super) fn saw(&self, number: u64, written: &Written) {
         let mut counts = self.lock();
         let micros = u64::try_from(written.took.as_micros()).unwrap_or(u64::MAX);
@@ -51,33 +51,33 @@ impl Phase {
             let (took, unknown) = (written.took, written.unknown);
             let why = written.last.as_deref().unwrap_or("no attempt failed");
             counts.failed.push(format!(
-                "write {number} took {took:?}, {unknown} attempts of unknown fate ({why})"
+                "write {number} took {took:?}, {unknown} attempts with unknown outcome ({why})"
             ));
         }
     }
 
-    /// Writes that were acknowledged.
+    /// Returns the number of acknowledged writes.
     pub fn writes(&self) -> u64 {
         self.lock().writes
     }
 
-    /// The same for each second, from its begin to the last of them.
+    /// Returns the write rate between the start of the phase and the last acknowledgement.
     pub fn writes_per_second(&self) -> f64 {
         let counts = self.lock();
         counts.writes as f64 / (counts.last - counts.began).as_secs_f64().max(0.001)
     }
 
-    /// Writes that count as failed, in words.
+    /// Returns a description of each write that counts as failed.
     pub fn failed(&self) -> Vec<String> {
         self.lock().failed.clone()
     }
 
-    /// 99 of 100 writes were acknowledged within this.
+    /// Returns the 99th percentile write latency.
     pub fn p99(&self) -> Duration {
         Duration::from_micros(self.lock().latency.value_at_quantile(0.99))
     }
 
-    /// No code panics while it holds this lock, so a poisoned one is still whole.
+    /// Locks the counts. Poisoning is ignored because no code panics while holding the lock.
     fn lock(&self) -> std::sync::MutexGuard<'_, Counts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_and_unknown_is_failed() {
+    fn slow_or_unknown_writes_count_as_failed() {
         let phase = Phase::new();
         let now = Instant::now();
         let written = |took, unknown| Written {

@@ -1,4 +1,4 @@
-//! Ports that nobody uses now and that nobody is likely to take while a node is restarted.
+//! Picks ports that are free now and unlikely to be taken while a node restarts.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -7,23 +7,23 @@ use std::ops::Range;
 
 use rand::RngExt as _;
 
-/// Below where operating systems draw the ports of outgoing connections from: a client that
-/// connects to a port of a killed node could otherwise be given that very port, and keep it.
+/// A range below the ephemeral ports. Otherwise a client connecting to a killed node's port could
+/// be assigned that same port as its source, and keep it.
 const QUIET: Range<u16> = 10_000..30_000;
 
-/// Draws from the quiet range before any free port will do.
+/// Number of random picks from `QUIET` before falling back to any free port.
 const DRAWS: usize = 200;
 
-/// Gives out free ports of the loopback address, none of them twice.
+/// An allocator of free loopback ports that never returns the same port twice.
 #[derive(Debug, Clone, Default)]
 pub struct Ports(BTreeSet<u16>);
 
 impl Ports {
-    /// A port that is free for both UDP and TCP at this moment.
+    /// Returns a port that is currently free for both UDP and TCP.
     ///
     /// # Errors
     ///
-    /// What the system says when not even a random port is to be had.
+    /// Returns the I/O error if not even an ephemeral port can be bound.
     pub fn take(&mut self) -> io::Result<u16> {
         for _ in 0..DRAWS {
             let port = rand::rng().random_range(QUIET);
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_port_is_given_twice_or_taken_from_another() {
+    fn ports_are_unique_and_not_in_use() {
         let mut ports = Ports::default();
         let given: BTreeSet<u16> = (0..50).map(|_| ports.take().unwrap()).collect();
         assert_eq!(given.len(), 50);

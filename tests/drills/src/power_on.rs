@@ -1,9 +1,9 @@
-//! The power comes back: all nodes start at the same moment, and every two of them need a link.
+//! Simulates recovery from a power cut: all nodes start simultaneously and must form a full mesh.
 //!
-//! Two times are measured. One runs from just before the first process is made; the other from the
-//! look at the system's sockets that finds every node's UDP port bound, at most 2 ms after the last
-//! of them was. Both end when the youngest of the links went up, by the word of its ends: a status
-//! says how long each link has been there, so asking late does not make the time longer.
+//! Two durations are measured. One starts just before the first process is spawned. The other
+//! starts when polling finds every node's UDP port bound, at most 2 ms after the last bind. Both
+//! end when the last link comes up. Nodes report the age of each link, so a late poll does not
+//! inflate the result.
 
 use std::time::Duration;
 
@@ -28,13 +28,13 @@ use super::workload::Workload;
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 #[non_exhaustive]
 pub struct PowerOnOptions {
-    /// Node processes to start
+    /// Number of node processes to start
     #[arg(long, default_value_t = 9, value_parser = RangedU64ValueParser::<u64>::new().range(2..=16))]
     pub nodes: u64,
-    /// Milliseconds that the mesh may take from the last bound socket on
+    /// Maximum milliseconds from binding the last socket until all nodes are connected
     #[arg(long, default_value_t = 2_000)]
     pub mesh_ms: u64,
-    /// Handshakes for each pair, on average, that are too many
+    /// Fail if the average number of handshakes per pair of nodes reaches this value
     #[arg(long, default_value_t = 2)]
     pub handshakes: u64,
     /// Print the result as one JSON object on the last line of standard output
@@ -42,37 +42,37 @@ pub struct PowerOnOptions {
     pub json: bool,
 }
 
-/// What the start has shown.
+/// The results of starting all nodes simultaneously.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct PowerOnReport {
-    /// Node processes.
+    /// Number of node processes.
     pub nodes: u64,
-    /// Pairs of nodes.
+    /// Number of pairs of nodes.
     pub pairs: u64,
-    /// From the last bound socket to the last link.
+    /// Time from binding the last socket until the last link came up.
     pub mesh_ms: u64,
-    /// What it may be.
+    /// The maximum allowed value of `mesh_ms`.
     pub mesh_limit_ms: u64,
-    /// From just before the first process was made to the last link.
+    /// Time from just before spawning the first process until the last link came up.
     pub mesh_since_spawn_ms: u64,
-    /// The most live connections that a pair of nodes had at any time.
+    /// The highest number of simultaneous links seen between any two nodes.
     pub links_max: u64,
-    /// Links that were established, one for each pair if none was lost or replaced.
+    /// Number of links established. This is one per pair unless a link was lost or replaced.
     pub links_established: u64,
-    /// QUIC handshakes that were begun, counted where they were dialled, whatever became of them.
+    /// Number of QUIC handshakes started, successful or not, counted at the dialling end.
     pub handshakes: u64,
-    /// The same for each pair, on average.
+    /// Average number of handshakes per pair.
     pub handshakes_per_pair: f64,
-    /// What is too many of them.
+    /// The average number of handshakes per pair at which the job fails.
     pub handshakes_limit: u64,
 }
 
-/// Starts all nodes at once and waits for a link between every two.
+/// Starts all nodes simultaneously and waits until every pair has a link.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when the mesh is not there in time or a node ends by itself.
+/// Fails if the mesh does not form in time or a node exits unexpectedly.
 pub async fn power_on(
     options: &PowerOnOptions,
     nodes: &mut Nodes,
@@ -88,7 +88,7 @@ async fn mesh(options: &PowerOnOptions, nodes: &mut Nodes) -> Result<PowerOnRepo
     nodes.start_all()?;
     let bound = all_bound(nodes).await?;
     let mut cluster = Cluster::new(nodes, &clients, &mut observed);
-    let meshed = cluster.until("a link between every two nodes", START, |all| {
+    let meshed = cluster.until("a link between every pair of nodes", START, |all| {
         let youngest = youngest(&all, Instant::now());
         Look::unless(
             missing(&all).or_else(|| not_one_link(&all)),
@@ -112,7 +112,8 @@ async fn mesh(options: &PowerOnOptions, nodes: &mut Nodes) -> Result<PowerOnRepo
     })
 }
 
-/// When the socket of every node is bound. The nodes bind it before they look at their data.
+/// Waits until every node has bound its socket, and returns that time. Nodes bind before loading
+/// their data.
 async fn all_bound(nodes: &mut Nodes) -> Result<Instant, ClusterError> {
     let wanted = nodes.layout().raft_ports();
     let deadline = Instant::now() + BOUND;
@@ -126,16 +127,16 @@ async fn all_bound(nodes: &mut Nodes) -> Result<Instant, ClusterError> {
         }
         if now >= deadline {
             return Err(ClusterError::NotInTime {
-                what: "the sockets of all nodes",
+                what: "all nodes to bind their sockets",
                 limit: BOUND,
-                missing: format!("{missing} of them"),
+                missing: format!("{missing} sockets"),
             });
         }
         sleep(GLANCE).await;
     }
 }
 
-/// When the last end of a link learnt that it is up, by answers that were complete at `now`.
+/// Returns when the newest link came up at either end, given status responses received by `now`.
 fn youngest(all: &[Status], now: Instant) -> Instant {
     let links = all.iter().flat_map(|status| &status.links);
     let age = links.map(|link| link.since_ms).min().unwrap_or(0);
@@ -151,19 +152,19 @@ impl Outcome for PowerOnReport {
         let mut faults = Vec::new();
         if self.mesh_ms > self.mesh_limit_ms {
             faults.push(format!(
-                "the mesh took {} ms from the last socket on, and may take {}",
+                "the mesh formed {} ms after the last socket was bound; the limit is {} ms",
                 self.mesh_ms, self.mesh_limit_ms
             ));
         }
         if self.links_max != 1 {
             faults.push(format!(
-                "a pair of nodes had {} links at once instead of 1",
+                "a pair of nodes had {} simultaneous links, expected 1",
                 self.links_max
             ));
         }
         if self.handshakes >= self.handshakes_limit * self.pairs {
             faults.push(format!(
-                "{} handshakes for {} pairs are {} or more for each",
+                "{} handshakes for {} pairs; expected fewer than {} per pair",
                 self.handshakes, self.pairs, self.handshakes_limit
             ));
         }
@@ -173,15 +174,18 @@ impl Outcome for PowerOnReport {
     fn table(&self) -> String {
         table([
             ("nodes, pairs", format!("{}, {}", self.nodes, self.pairs)),
-            ("mesh after the last socket", format!("{} ms", self.mesh_ms)),
             (
-                "mesh after the first process",
+                "full mesh, from last socket bound",
+                format!("{} ms", self.mesh_ms),
+            ),
+            (
+                "full mesh, from first process started",
                 format!("{} ms", self.mesh_since_spawn_ms),
             ),
-            ("most links of a pair", self.links_max.to_string()),
+            ("max links per node pair", self.links_max.to_string()),
             ("links established", self.links_established.to_string()),
             (
-                "handshakes for each pair",
+                "handshakes per pair",
                 format!("{:.2}", self.handshakes_per_pair),
             ),
         ])
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn each_promise_is_held_at_its_limit() {
+    fn each_check_fails_exactly_at_its_limit() {
         assert!(report(2_000, 1, 71).faults().is_empty());
         assert_eq!(report(2_001, 1, 71).faults().len(), 1);
         assert_eq!(report(2_000, 2, 71).faults().len(), 1);

@@ -1,4 +1,5 @@
-//! The proof: every node has applied the same, and has every write with the bytes that were sent.
+//! Verifies that all nodes have the same state, and that each has every write with the correct
+//! value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,22 +16,22 @@ use super::observed::Observed;
 use super::status::{Status, missing};
 use super::wait::Look;
 
-/// What a comparison of all nodes has shown.
+/// The result of reading every write back from every node.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Readback {
-    /// Writes that some node does not have as they were sent.
+    /// The numbers of the writes that are missing or different on some node.
     pub lost: BTreeSet<u64>,
-    /// One example, in words.
+    /// A description of one lost write.
     pub example: Option<String>,
 }
 
-/// Waits until all nodes have applied the same index in every group, and compares the digests
-/// there. Returns the groups whose digests differ.
+/// Waits until all nodes have the same applied index in every group, then returns the groups whose
+/// digests differ.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when the nodes do not come to rest in time or one ends by itself.
+/// Fails if the nodes do not converge in time or a node exits unexpectedly.
 pub async fn settle(
     nodes: &mut Nodes,
     clients: &Clients,
@@ -65,11 +66,11 @@ fn compare(all: &[Status]) -> Look<Vec<u64>> {
     Look::There(differ.into_iter().collect())
 }
 
-/// Reads every write back from every node itself, `number` reads at a time.
+/// Reads every write back from each node's local state, with `number` concurrent reads.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when a node does not answer.
+/// Fails if a node does not respond.
 pub async fn read_back(
     clients: &Clients,
     nodes: usize,
@@ -89,7 +90,7 @@ pub async fn read_back(
             let key = clients.workload().key(write);
             found
                 .example
-                .get_or_insert_with(|| format!("node {} has {what} under {key}", node + 1));
+                .get_or_insert_with(|| format!("node {} has {what} for {key}", node + 1));
         }
     }
     bar.finish_and_clear();

@@ -1,4 +1,4 @@
-//! The result, for people and as JSON.
+//! The results of the failover demo, as a table and as JSON.
 
 use std::time::Duration;
 
@@ -14,99 +14,101 @@ use super::options::Options;
 use super::phase::Phase;
 use super::readback::Readback;
 
-/// What a job has found, as everybody is told.
+/// The results of a job, in the forms shown to the user.
 pub trait Outcome {
-    /// What is wrong with the cluster, in words; empty when it kept its promises.
+    /// Returns a description of each problem found. The list is empty if all checks passed.
     fn faults(&self) -> Vec<String>;
 
-    /// The findings as a table that people can read.
+    /// Formats the results as a human-readable table.
     fn table(&self) -> String;
 
-    /// The findings as one JSON object.
+    /// Formats the results as one JSON object.
     ///
     /// # Errors
     ///
-    /// The serializer's own.
+    /// Returns any error from the serializer.
     fn json(&self) -> serde_json::Result<String>;
 }
 
-/// What the main job has found. Times are in milliseconds; those of a kill are absent when nobody
-/// was killed.
+/// The results of the failover demo. Field names give the unit of time. The failover fields are
+/// `None` if no node was killed.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct Report {
-    /// The openraft of the nodes.
+    /// The openraft version that the nodes ran.
     pub openraft: &'static str,
-    /// Node processes.
+    /// Number of node processes.
     pub nodes: u64,
-    /// Raft groups.
+    /// Number of Raft groups.
     pub groups: u64,
-    /// Clients that wrote at the same time.
+    /// Number of concurrent clients.
     pub clients: usize,
-    /// Bytes of each value.
+    /// Size of each value, in bytes.
     pub value_bytes: usize,
-    /// What keys and values derive from.
+    /// The seed for keys and values.
     pub seed: u64,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub writes_acked: u64,
-    /// Attempts that ended without an answer or with one that does not say whether the write was
-    /// done. Each was repeated with the same bytes until it was acknowledged.
+    /// Number of attempts with an unknown outcome, because the response was missing or
+    /// inconclusive. Each was retried with the same value until it was acknowledged.
     pub writes_unknown: u64,
-    /// Attempts that were repeated, those included.
+    /// Number of retried attempts, including those with an unknown outcome.
     pub retries: u64,
-    /// Writes that were read back at once at another node, while nodes came and went.
+    /// Number of writes immediately read back through another node during membership changes.
     pub reads: u64,
-    /// Of these, reads that did not give what was written, in 5 s.
+    /// Number of those reads that did not return the written value within 5 s.
     pub reads_failed: u64,
-    /// Acknowledged writes that some node does not have as they were sent.
+    /// Number of acknowledged writes that are missing or different on some node.
     pub writes_lost: u64,
     /// Groups whose digests differ between nodes at the same applied index.
     pub digests_differ: Vec<u64>,
-    /// The most live connections that a pair of nodes had at any time.
+    /// The highest number of simultaneous links seen between any two nodes.
     pub links_per_pair: u64,
-    /// Leaders that were killed.
+    /// Number of leaders killed.
     pub leader_kills: u64,
-    /// Elections after the first of each group, over all groups.
+    /// Number of elections in all groups, excluding the first in each.
     pub elections: u64,
-    /// Acknowledged writes a second, the outage included.
+    /// Acknowledged writes per second, averaged over the whole run including the outage.
     pub writes_per_second: f64,
-    /// Half of the writes were acknowledged within this, all their retries included.
+    /// Median write latency, including retries.
     pub p50_ms: f64,
-    /// 99 of 100 writes were.
+    /// 99th percentile write latency, including retries.
     pub p99_ms: f64,
-    /// The node that was killed.
+    /// The ID of the killed node.
     pub killed_node: Option<u64>,
-    /// Groups that the killed node led.
+    /// Number of groups that the killed node led.
     pub groups_led_by_killed: Option<usize>,
-    /// From the kill to the next write: 95 of 100 of the killed node's groups.
+    /// Time from the kill to a group's next write, at the 95th percentile of the killed node's
+    /// groups.
     pub failover_p95_ms: Option<u64>,
-    /// From the kill to the next write: the slowest of these groups.
+    /// Time from the kill to a group's next write, for the slowest of the killed node's groups.
     pub failover_max_ms: Option<u64>,
-    /// How long the restarted node's slowest peer took to let it in, from the first packet.
+    /// Time that the slowest peer took to admit the restarted node, from the first packet.
     pub admitted_ms: Option<u64>,
-    /// From the start of the restarted node's transport to its last link, whoever dialled.
+    /// Time from the start of the restarted node's transport until it had links to all peers.
     pub linked_ms: Option<u64>,
-    /// From the restart until the node had applied all that was committed before it.
+    /// Time from the restart until the node had applied every entry committed before the restart.
     pub recovered_ms: Option<u64>,
-    /// From the first new process until all nodes had their share of the leaders.
+    /// Time from starting the first new process until the leaders were spread across all nodes.
     pub grow_seconds: Option<f64>,
-    /// Until the last of the removed processes knew that it was removed.
+    /// Time until the last removed node learned of its removal.
     pub shrink_seconds: Option<f64>,
-    /// Writes while all nodes restarted in turn.
+    /// Number of writes during the rolling restart.
     pub rolling_restart_writes: Option<u64>,
-    /// The same for each second of that time.
+    /// Writes per second during the rolling restart.
     pub rolling_restart_writes_per_second: Option<f64>,
-    /// Of these, writes that took longer than 5 s or whose fate was unknown at first.
+    /// Number of writes during the rolling restart that took over 5 s or had an attempt with an
+    /// unknown outcome.
     pub rolling_restart_failed_writes: Option<u64>,
-    /// 99 of 100 of these writes were acknowledged within this.
+    /// 99th percentile write latency during the rolling restart.
     pub rolling_restart_p99_ms: Option<f64>,
-    /// What else went wrong, in words.
+    /// Descriptions of any other problems.
     #[serde(skip)]
     pub faults: Vec<String>,
 }
 
 impl Report {
-    /// Puts together what the steps have found.
+    /// Builds the report from the results of the job's steps.
     pub fn new(
         options: &Options,
         finished: &Finished,
@@ -181,39 +183,42 @@ impl Outcome for Report {
         row("writes acknowledged", self.writes_acked.to_string());
         row("writes lost", self.writes_lost.to_string());
         row(
-            "digests",
+            "state digests",
             if self.digests_differ.is_empty() {
                 "equal on all nodes".to_owned()
             } else {
                 format!("DIFFERENT in groups {:?}", self.digests_differ)
             },
         );
-        row("most links of a pair", self.links_per_pair.to_string());
+        row("max links per node pair", self.links_per_pair.to_string());
         row(
             "writes per second",
             format!("{:.0}", self.writes_per_second),
         );
         row(
-            "p50, p99",
+            "write latency p50, p99",
             format!("{} ms, {} ms", self.p50_ms, self.p99_ms),
         );
         row(
-            "attempts repeated",
-            format!("{}, {} of unknown fate", self.retries, self.writes_unknown),
+            "retries",
+            format!(
+                "{}, {} with unknown outcome",
+                self.retries, self.writes_unknown
+            ),
         );
         row("elections", self.elections.to_string());
         if let (Some(node), Some(groups)) = (self.killed_node, self.groups_led_by_killed) {
             let time = |time: Option<u64>| time.map_or_else(String::new, |ms| format!("{ms} ms"));
             row("killed", format!("node {node}, which led {groups} groups"));
-            row("next write, 95 % of them", time(self.failover_p95_ms));
-            row("next write, the slowest", time(self.failover_max_ms));
-            row("restarted node let in", time(self.admitted_ms));
-            row("restarted node linked to all", time(self.linked_ms));
-            row("restarted node caught up", time(self.recovered_ms));
+            row("failover time, p95 of groups", time(self.failover_p95_ms));
+            row("failover time, slowest group", time(self.failover_max_ms));
+            row("restarted node admitted in", time(self.admitted_ms));
+            row("restarted node fully linked in", time(self.linked_ms));
+            row("restarted node caught up in", time(self.recovered_ms));
         }
         if self.reads > 0 {
             let reads = format!("{}, {} failed", self.reads, self.reads_failed);
-            row("reads at another node", reads);
+            row("reads through another node", reads);
         }
         if let Some(seconds) = self.grow_seconds {
             row("nodes added in", format!("{seconds} s"));
@@ -227,8 +232,8 @@ impl Outcome for Report {
             self.rolling_restart_failed_writes,
             self.rolling_restart_p99_ms,
         ) {
-            let text = format!("{writes} writes, {rate} a second, {failed} failed, p99 {p99} ms");
-            row("all nodes restarted", text);
+            let text = format!("{writes} writes, {rate} writes/s, {failed} failed, p99 {p99} ms");
+            row("during rolling restart", text);
         }
         table(rows)
     }
@@ -238,25 +243,27 @@ pub(crate) fn seconds_of(time: Duration) -> f64 {
     rounded(time.as_secs_f64())
 }
 
-/// What clients noticed of changes that nobody should notice, with one example of each kind.
+/// Describes the failures during membership changes and restarts, with one example of each kind
+/// that clients saw.
 fn faults(totals: &Totals, changes: Option<&Changes>) -> Vec<String> {
     let mut faults = changes.map_or_else(Vec::new, |changes| changes.faults.clone());
     if let Some(example) = totals.reads_failed.first() {
         let count = totals.reads_failed.len();
-        faults.push(format!("{count} reads failed, the first: {example}"));
+        faults.push(format!("{count} reads failed; first failure: {example}"));
     }
     let restarts = changes.and_then(|changes| changes.restarts.as_deref());
     let failed = restarts.map_or_else(Vec::new, Phase::failed);
     if let Some(example) = failed.first() {
         let count = failed.len();
         faults.push(format!(
-            "{count} writes failed while the nodes restarted, the first: {example}"
+            "{count} writes failed during the rolling restart; first failure: {example}"
         ));
     }
     faults
 }
 
-/// What no job may leave behind, whatever it did: a lost write, nodes that differ, a second link.
+/// Checks the invariants common to all jobs: no lost writes, equal digests, and one link per pair
+/// of nodes.
 pub(super) fn lasting_faults(
     writes_lost: u64,
     digests_differ: &[u64],
@@ -264,7 +271,7 @@ pub(super) fn lasting_faults(
 ) -> Vec<String> {
     let mut faults = Vec::new();
     if writes_lost > 0 {
-        faults.push(format!("{writes_lost} acknowledged writes are lost"));
+        faults.push(format!("{writes_lost} acknowledged writes were lost"));
     }
     if !digests_differ.is_empty() {
         faults.push(format!(
@@ -273,13 +280,13 @@ pub(super) fn lasting_faults(
     }
     if links_max != 1 {
         faults.push(format!(
-            "a pair of nodes had {links_max} links at once instead of 1"
+            "a pair of nodes had {links_max} simultaneous links, expected 1"
         ));
     }
     faults
 }
 
-/// The smallest value that `percent` of `values` do not exceed.
+/// Returns the smallest value that is at least as large as `percent` percent of `values`.
 fn percentile(values: &[Duration], percent: usize) -> Option<Duration> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();
@@ -287,7 +294,7 @@ fn percentile(values: &[Duration], percent: usize) -> Option<Duration> {
     sorted.get(rank.checked_sub(1)?).copied()
 }
 
-/// Findings for people: what each is, and its value.
+/// Formats pairs of name and value as a table.
 pub(crate) fn table(rows: impl IntoIterator<Item = (impl Into<String>, String)>) -> String {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
@@ -301,7 +308,7 @@ pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Two digits behind the point are more than such a measurement is worth.
+/// Rounds to two decimal places, which already exceeds the precision of the measurements.
 fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }

@@ -1,4 +1,4 @@
-//! A job from its first process to its last, and what is left behind: nothing.
+//! Runs a job from start to finish, then cleans up its processes and files.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -30,25 +30,25 @@ use super::upgrade::options::UpgradeOptions;
 use super::upgrade::{program, upgrade};
 use super::workload::Workload;
 
-/// What is to be done with a cluster of node processes.
+/// A job to run on a cluster of node processes.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Job {
-    /// The main job: writes, and a leader that is killed.
+    /// The failover demo: writes under load and optionally kills a leader.
     Main(Options),
-    /// Many troubles of single nodes.
+    /// Randomly kills, stops, pauses and restarts nodes.
     BadDays(BadDaysOptions),
-    /// Drills with processes, disks and paths.
+    /// Injects process, disk and network faults.
     Fire(FireOptions),
-    /// Nodes that die in the middle of a change that they run.
+    /// Aborts nodes while they drive a membership change.
     KilledChanges(KilledChangesOptions),
-    /// All nodes at once.
+    /// Starts all nodes simultaneously.
     PowerOn(PowerOnOptions),
-    /// New certificates while the nodes work.
+    /// Rotates certificates under load.
     Rotate(RotateOptions),
-    /// A long time of everything, mildly.
+    /// Runs a long mixed load with occasional faults.
     Soak(SoakOptions),
-    /// A former release that becomes this one.
+    /// Performs a rolling upgrade from an older commit to this build.
     Upgrade(UpgradeOptions),
 }
 
@@ -69,7 +69,7 @@ impl Job {
             Self::KilledChanges(options) => {
                 Nodes::laid_out(Layout::new(FOUNDERS, options.groups)?.drilling_changes())
             }
-            // It is about links; nobody writes.
+            // This job tests only links and makes no writes, so one group is enough.
             Self::PowerOn(options) => Nodes::prepare(options.nodes, 1),
             Self::Rotate(options) => Nodes::laid_out(
                 Layout::new(options.nodes, options.groups)?
@@ -86,7 +86,7 @@ impl Job {
 
     async fn work(&self, nodes: &mut Nodes) -> Result<Box<dyn Outcome>, ClusterError> {
         Ok(match self {
-            Self::Main(options) => Box::new(main_job(options, nodes).await?),
+            Self::Main(options) => Box::new(failover_demo(options, nodes).await?),
             Self::BadDays(options) => Box::new(bad_days(options, nodes).await?),
             Self::Fire(options) => Box::new(fire(options, nodes).await?),
             Self::KilledChanges(options) => Box::new(killed_changes(options, nodes).await?),
@@ -124,14 +124,16 @@ impl Job {
     }
 }
 
-/// Runs a job. The result goes to standard output; what is wrong goes to standard error, and the
-/// exit code is not 0 then. No process and, without `--keep`, no file is left behind.
+/// Runs a job and prints its results to standard output.
+///
+/// Problems are printed to standard error and cause a non-zero exit code. No process is left
+/// running, and no files remain unless `--keep` is set.
 pub fn run(job: &Job) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .map_err(|source| ClusterError::System {
-            what: "threads",
+            what: "to start threads",
             source,
         });
     let result = runtime.and_then(|runtime| runtime.block_on(supervise(job)));
@@ -145,11 +147,11 @@ pub fn run(job: &Job) -> ExitCode {
     }
 }
 
-/// Runs the job until it is done or somebody asks to stop, and cleans up in any case. Returns
-/// whether the cluster kept its promises.
+/// Runs the job until it finishes or is interrupted, and always cleans up. Returns whether all
+/// checks passed.
 async fn supervise(job: &Job) -> Result<bool, ClusterError> {
     let mut asked_to_stop = stop_signals().map_err(|source| ClusterError::System {
-        what: "signals",
+        what: "to install signal handlers",
         source,
     })?;
     let mut nodes = job.nodes()?;
@@ -163,14 +165,14 @@ async fn supervise(job: &Job) -> Result<bool, ClusterError> {
             nodes.kill_all().await;
             if !matches!(error, ClusterError::Interrupted) {
                 eprint!("{}", nodes.logs());
-                tell(&nodes.panics());
+                print_faults(&nodes.panics());
             }
             return Err(error);
         }
     };
     show(&*report, job, &nodes);
     if job.keep() {
-        eprintln!("the nodes run until ctrl-c");
+        eprintln!("the nodes are still running; press Ctrl-C to stop them");
         asked_to_stop().await;
     }
     let mut faults = report.faults();
@@ -180,18 +182,18 @@ async fn supervise(job: &Job) -> Result<bool, ClusterError> {
     }
     nodes.kill_all().await;
     faults.extend(nodes.panics());
-    tell(&faults);
+    print_faults(&faults);
     if !faults.is_empty() {
         eprint!("{}", nodes.logs());
     }
     if job.keep() {
-        eprintln!("their folder is kept: {}", nodes.keep().display());
+        eprintln!("the nodes' files were kept in {}", nodes.keep().display());
     }
     Ok(faults.is_empty())
 }
 
-/// Listens to ctrl-c and SIGTERM from now on; before, each ends this process. What it returns waits for the
-/// next one.
+/// Installs handlers for Ctrl-C and SIGTERM, which would otherwise kill this process. Returns a
+/// function that waits for the next signal.
 #[cfg(unix)]
 fn stop_signals() -> io::Result<impl AsyncFnMut()> {
     use tokio::signal::unix::{SignalKind, signal};
@@ -205,25 +207,25 @@ fn stop_signals() -> io::Result<impl AsyncFnMut()> {
     })
 }
 
-/// The same where there is no SIGTERM.
+/// Returns a function that waits for Ctrl-C, on platforms without SIGTERM.
 #[cfg(not(unix))]
 fn stop_signals() -> io::Result<impl AsyncFnMut()> {
     Ok(async || {
         if tokio::signal::ctrl_c().await.is_err() {
-            // Nobody can ask us to stop; whoever wants to has to end the process.
+            // The handler could not be installed, so the process can only be stopped by killing it.
             std::future::pending::<()>().await;
         }
     })
 }
 
-fn tell(faults: &[String]) {
+fn print_faults(faults: &[String]) {
     for fault in faults {
         eprintln!("kv-cluster: {fault}");
     }
 }
 
-/// All steps of the main job in their order.
-async fn main_job(options: &Options, nodes: &mut Nodes) -> Result<Report, ClusterError> {
+/// Runs the steps of the failover demo.
+async fn failover_demo(options: &Options, nodes: &mut Nodes) -> Result<Report, ClusterError> {
     let mut observed = Observed::default();
     let workload = Workload::new(options.seed, options.groups, options.value_bytes);
     let clients = start(nodes, workload, options.clients, &mut observed).await?;
@@ -265,7 +267,7 @@ async fn main_job(options: &Options, nodes: &mut Nodes) -> Result<Report, Cluste
     ))
 }
 
-/// Prints the result: the JSON, if it is wanted, on the last line.
+/// Prints the results. The JSON, if requested, is on the last line.
 fn show(report: &dyn Outcome, job: &Job, nodes: &Nodes) {
     let mut out = String::new();
     if job.keep() {
@@ -278,12 +280,12 @@ fn show(report: &dyn Outcome, job: &Job, nodes: &Nodes) {
     if job.json() {
         match report.json() {
             Ok(json) => out.push_str(&json),
-            Err(error) => eprintln!("kv-cluster: no JSON: {error}"),
+            Err(error) => eprintln!("kv-cluster: cannot format the results as JSON: {error}"),
         }
         out.push('\n');
     }
     let mut stdout = std::io::stdout().lock();
-    // Whoever has closed our output does not want the result.
+    // Ignore write errors: a reader that closed the pipe does not want the results.
     drop(
         stdout
             .write_all(out.as_bytes())

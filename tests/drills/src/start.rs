@@ -1,4 +1,4 @@
-//! From processes to a cluster: every group has a leader, every two nodes a link.
+//! Starts the nodes and waits until every group has a leader and every pair of nodes has a link.
 
 use std::sync::Arc;
 
@@ -12,12 +12,15 @@ use super::status::missing;
 use super::wait::Look;
 use super::workload::Workload;
 
-/// Starts the nodes and waits until they are a cluster; with other ports when somebody takes one
-/// in between. The clients keep at most `connections` open to each node, and know the leaders.
+/// Starts the nodes and waits for the cluster to form, retrying on new ports if another process
+/// takes one.
+///
+/// The returned clients know the leaders and keep at most `connections` idle connections to each
+/// node.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when the nodes do not become a cluster in time or one ends by itself.
+/// Fails if the cluster does not form in time or a node exits unexpectedly.
 pub async fn start(
     nodes: &mut Nodes,
     workload: Workload,
@@ -42,8 +45,8 @@ pub async fn start(
     .await
 }
 
-/// Does something with nodes that have just been laid out, and again with other ports when another process
-/// takes one of theirs.
+/// Runs `work` on freshly prepared nodes, and retries on new ports if another process takes one of
+/// theirs.
 pub(crate) async fn on_free_ports<T>(
     nodes: &mut Nodes,
     mut work: impl AsyncFnMut(&mut Nodes) -> Result<T, ClusterError>,

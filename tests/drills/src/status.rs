@@ -1,163 +1,164 @@
-//! What the nodes say of themselves at `GET /status`, as far as the job looks at it.
+//! The parts of a node's `GET /status` response that the jobs use, and checks on them.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-/// A node.
+/// The status of a node.
 #[derive(Debug, Clone, Deserialize)]
 #[non_exhaustive]
 pub struct Status {
-    /// Its id.
+    /// The node ID.
     pub node: u64,
-    /// Its groups.
+    /// The groups on this node.
     pub groups: Vec<Group>,
-    /// Its links to the others.
+    /// The node's links to its peers.
     pub links: Vec<Link>,
-    /// The QUIC handshakes that it has begun.
+    /// The QUIC handshakes that the node has started.
     #[serde(default)]
     pub handshakes: Handshakes,
-    /// Its alive tasks.
+    /// Number of live tasks.
     #[serde(default)]
     pub tasks: u64,
-    /// What it shows to others.
+    /// The credentials that the node presents to peers.
     #[serde(default)]
     pub credentials: Credentials,
-    /// Its calls beside Raft.
+    /// Statistics of the node's application calls (outside Raft).
     #[serde(default)]
     pub calls: Calls,
 }
 
-/// What a node shows to others.
+/// The credentials that a node presents to peers.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[non_exhaustive]
 pub struct Credentials {
-    /// One more whenever it took its files.
+    /// A counter that increases each time the node loads its credential files.
     pub generation: u64,
-    /// The serial number of its certificate.
+    /// The serial number of the node's certificate.
     pub certificate: String,
 }
 
-/// The calls that a node makes beside Raft, since it started.
+/// Statistics of the application calls (outside Raft) that a node has made since it started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Calls {
-    /// Those that were answered rightly.
+    /// Number of calls that got the correct response.
     pub answered: u64,
-    /// All others.
+    /// Number of calls that failed.
     pub failed: u64,
-    /// The slowest answer, in milliseconds.
+    /// The highest call latency, in milliseconds.
     pub slowest_ms: u64,
-    /// Why the last of those that failed did.
+    /// The reason for the last failure.
     pub last_failure: Option<String>,
 }
 
-/// The handshakes of a node since it started.
+/// A node's handshake counts since it started.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[non_exhaustive]
 pub struct Handshakes {
-    /// Those that it dialled.
+    /// Number of handshakes that the node initiated.
     pub dialled: u64,
 }
 
-/// A group on a node.
+/// The status of a group on one node.
 #[derive(Debug, Clone, Deserialize)]
 #[non_exhaustive]
 pub struct Group {
-    /// Its number.
+    /// The group ID.
     pub group: u64,
-    /// What the node is in it.
+    /// The node's Raft state in the group, such as `leader` or `follower`.
     pub state: String,
     /// The Raft term.
     pub term: u64,
-    /// The leader's id, as the node knows it.
+    /// The ID of the leader known to this node.
     pub leader: Option<u64>,
-    /// The index up to which the node knows entries to be committed.
+    /// The commit index known to this node.
     pub committed: Option<u64>,
     /// The last applied index.
     pub applied: Option<u64>,
-    /// The digest over everything up to `applied`.
+    /// A digest of the state up to `applied`.
     pub digest: String,
     /// The index of the current snapshot.
     #[serde(default)]
     pub snapshot: Option<u64>,
-    /// Why the group has stopped.
+    /// The reason why the group stopped, if it has.
     pub stopped: Option<String>,
 }
 
-/// A link of a node.
+/// The status of a node's link to one peer.
 #[derive(Debug, Clone, Deserialize)]
 #[non_exhaustive]
 pub struct Link {
-    /// To whom.
+    /// The peer's node ID.
     pub peer: u64,
-    /// Whether it is there.
+    /// Whether the link is up.
     pub connected: bool,
-    /// The id of the node that dialled it.
+    /// The ID of the node that dialled the link.
     pub dialled_by: Option<u64>,
-    /// The number of the link, the same at both of its ends.
+    /// The link ID, which is the same at both ends.
     pub link_id: Option<String>,
-    /// Milliseconds that the link has been there, or gone.
+    /// Milliseconds since the link came up or went down.
     #[serde(default)]
     pub since_ms: u64,
-    /// Live connections with this peer now.
+    /// Current number of live connections to this peer.
     #[serde(default)]
     pub links: u64,
-    /// Connections that finish their calls because a newer one is the link.
+    /// Number of replaced connections that are still finishing their calls.
     #[serde(default)]
     pub draining: u64,
-    /// The most live connections with this peer at any time.
+    /// The highest number of simultaneous live connections to this peer.
     pub links_max: u64,
-    /// Links with this peer since the node started.
+    /// Number of links established with this peer since the node started.
     #[serde(default)]
     pub links_total: u64,
-    /// Calls, requests and transfers to this peer that are in flight.
+    /// Number of calls, requests and transfers in flight to this peer.
     #[serde(default)]
     pub in_flight: u64,
-    /// Streams of the peer that are open.
+    /// Number of open streams initiated by the peer.
     #[serde(default)]
     pub peer_streams: u64,
-    /// Those of them that carry the appends of a group.
+    /// Number of the peer's streams that carry a group's appends.
     #[serde(default)]
     pub peer_sessions: u64,
-    /// From the node's start, or the loss of the link before, to this link.
+    /// Time to establish this link, from the node's start or the loss of the previous link.
     pub established_in_ms: Option<u64>,
-    /// From the first packet of the handshake to admission.
+    /// Time from the first packet of the handshake until admission.
     pub handshake_ms: Option<u64>,
-    /// How often the peer has asked whether the node is there.
+    /// Number of liveness probes received from the peer.
     #[serde(default)]
     pub probes: u64,
-    /// Why there is no link.
+    /// The reason why the link is down.
     pub last_problem: Option<String>,
     /// `up`, `dialling`, `down` or `parked`.
     #[serde(default)]
     pub state: String,
-    /// The code with which the last connection was closed.
+    /// The close code of the last connection.
     pub last_code: Option<String>,
-    /// The peer's boot.
+    /// The boot ID of the peer's incarnation.
     pub boot: Option<String>,
-    /// The peer's count of starts.
+    /// The epoch of the peer's incarnation, which counts its starts.
     pub epoch: Option<u64>,
-    /// The serial number of the certificate that the peer has shown.
+    /// The serial number of the certificate that the peer presented.
     pub certificate: Option<String>,
 }
 
 impl Status {
-    /// How many groups this node leads, by its own word.
+    /// Returns the IDs of the groups that this node reports leading.
     pub fn led(&self) -> Vec<u64> {
         let led = self.groups.iter().filter(|group| group.state == "leader");
         led.map(|group| group.group).collect()
     }
 }
 
-/// Links of all these nodes since they started, each counted at both of its ends.
+/// Returns the number of links established since the nodes started, counting each link at both
+/// ends.
 pub fn links_total(all: &[Status]) -> u64 {
     let links = all.iter().flat_map(|status| &status.links);
     links.map(|link| link.links_total).sum()
 }
 
-/// What of a working cluster is missing in these answers; nothing when every group of every node
-/// knows its leader, that leader agrees, and every two nodes have a link.
+/// Describes the first thing that the cluster lacks to be healthy. Returns `None` if every pair of
+/// nodes has a link, and every node knows a leader for each group that the leader itself confirms.
 pub fn missing(all: &[Status]) -> Option<String> {
     let leaders: BTreeMap<u64, u64> = all
         .iter()
@@ -165,14 +166,17 @@ pub fn missing(all: &[Status]) -> Option<String> {
         .collect();
     for status in all {
         if let Some(link) = status.links.iter().find(|link| !link.connected) {
-            let why = link.last_problem.as_deref().unwrap_or("no problem known");
+            let why = link.last_problem.as_deref().unwrap_or("no error reported");
             return Some(format!(
                 "a link between nodes {} and {} ({why})",
                 status.node, link.peer
             ));
         }
         if status.links.len() + 1 < all.len() {
-            return Some(format!("links of node {} to some nodes", status.node));
+            return Some(format!(
+                "links from node {} to some of its peers",
+                status.node
+            ));
         }
         for group in &status.groups {
             if let Some(why) = &group.stopped {
@@ -193,8 +197,8 @@ pub fn missing(all: &[Status]) -> Option<String> {
     None
 }
 
-/// What is wrong with the links in these answers: each node has exactly one to each other, nothing
-/// drains beside it, and both of its ends name the same one.
+/// Describes the first problem with the links. Returns `None` if each pair of nodes has exactly one
+/// link, no connection is draining, and both ends report the same link ID.
 pub fn not_one_link(all: &[Status]) -> Option<String> {
     for status in all {
         let node = status.node;
@@ -202,14 +206,14 @@ pub fn not_one_link(all: &[Status]) -> Option<String> {
             let peer = link.peer;
             if (link.links, link.draining) != (1, 0) {
                 return Some(format!(
-                    "one link between nodes {node} and {peer}: {node} has {} and {} that drain",
+                    "a single link between nodes {node} and {peer}: {node} has {}, plus {} draining",
                     link.links, link.draining
                 ));
             }
             let other = all.iter().find(|other| other.node == peer);
             let back = other.and_then(|other| other.links.iter().find(|back| back.peer == node));
             if back.is_none_or(|back| back.link_id != link.link_id) {
-                return Some(format!("the same link at both nodes {node} and {peer}"));
+                return Some(format!("matching link IDs on nodes {node} and {peer}"));
             }
         }
     }
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_has_two_ends() {
+    fn both_ends_must_report_the_same_single_link() {
         let ends = |links: u64, draining: u64, id: &str| {
             let end = |node: u64, id: &str, links: u64, draining: u64| {
                 let json = serde_json::json!({
@@ -261,14 +265,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn missing_links_and_leaders_are_described() {
         let (one, two) = (status(1, Some(1), true), status(2, Some(1), true));
         assert_eq!(missing(&[one.clone(), two.clone()]), None);
         let named = missing(&[one.clone(), status(2, Some(1), false)]).unwrap();
         assert!(named.contains("between nodes 2 and 1"), "{named}");
         let named = missing(&[one, status(2, None, true)]).unwrap();
         assert!(named.contains("group 0 that node 2"), "{named}");
-        // A leader that does not know that it is one is none.
+        // A leader counts only if it reports itself as leader.
         assert!(missing(&[status(1, Some(2), true), two]).is_some());
     }
 }

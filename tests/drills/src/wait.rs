@@ -1,5 +1,4 @@
-//! Waiting for something that can only be asked for again and again. Every wait has a deadline and
-//! says at its end what was missing.
+//! Polls for a condition with a deadline. A timeout error reports what was still missing.
 
 use std::time::Duration;
 
@@ -8,39 +7,39 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::error::ClusterError;
 use super::limits::POLL;
 
-/// What a look at the thing that is waited for found.
+/// The result of checking a condition once.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Look<T> {
-    /// It is there.
+    /// The condition holds.
     There(T),
-    /// It is not there yet; the text says what is missing.
+    /// The condition does not hold yet. The string describes what is missing.
     Missing(String),
 }
 
 impl<T> Look<T> {
-    /// It is there, unless something is `missing`.
+    /// Returns `Missing` if `missing` is `Some`, and `There(there)` otherwise.
     pub fn unless(missing: Option<String>, there: T) -> Self {
         missing.map_or(Self::There(there), Self::Missing)
     }
 }
 
-/// Looks again and again until `what` is there.
+/// Calls `look` repeatedly until the condition holds. `what` names the condition in errors.
 ///
 /// # Errors
 ///
-/// [`ClusterError::NotInTime`] after `limit`, or what a look ends with.
+/// Returns [`ClusterError::NotInTime`] after `limit`, or any error from `look`.
 ///
 /// # Cancel safety
 ///
-/// Nothing is lost when it is dropped.
+/// This function is cancel safe.
 pub async fn until<T>(
     what: &'static str,
     limit: Duration,
     mut look: impl AsyncFnMut() -> Result<Look<T>, ClusterError>,
 ) -> Result<T, ClusterError> {
     let deadline = Instant::now() + limit;
-    let mut missing = "an answer".to_owned();
+    let mut missing = "a response".to_owned();
     loop {
         match timeout_at(deadline, look()).await {
             Ok(Ok(Look::There(there))) => return Ok(there),
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_looks_until_it_is_there() {
+    async fn polls_until_the_condition_holds() {
         let mut left = 2;
         let there = until("a thing", Duration::from_secs(60), async || {
             left -= 1;
@@ -78,19 +77,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_names_what_was_missing() {
+    async fn timeout_reports_what_was_missing() {
         let error = until::<()>("a thing", Duration::ZERO, async || {
             Ok(Look::Missing("the left half".to_owned()))
         });
         let error = error.await.unwrap_err().to_string();
         assert_eq!(
             error,
-            "a thing did not come within 0 s; missing: the left half"
+            "timed out after 0 s waiting for a thing; missing: the left half"
         );
     }
 
     #[tokio::test]
-    async fn a_look_that_hangs_ends_with_the_wait() {
+    async fn hanging_poll_is_cancelled_at_the_deadline() {
         let error = until::<()>("a thing", Duration::ZERO, async || {
             std::future::pending().await
         });

@@ -1,8 +1,8 @@
-//! Which bytes are written: every key and value follows from the seed and a number.
+//! Generates keys and values deterministically from a seed and a write number.
 
 use quicraft_manager::shard_hash;
 
-/// The writes of one run. Two of the same seed and sizes are the same.
+/// The writes of one run. Workloads with the same seed and sizes are identical.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Workload {
     seed: u64,
@@ -11,7 +11,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Writes of `value_bytes` each to `groups` groups.
+    /// Creates a workload that writes values of `value_bytes` bytes to `groups` groups.
     pub const fn new(seed: u64, groups: u64, value_bytes: usize) -> Self {
         Self {
             seed,
@@ -20,29 +20,29 @@ impl Workload {
         }
     }
 
-    /// The key of write `number`; no two are the same.
+    /// Returns the key of write `number`. Every write has a different key.
     pub fn key(&self, number: u64) -> String {
         let mut salt = [0; 4];
         self.bytes(b"key", number).fill(&mut salt);
         format!("key-{number}-{:08x}", u32::from_le_bytes(salt))
     }
 
-    /// The value of write `number`.
+    /// Returns the value of write `number`.
     pub fn value(&self, number: u64) -> Vec<u8> {
         let mut value = vec![0; self.value_bytes];
         self.bytes(b"value", number).fill(&mut value);
         value
     }
 
-    /// The group that `key` belongs to.
+    /// Returns the group that `key` belongs to.
     pub fn group(&self, key: &str) -> u64 {
         shard_hash(key.as_bytes())
             .checked_rem(self.groups)
             .unwrap_or(0)
     }
 
-    /// As many bytes as are wanted. A hash, because no generator promises the same bytes in its
-    /// next version.
+    /// Returns an unlimited stream of pseudo-random bytes. It uses a hash because random number
+    /// generators do not guarantee the same output across versions.
     fn bytes(&self, purpose: &[u8], number: u64) -> blake3::OutputReader {
         blake3::Hasher::new()
             .update(&self.seed.to_le_bytes())
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_bytes_and_another_seed_others() {
+    fn keys_and_values_are_determined_by_the_seed() {
         let one = Workload::new(1, 4, 64);
         assert_eq!(one.key(7), Workload::new(1, 4, 64).key(7));
         assert_eq!(one.value(7), Workload::new(1, 4, 64).value(7));

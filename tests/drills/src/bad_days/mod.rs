@@ -1,9 +1,9 @@
-//! Bad days: node processes are killed, stopped, paused and started again under load, at times that
-//! a seed has drawn, and then everything must be as it was.
+//! The `bad-days` job: kills, stops, pauses and restarts nodes under load on a seeded random
+//! schedule.
 //!
-//! The invariant: nothing acknowledged is lost; and within 10 s of the last event each node has one
-//! link to each other node and never had two, no call is in flight, and the tasks and descriptors
-//! are as many as before the first event.
+//! The job checks that no acknowledged write is lost and that no pair of nodes ever has two links.
+//! Within 10 s of the last event, every pair must have a link, no call may be in flight, and the
+//! task and file descriptor counts must be back at their initial values.
 
 pub mod options;
 pub mod plan;
@@ -31,28 +31,28 @@ use super::start::start;
 use super::status::links_total;
 use super::workload::Workload;
 
-/// Has the bad days and looks at what they leave.
+/// Injects the planned faults, then checks that the cluster recovers.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when it cannot be done; what is wrong with the cluster is in the report.
+/// Fails if the job cannot be completed. Problems found in the cluster are in the report.
 pub async fn bad_days(
     options: &BadDaysOptions,
     nodes: &mut Nodes,
 ) -> Result<BadDaysReport, ClusterError> {
     let mut observed = Observed::default();
     let workload = Workload::new(options.seed, options.groups, options.value_bytes);
-    // Without connections that are kept: each would be a descriptor and a task of a node.
+    // Keep no idle connections, because each would add a file descriptor and a task on a node.
     let watchers = start(nodes, workload, 0, &mut observed).await?;
     let written = watchers.touch(0).await?;
-    // Digests of what is nearly nothing are compared again at the end.
+    // The groups are almost empty here, so ignore the digests. They are compared at the end.
     settle(nodes, &watchers, &mut observed).await.map(drop)?;
     let before = steady(nodes, &watchers, &mut observed).await?;
 
     let clients = Clients::new(nodes.urls(), options.groups, options.clients, workload)?;
     let load = Load::endless(&Arc::new(clients), options.clients, written, PACE);
     let events = plan(options.seed, nodes.len(), options.events);
-    let bad_stops = happen_all(&events, nodes, &watchers, &mut observed).await?;
+    let bad_stops = run_events(&events, nodes, &watchers, &mut observed).await?;
     let last = Instant::now();
     let written = load.enough();
     let finished = load.finish(&[]).await?;
@@ -74,9 +74,9 @@ pub async fn bad_days(
     Ok(BadDaysReport::new(options, findings))
 }
 
-/// Lets the events happen, each at its time or, if what was before took longer, as long after it
-/// as it was meant to be. Returns what went wrong with nodes that were asked to stop.
-async fn happen_all(
+/// Executes the events, keeping the planned interval after each one even if it ran late. Returns a
+/// description of each graceful shutdown that failed.
+async fn run_events(
     events: &[Event],
     nodes: &mut Nodes,
     watchers: &Clients,
@@ -84,28 +84,31 @@ async fn happen_all(
 ) -> Result<Vec<String>, ClusterError> {
     let mut faults = Vec::new();
     let mut before = Duration::ZERO;
-    // Whether a node answered right before it was asked to stop.
-    let mut heard = vec![false; nodes.len()];
+    // Whether each node responded just before it was asked to stop.
+    let mut responded = vec![false; nodes.len()];
     for event in events {
         sleep(event.at.saturating_sub(before)).await;
         before = event.at;
         let node = event.node;
         match event.action {
             Action::Kill => {
-                hear(nodes, node, watchers, observed).await;
+                record_status(nodes, node, watchers, observed).await;
                 nodes.kill(node).await.map(drop)?;
             }
             Action::Terminate => {
-                heard[node] = hear(nodes, node, watchers, observed).await;
+                responded[node] = record_status(nodes, node, watchers, observed).await;
                 nodes.terminate(node).await?;
             }
             Action::Pause => nodes.pause(node).await?,
             Action::Continue => nodes.go_on(node).await.map(drop)?,
             Action::Restart => {
                 let status = nodes.ended(node, STOP).await?;
-                // A node that was still starting has no hand for the signal yet.
-                if let Some(status) = status.filter(|status| heard[node] && !status.success()) {
-                    faults.push(format!("node {} stopped badly ({status})", nodes.id(node)));
+                // A node that was still starting had not installed its signal handler yet.
+                if let Some(status) = status.filter(|status| responded[node] && !status.success()) {
+                    faults.push(format!(
+                        "node {} did not shut down cleanly ({status})",
+                        nodes.id(node)
+                    ));
                 }
                 nodes.start(node)?;
             }
@@ -115,9 +118,14 @@ async fn happen_all(
     Ok(faults)
 }
 
-/// What a node has seen of its links ends with it, so it is asked before. Returns whether it
-/// answered; one that is paused cannot.
-async fn hear(nodes: &Nodes, node: usize, watchers: &Clients, observed: &mut Observed) -> bool {
+/// Records a node's status before its link counters are lost. Returns whether the node responded,
+/// which a paused node cannot.
+async fn record_status(
+    nodes: &Nodes,
+    node: usize,
+    watchers: &Clients,
+    observed: &mut Observed,
+) -> bool {
     if nodes.is_paused(node) {
         return false;
     }
@@ -130,7 +138,7 @@ async fn hear(nodes: &Nodes, node: usize, watchers: &Clients, observed: &mut Obs
     }
 }
 
-/// Starts a node again that came up while somebody else had one of its ports.
+/// Restarts a node that exited because another process held one of its ports.
 pub(super) fn revive(nodes: &mut Nodes) -> Result<(), ClusterError> {
     match nodes.check() {
         Err(ClusterError::NodeEnded { node, status }) if lost_its_port(status) => {

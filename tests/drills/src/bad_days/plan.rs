@@ -1,59 +1,57 @@
-//! What happens to whom and when, drawn from a seed before anything happens. Pure: no process, no
-//! clock.
+//! Generates the fault schedule in advance from a seed.
 //!
-//! Each trouble takes one node away for a while and gives it back. Most of the time one node has
-//! trouble, sometimes two; when the plan ends, none.
+//! Each fault takes one node down for a while and then brings it back. Usually one node is affected
+//! at a time, and sometimes two. All nodes are up when the plan ends.
 
 use std::time::Duration;
 
 use crate::draws::Draws;
 
-/// How long a node is gone after a kill or an orderly stop, in milliseconds: shorter and longer
-/// than the others need to notice.
+/// Range of downtime after a kill or graceful stop, in milliseconds. It spans the time that peers
+/// need to notice.
 const GONE: (u64, u64) = (100, 3_000);
 
-/// How long a node is paused, in milliseconds: up to the idle timeout of its links, 4 s.
+/// Range of pause durations, in milliseconds. It extends to the 4 s idle timeout of a link.
 const PAUSED: (u64, u64) = (100, 4_200);
 
-/// Between two troubles, in milliseconds: shorter and longer than an election takes.
+/// Range of intervals between faults, in milliseconds. It spans the duration of an election.
 const BETWEEN: (u64, u64) = (50, 2_000);
 
-/// One trouble in so many begins while another node has one.
+/// One in this many faults starts while another node is affected.
 const SECOND: u64 = 5;
 
-/// One pause in so many ends with a kill.
+/// One in this many pauses ends with a kill.
 const PAUSED_AND_KILLED: u64 = 6;
 
-/// One thing that happens to a node.
+/// An action applied to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Action {
-    /// SIGKILL.
+    /// Sends SIGKILL.
     Kill,
-    /// SIGTERM: it stops in order.
+    /// Sends SIGTERM, which causes a graceful shutdown.
     Terminate,
-    /// SIGSTOP.
+    /// Sends SIGSTOP.
     Pause,
-    /// SIGCONT.
+    /// Sends SIGCONT.
     Continue,
-    /// It is started again.
+    /// Starts the node again.
     Restart,
 }
 
-/// One thing that happens, and when.
+/// A scheduled action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Event {
-    /// Since the start of the plan.
+    /// Time since the start of the plan.
     pub at: Duration,
-    /// The place of the node.
+    /// The index of the node.
     pub node: usize,
-    /// What happens to it.
+    /// The action to apply.
     pub action: Action,
 }
 
-/// Draws `number` events for `nodes` nodes. At least 2 nodes and 2 events; in a smaller plan
-/// nothing happens.
+/// Generates `number` events for `nodes` nodes. The plan is empty unless both are at least 2.
 pub fn plan(seed: u64, nodes: usize, number: usize) -> Vec<Event> {
     let mut plan = Plan {
         draws: Draws::new("bad days", seed),
@@ -64,7 +62,7 @@ pub fn plan(seed: u64, nodes: usize, number: usize) -> Vec<Event> {
     };
     if nodes >= 2 {
         while plan.events.len() + 2 <= number {
-            plan.trouble(number);
+            plan.add_fault(number);
         }
     }
     plan.events.sort_by_key(|event| event.at);
@@ -75,14 +73,14 @@ struct Plan {
     draws: Draws,
     nodes: u64,
     events: Vec<Event>,
-    /// When all nodes are well again.
+    /// The time at which all nodes are up again, in milliseconds.
     free: u64,
-    /// The latest trouble, if it is the only one in its time: node, begin, end.
+    /// The node, start and end of the latest fault, unless it overlaps another.
     alone: Option<(u64, u64, u64)>,
 }
 
 impl Plan {
-    fn trouble(&mut self, number: usize) {
+    fn add_fault(&mut self, number: usize) {
         let left = number - self.events.len();
         let (node, begin) = match self.alone.take() {
             Some((other, from, to)) if self.draws.one_in(SECOND) => {
@@ -95,7 +93,7 @@ impl Plan {
             }
         };
         let was_alone = begin >= self.free;
-        // One event more than two would be left over.
+        // With three events left, a two-event fault would leave one over.
         let end = if left == 3 {
             self.paused_and_killed(node, begin)
         } else {
@@ -147,8 +145,9 @@ mod tests {
 
     use super::*;
 
-    /// The most nodes in trouble at once; panics where a node's events are in no order.
-    fn most_in_trouble(events: &[Event]) -> usize {
+    /// Returns the highest number of nodes affected at the same time. Panics if a node's events are
+    /// inconsistent.
+    fn max_affected(events: &[Event]) -> usize {
         let mut gone = BTreeSet::new();
         let mut paused = BTreeSet::new();
         let mut most = 0;
@@ -179,13 +178,13 @@ mod tests {
     }
 
     #[test]
-    fn plans_are_whole_and_never_take_more_than_two() {
+    fn plans_are_complete_and_affect_at_most_two_nodes_at_a_time() {
         let mut twice = 0;
         for seed in 0..200 {
             for number in [2, 3, 4, 5, 12, 13, 41, 200] {
                 let events = plan(seed, 3, number);
                 assert_eq!(events.len(), number, "seed {seed}");
-                let most = most_in_trouble(&events);
+                let most = max_affected(&events);
                 assert!((1..=2).contains(&most), "seed {seed}: {most}");
                 twice += usize::from(most == 2);
             }
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_plan_and_another_seed_another() {
+    fn plan_is_determined_by_the_seed() {
         assert_eq!(plan(7, 3, 50), plan(7, 3, 50));
         assert_ne!(plan(7, 3, 50), plan(8, 3, 50));
         let nodes: BTreeSet<usize> = plan(7, 3, 50).iter().map(|event| event.node).collect();

@@ -1,4 +1,4 @@
-//! The result of bad days, for people and as JSON.
+//! The results of the `bad-days` job, as a table and as JSON.
 
 use serde::Serialize;
 
@@ -8,19 +8,19 @@ use super::rest::{Holding, Rest};
 use crate::cluster::Proof;
 use crate::report::{Outcome, lasting_faults, millis, table};
 
-/// How often what happened.
+/// The number of events of each kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Happened {
-    /// SIGKILL.
+    /// Number of SIGKILL signals sent.
     pub kills: usize,
-    /// SIGTERM.
+    /// Number of SIGTERM signals sent.
     pub stops: usize,
-    /// SIGSTOP.
+    /// Number of SIGSTOP signals sent.
     pub pauses: usize,
-    /// SIGCONT.
+    /// Number of SIGCONT signals sent.
     pub continues: usize,
-    /// Starts of a node that was gone.
+    /// Number of restarts.
     pub restarts: usize,
 }
 
@@ -40,7 +40,7 @@ impl Happened {
     }
 }
 
-/// What the steps have found.
+/// The raw results from which the report is built.
 #[derive(Debug)]
 pub(super) struct Findings<'a> {
     pub(super) events: &'a [Event],
@@ -51,59 +51,60 @@ pub(super) struct Findings<'a> {
     pub(super) flapped: bool,
 }
 
-/// What bad days have left. Lists have one number for each node, in the order of their ids.
+/// The results of the `bad-days` job. Per-node lists are ordered by node ID.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct BadDaysReport {
-    /// Node processes.
+    /// Number of node processes.
     pub nodes: u64,
-    /// Raft groups.
+    /// Number of Raft groups.
     pub groups: u64,
-    /// What the events, keys and values derive from.
+    /// The seed for events, keys and values.
     pub seed: u64,
-    /// All events.
+    /// Total number of events.
     pub events: usize,
-    /// The events by their kind.
+    /// Number of events of each kind.
     pub happened: Happened,
-    /// Milliseconds from the last event until everything was as before; absent if it never was.
+    /// Milliseconds from the last event until the cluster was back at its baseline, or `None` on
+    /// timeout.
     pub rested_ms: Option<u64>,
-    /// What was missing when the time for that was over.
+    /// A description of what was still missing at the timeout.
     pub missing: Option<String>,
-    /// Links that are up, of each node.
+    /// Number of connected links on each node.
     pub links: Vec<usize>,
-    /// The most live connections that a pair of nodes had at any time that was seen.
+    /// The highest number of simultaneous links seen between any two nodes.
     pub links_max: u64,
-    /// Whether a link was lost or replaced after everything was as before.
+    /// Whether a link was lost or replaced after the cluster had recovered.
     pub flapped: bool,
-    /// Calls in flight that were there at every look after the last event.
+    /// Number of calls that were in flight at every poll after the last event.
     pub in_flight: u64,
-    /// Alive tasks before the first event.
+    /// Live tasks on each node before the first event.
     pub tasks_before: Vec<u64>,
-    /// Alive tasks after the last event. A group's leader has more of them than a follower, so only
-    /// the sums are the same.
+    /// Live tasks on each node after the last event. A leader has more tasks than a follower, so
+    /// only the sums are comparable.
     pub tasks_after: Vec<u64>,
-    /// Open descriptors before the first event.
+    /// Open file descriptors on each node before the first event.
     pub descriptors_before: Vec<u64>,
-    /// Open descriptors after the last event.
+    /// Open file descriptors on each node after the last event.
     pub descriptors_after: Vec<u64>,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub writes_acked: u64,
-    /// Attempts whose fate was unknown; each was repeated until it was acknowledged.
+    /// Number of attempts with an unknown outcome. Each was retried until it was acknowledged.
     pub writes_unknown: u64,
-    /// Attempts that were repeated, those included.
+    /// Number of retried attempts, including those with an unknown outcome.
     pub retries: u64,
-    /// Acknowledged writes that some node does not have as they were sent.
+    /// Number of acknowledged writes that are missing or different on some node.
     pub writes_lost: u64,
     /// Groups whose digests differ between nodes at the same applied index.
     pub digests_differ: Vec<u64>,
-    /// Elections after the first of each group, over all groups.
+    /// Number of elections in all groups, excluding the first in each.
     pub elections: u64,
-    /// Nodes that were asked to stop and did so badly.
+    /// Descriptions of the graceful shutdowns that failed.
     pub bad_stops: Vec<String>,
 }
 
 impl BadDaysReport {
-    /// Puts together what the steps have found.
+    /// Builds the report from the results of the job's steps.
     pub(super) fn new(options: &BadDaysOptions, found: Findings<'_>) -> Self {
         let rest = found.rest;
         let links = rest.all.iter().map(|status| {
@@ -145,7 +146,9 @@ impl Outcome for BadDaysReport {
     fn faults(&self) -> Vec<String> {
         let mut faults = self.bad_stops.clone();
         if let Some(missing) = &self.missing {
-            faults.push(format!("not as before the first event: {missing}"));
+            faults.push(format!(
+                "the cluster did not return to its baseline; missing: {missing}"
+            ));
         }
         faults.extend(lasting_faults(
             self.writes_lost,
@@ -153,26 +156,38 @@ impl Outcome for BadDaysReport {
             self.links_max,
         ));
         if self.flapped {
-            faults.push("a link was lost or replaced though nothing happened".to_owned());
+            faults.push("a link was lost or replaced after the faults had ended".to_owned());
         }
         faults
     }
 
     fn table(&self) -> String {
         let rested = self.rested_ms.map(|ms| format!("{ms} ms"));
-        let pair = |before: &[u64], after: &[u64]| format!("{before:?}, then {after:?}");
+        let Happened {
+            kills,
+            stops,
+            pauses,
+            continues,
+            restarts,
+        } = self.happened;
+        let events = format!(
+            "{}: {kills} kills, {stops} stops, {pauses} pauses, {continues} resumes, \
+             {restarts} restarts",
+            self.events
+        );
+        let pair = |before: &[u64], after: &[u64]| format!("{before:?} before, {after:?} after");
         table([
-            ("events", format!("{}: {:?}", self.events, self.happened)),
+            ("events", events),
             (
-                "as before",
-                rested.unwrap_or_else(|| "NEVER AGAIN".to_owned()),
+                "back to baseline in",
+                rested.unwrap_or_else(|| "TIMED OUT".to_owned()),
             ),
-            ("links of each node", format!("{:?}", self.links)),
-            ("most links of a pair", self.links_max.to_string()),
+            ("links per node", format!("{:?}", self.links)),
+            ("max links per node pair", self.links_max.to_string()),
             ("calls in flight", self.in_flight.to_string()),
             ("tasks", pair(&self.tasks_before, &self.tasks_after)),
             (
-                "descriptors",
+                "file descriptors",
                 pair(&self.descriptors_before, &self.descriptors_after),
             ),
             ("writes acknowledged", self.writes_acked.to_string()),

@@ -1,11 +1,11 @@
-//! What nodes hold when nothing happens: links, calls in flight, tasks, descriptors.
+//! Detects leaks by comparing idle nodes' links, calls, tasks and file descriptors with a baseline.
 //!
-//! All of it is as it was before the first event, or something has leaked. Which node leads a group
-//! may have changed, and a leader has tasks for each follower, so the tasks of all nodes are
-//! compared in one sum; descriptors do not depend on who leads, so each node has its own number.
-//! Not in the sum is what belongs to open streams, which stay for a while after their last use and
-//! have a bound of their own, nor what carries heartbeats, of which there is one for each pair of a
-//! node that leads and a follower, so that their number is another one when fewer nodes lead.
+//! Leaders can move, and a leader has tasks for each follower, so tasks are summed over all nodes.
+//! File descriptors do not depend on leadership and are compared per node.
+//!
+//! The sum excludes two kinds of task. Stream tasks linger after their last use and have their own
+//! limit. Heartbeat tasks exist once per pair of leading node and follower, so their number depends
+//! on how many nodes lead.
 
 use std::collections::BTreeMap;
 
@@ -21,32 +21,34 @@ use crate::seen::descriptors;
 use crate::status::{Status, missing, not_one_link};
 use crate::wait::{Look, until};
 
-/// What the nodes hold, in the order of their ids.
+/// The resources in use on each node, ordered by node ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holding {
-    /// Alive tasks of each node, but for those of its peers' streams and of its heartbeats.
+    /// Live tasks, excluding those for peer streams and heartbeats.
     pub tasks: Vec<u64>,
-    /// Open streams of the peers of each node, and those of them that carry appends.
+    /// Open peer streams, and how many of them carry appends.
     pub streams: Vec<(u64, u64)>,
-    /// Open descriptors of each node.
+    /// Open file descriptors.
     pub descriptors: Vec<u64>,
 }
 
-/// What was above its place at every look so far. What has leaked stays; a heartbeat that is just under
-/// way, or its handler, is not there at the next look. On a busy machine something always is.
+/// Tracks resources that have exceeded the baseline at every poll so far.
+///
+/// A leak persists, whereas an in-flight heartbeat or its handler is gone by the next poll. On a
+/// busy machine something is always in flight, so a single poll cannot tell the two apart.
 #[derive(Debug, Default)]
 struct Leaks {
-    /// The fewest calls in flight from a node to a peer.
+    /// The lowest number of in-flight calls seen for each `(node, peer)`.
     calls: BTreeMap<(u64, u64), u64>,
-    /// The tasks of the nodes when there were as many as before, once.
+    /// The task counts from a poll at which their sum matched the baseline.
     tasks: Option<Vec<u64>>,
-    /// Their descriptors when there were as many as before, once.
+    /// The file descriptor counts from a poll at which they matched the baseline.
     descriptors: Option<Vec<u64>>,
 }
 
 impl Leaks {
-    /// Looks once more, and says what is still above its place.
+    /// Records a poll and describes any resource that has not yet returned to its baseline.
     fn look(&mut self, all: &[Status], before: &Holding, now: &Holding) -> Option<String> {
         for status in all {
             for link in &status.links {
@@ -64,13 +66,14 @@ impl Leaks {
         }
         let busy = self.calls.iter().find(|(_, calls)| **calls > 0);
         let busy = busy.map(|((node, peer), calls)| {
-            format!("an end of {calls} calls from node {node} to {peer}")
+            format!("completion of {calls} calls from node {node} to {peer}")
         });
-        let differs = || format!("what was there before: {before:?}, and now: {now:?}");
+        let differs = || format!("equal resource counts (before: {before:?}, now: {now:?})");
         busy.or_else(|| (self.tasks.is_none() || self.descriptors.is_none()).then(differs))
     }
 
-    /// What has not leaked, where that was seen; else what the last look saw.
+    /// Returns the counts that matched the baseline, falling back to `last` for those that never
+    /// did.
     fn held(&self, last: Holding) -> Holding {
         Holding {
             tasks: self.tasks.clone().unwrap_or(last.tasks),
@@ -80,34 +83,34 @@ impl Leaks {
     }
 }
 
-/// How the nodes came to rest after the last event.
+/// The result of waiting for the nodes to return to their baseline.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Rest {
-    /// From the last event; absent if they did not in time.
+    /// Time since the last event, or `None` on timeout.
     pub took: Option<Duration>,
-    /// What was missing at the last look, if anything was.
+    /// A description of what was missing at the last poll, if anything.
     pub missing: Option<String>,
-    /// Calls in flight that were there at every look.
+    /// Number of calls that were in flight at every poll.
     pub in_flight: u64,
-    /// What the nodes held when it was as much as before, or else at the last look.
+    /// The resource counts when they matched the baseline, or otherwise at the last poll.
     pub holding: Holding,
-    /// What they said at the last look.
+    /// The status of each node at the last poll.
     pub all: Vec<Status>,
 }
 
-/// Waits until what the nodes hold stands still: the numbers before the first event.
+/// Waits until the nodes' resource counts are stable, and returns them as the baseline.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when they do not in time.
+/// Fails if the counts do not stabilize in time.
 pub async fn steady(
     nodes: &mut Nodes,
     watchers: &Clients,
     observed: &mut Observed,
 ) -> Result<Holding, ClusterError> {
     let (mut last, mut equal) = (Holding::default(), 0);
-    until("nodes that stand still", STEADY, async || {
+    until("resource counts to stabilize", STEADY, async || {
         nodes.check()?;
         let (all, now) = match look(nodes, watchers, observed).await? {
             Look::There(seen) => seen,
@@ -122,17 +125,17 @@ pub async fn steady(
         Ok(if equal >= STEADY_LOOKS {
             Look::There(last.clone())
         } else {
-            Look::Missing(format!("the same numbers again: {last:?}"))
+            Look::Missing(format!("stable counts; last sample: {last:?}"))
         })
     })
     .await
 }
 
-/// Waits until the nodes are as they were `before`, at most [`REST`] from `since`.
+/// Waits until the nodes return to the baseline `before`, for at most [`REST`] after `since`.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when a node ends by itself; that they do not come to rest is in the answer.
+/// Fails if a node exits unexpectedly. A timeout is reported in the returned value.
 pub async fn rest(
     nodes: &mut Nodes,
     watchers: &Clients,
@@ -143,7 +146,7 @@ pub async fn rest(
     let mut rest = Rest::default();
     let mut leaks = Leaks::default();
     let left = (since + REST).saturating_duration_since(Instant::now());
-    let waited = until("nodes at rest", left, async || {
+    let waited = until("the nodes to return to their baseline", left, async || {
         nodes.check()?;
         let (all, holding) = match look(nodes, watchers, observed).await? {
             Look::There(seen) => seen,
@@ -167,7 +170,7 @@ pub async fn rest(
     Ok(rest)
 }
 
-/// Counts descriptors first: nobody asks a node for anything then.
+/// Samples all nodes. File descriptors are counted first, while no status request is open.
 async fn look(
     nodes: &Nodes,
     watchers: &Clients,
@@ -197,10 +200,10 @@ fn peer_streams(status: &Status) -> (u64, u64) {
     })
 }
 
-/// A link with more streams of the peer than its groups and its pool of calls account for.
+/// Describes a link with more peer streams than its groups and its call stream pool account for.
 fn too_many_streams(all: &[Status]) -> Option<String> {
     all.iter().find_map(|status| {
-        // Those that take writes, and the meta group.
+        // The data groups plus the meta group.
         let groups = status.groups.len() as u64 + 1;
         let kept = (CALL_STREAMS_IDLE_MAX + SNAPSHOT_STREAMS_MAX) as u64;
         let leaked = status
@@ -208,7 +211,7 @@ fn too_many_streams(all: &[Status]) -> Option<String> {
             .iter()
             .find(|link| link.peer_sessions > groups || link.peer_streams > groups + kept)?;
         Some(format!(
-            "an end of {} streams, {} of them with appends, from node {} to {}",
+            "closure of {} streams ({} for appends) from node {} to {}",
             leaked.peer_streams, leaked.peer_sessions, leaked.peer, status.node
         ))
     })
@@ -218,7 +221,7 @@ fn in_flight(all: &[Status]) -> Option<String> {
     all.iter().find_map(|status| {
         let busy = status.links.iter().find(|link| link.in_flight > 0)?;
         Some(format!(
-            "an end of {} calls from node {} to {}",
+            "completion of {} calls from node {} to {}",
             busy.in_flight, status.node, busy.peer
         ))
     })
@@ -257,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_at_every_look_has_leaked_and_nothing_else() {
+    fn only_resources_held_at_every_poll_count_as_leaked() {
         let before = holding(&[5], &[9]);
         let mut leaks = Leaks::default();
         let mut look =
@@ -271,9 +274,10 @@ mod tests {
         assert_eq!(look(3, 3, &before), None);
     }
 
-    /// A look that waits for one thing finds another busy again: what was seen to be gone is reported.
+    /// A resource that matched the baseline once is reported as such, even if a later poll finds it
+    /// in use again.
     #[test]
-    fn what_was_at_rest_once_is_reported() {
+    fn counts_that_matched_the_baseline_once_are_reported() {
         let before = holding(&[5], &[9]);
         let mut leaks = Leaks::default();
         assert!(leaks.look(&[], &before, &holding(&[7], &[9])).is_some());
@@ -285,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_have_a_bound() {
+    fn streams_above_the_limit_are_reported() {
         let with = |streams: usize, sessions: usize| {
             let mut status = status(1, 0);
             status.links[0].peer_streams = streams as u64;
@@ -293,14 +297,14 @@ mod tests {
             too_many_streams(&[status])
         };
         let kept = CALL_STREAMS_IDLE_MAX + SNAPSHOT_STREAMS_MAX;
-        // No group that takes writes, so that the meta group's is the only one.
+        // There are no data groups, so only the meta group has an append stream.
         assert_eq!(with(kept + 1, 1), None);
         assert!(with(kept + 2, 1).is_some());
         assert!(with(2, 2).is_some());
     }
 
     #[test]
-    fn calls_are_looked_at() {
+    fn in_flight_calls_are_reported() {
         let pair = |in_flight| [status(1, 0), status(2, in_flight)];
         assert_eq!(in_flight(&pair(0)), None);
         let busy = in_flight(&pair(4)).unwrap();

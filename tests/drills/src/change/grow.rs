@@ -1,4 +1,4 @@
-//! New nodes: started, added through any node, and given leaders.
+//! Grows the cluster: starts new nodes, adds them through any node and rebalances the leaders.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::status::{Status, missing};
 use crate::wait::{Look, until};
 
 impl Cluster<'_> {
-    /// Adds so many nodes. Returns how long it took.
+    /// Adds `number` nodes and returns the time taken.
     pub(super) async fn grow(&mut self, number: u64) -> Result<Duration, ClusterError> {
         let started = Instant::now();
         for _ in 0..number {
@@ -22,7 +22,8 @@ impl Cluster<'_> {
             let id = self.nodes.id(place);
             let request = Request::to_add(self.nodes, id);
             request.ask(self.clients).await?;
-            // Whoever did not hear the answer asks again, and finds it done.
+            // Repeat the request, as a caller would after losing the response. It must succeed
+            // again.
             request.ask(self.clients).await?;
             self.clients.add(self.nodes.url(place).unwrap_or_default());
         }
@@ -30,10 +31,10 @@ impl Cluster<'_> {
         Ok(started.elapsed())
     }
 
-    /// Spreads the leaders until every node has its own.
+    /// Rebalances the leaders until every node leads at least one group.
     pub(crate) async fn balance(&mut self) -> Result<(), ClusterError> {
         let request = Request::post("/admin/balance", json!({}));
-        until("leaders on all nodes", CHANGE, async || {
+        until("every node to lead a group", CHANGE, async || {
             request.ask(self.clients).await?;
             let idle = |all: &[Status]| missing(all).or_else(|| without_a_leader(all));
             self.look(|all| Look::unless(idle(&all), ())).await
@@ -42,12 +43,12 @@ impl Cluster<'_> {
     }
 }
 
-/// A node that leads nothing, if there are groups enough for all.
+/// Describes a node that leads no group, provided that there are at least as many groups as nodes.
 fn without_a_leader(all: &[Status]) -> Option<String> {
     let groups = all.first().map_or(0, |status| status.groups.len());
     let idle = all.iter().find(|status| status.led().is_empty());
     let idle = idle.filter(|_| groups >= all.len());
-    idle.map(|status| format!("a group that node {} leads", status.node))
+    idle.map(|status| format!("a group led by node {}", status.node))
 }
 
 #[cfg(test)]
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_leads_something_if_there_is_enough() {
+    fn every_node_must_lead_if_there_are_enough_groups() {
         let status = |node: u64, leads: u64, groups: u64| {
             let groups = (0..groups).map(|group| {
                 let state = if group == leads { "leader" } else { "follower" };

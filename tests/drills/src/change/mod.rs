@@ -1,8 +1,7 @@
-//! Nodes that come, go and restart in order while clients write and read: what an operator does to a
-//! cluster that is fine.
+//! Routine operations under load: adding nodes, removing nodes and rolling restarts.
 //!
-//! It asks any node over HTTP, and asks another one when that does not answer: every change goes on
-//! where it stopped.
+//! Each operation is requested over HTTP from any node, and retried on another node if there is no
+//! response. A retried change resumes where it stopped.
 
 mod grow;
 pub(super) mod operator;
@@ -21,25 +20,26 @@ use super::observed::Observed;
 use super::options::{OpenRaft, Options};
 use super::phase::Phase;
 
-/// What came of the changes that were asked for.
+/// The results of the requested changes.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Changes {
-    /// From the start of the first new process until leaders are on all nodes.
+    /// Time from starting the first new process until every node led a group.
     pub grew: Option<Duration>,
-    /// Until the last removed process knew that it was removed.
+    /// Time until the last removed node learned of its removal.
     pub shrank: Option<Duration>,
-    /// What clients noticed of the restarts.
+    /// Client statistics for the rolling restart.
     pub restarts: Option<Arc<Phase>>,
-    /// What went wrong without ending the job.
+    /// Problems that did not abort the job.
     pub faults: Vec<String>,
 }
 
-/// Whether so many nodes can go.
+/// Checks that the requested changes are possible.
 ///
 /// # Errors
 ///
-/// [`ClusterError::TooManyGone`], or [`ClusterError::NoManager`].
+/// Returns [`ClusterError::TooManyGone`] if fewer than 3 nodes would remain, or
+/// [`ClusterError::NoManager`] if changes are requested with openraft 0.9.
 pub fn check(options: &Options) -> Result<(), ClusterError> {
     if options.changes() && options.openraft == OpenRaft::V09 {
         return Err(ClusterError::NoManager);
@@ -51,11 +51,11 @@ pub fn check(options: &Options) -> Result<(), ClusterError> {
     Ok(())
 }
 
-/// Makes the changes one after the other, while the load goes on.
+/// Makes the requested changes one at a time while the load runs.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when something is refused or does not come in time, or a node ends by itself.
+/// Fails if a request is refused or times out, or if a node exits unexpectedly.
 pub async fn change(
     options: &Options,
     nodes: &mut Nodes,
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn three_nodes_are_left_and_not_one_less() {
+    fn shrink_must_leave_at_least_three_nodes() {
         let of = |line: &str| {
             let words = ["kv-cluster"].into_iter().chain(line.split(' '));
             check(&Arguments::parse_from(words).options)

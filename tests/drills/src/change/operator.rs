@@ -1,34 +1,34 @@
-//! What an operator asks of the cluster: of any node, and of another one when that does not answer.
+//! Admin requests, sent to any node and retried on another if there is no response.
 
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::client::{Backoff, Clients, in_words};
+use crate::client::{Backoff, Clients, describe};
 use crate::die_at::DieAt;
 use crate::error::ClusterError;
 use crate::limits::{ATTEMPT, CHANGE, OPERATION};
 use crate::nodes::Nodes;
 
-/// Where the node that is asked is to die, as `kv` reads it.
+/// The header that tells a `kv` node at which point of a change to abort.
 const DIE_AT: &str = "die-at";
 
-/// A request of an operator.
+/// A request to the admin API.
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     method: Method,
     path: String,
     body: Value,
-    /// The places of nodes that are not asked.
+    /// Indices of the nodes that must not receive the request.
     except: Vec<usize>,
-    /// Where the node that is asked is to die.
+    /// The point at which the receiving node should abort.
     die_at: Option<String>,
 }
 
-/// What came of one attempt.
+/// The outcome of one attempt.
 pub(crate) enum Attempt {
     Done(Value),
-    /// The same request may be made again.
+    /// The request can be retried.
     Again(String),
     Refused(String),
 }
@@ -48,36 +48,36 @@ impl Request {
         Self::new(Method::POST, path.to_owned(), body)
     }
 
-    /// The node with this id is to be taken in.
+    /// Creates a request to add node `id` to the cluster.
     pub(crate) fn to_add(nodes: &Nodes, id: u64) -> Self {
         let (raft, http) = nodes.layout().addresses(id).unwrap_or_default();
         let body = json!({ "node": id, "raft": raft, "http": http });
         Self::post("/admin/nodes", body)
     }
 
-    /// The node with this id is to be taken out.
+    /// Creates a request to remove node `id` from the cluster.
     pub(crate) fn to_remove(id: u64) -> Self {
         Self::new(Method::DELETE, format!("/admin/nodes/{id}"), Value::Null)
     }
 
-    /// The node with this id is to lead nothing.
+    /// Creates a request to move all leadership away from node `id`.
     pub(crate) fn to_drain(id: u64) -> Self {
         Self::post("/admin/drain", json!({ "node": id }))
     }
 
-    /// The same, but the nodes at these places are not asked: it is about them, or they are gone.
+    /// Excludes the nodes at these indices, because the request concerns them or they are down.
     pub(crate) fn except(mut self, places: impl IntoIterator<Item = usize>) -> Self {
         self.except.extend(places);
         self
     }
 
-    /// The same, but the node that is asked dies there.
+    /// Makes the receiving node abort when the change reaches `at`.
     pub(crate) fn dying(mut self, at: &DieAt) -> Self {
         self.die_at = Some(at.to_string());
         self
     }
 
-    /// Asks until it is done.
+    /// Sends the request to each node in turn until it succeeds, is refused or times out.
     pub(crate) async fn ask(&self, clients: &Clients) -> Result<Value, ClusterError> {
         let started = Instant::now();
         let mut backoff = Backoff::new();
@@ -99,13 +99,13 @@ impl Request {
             backoff.wait().await;
         }
         Err(ClusterError::NotInTime {
-            what: "what an operator asked for",
+            what: "an admin request to complete",
             limit: CHANGE,
             missing: format!("{} {} ({last})", self.method, self.path),
         })
     }
 
-    /// Asks one node once.
+    /// Sends the request once to the node at index `node`.
     pub(crate) async fn attempt(&self, clients: &Clients, node: usize) -> Attempt {
         let url = format!("{}{}", clients.url(node), self.path);
         let asked = clients.http.request(self.method.clone(), url);
@@ -119,13 +119,13 @@ impl Request {
             .json(&self.body);
         let answer = match asked.send().await {
             Ok(answer) => answer,
-            Err(error) => return Attempt::Again(in_words(error)),
+            Err(error) => return Attempt::Again(describe(error)),
         };
         let status = answer.status();
         if status == StatusCode::OK {
             return match answer.json().await {
                 Ok(body) => Attempt::Done(body),
-                Err(error) => Attempt::Again(in_words(error)),
+                Err(error) => Attempt::Again(describe(error)),
             };
         }
         let text = format!("HTTP {status}: {}", answer.text().await.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Every node in turn: drained, stopped, started, and waited for until it has caught up.
+//! Rolling restart: each node in turn is drained, stopped, started and allowed to catch up.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use crate::error::ClusterError;
 use crate::limits::STOP;
 
 impl Cluster<'_> {
-    /// Restarts all nodes, and spreads the leaders again.
+    /// Restarts all nodes, then rebalances the leaders.
     pub(super) async fn restart_all(&mut self) -> Result<(), ClusterError> {
         for place in 0..self.nodes.len() {
             self.restart(place).await?;
@@ -16,7 +16,7 @@ impl Cluster<'_> {
         self.balance().await
     }
 
-    /// Restarts the node at place `place` in order.
+    /// Gracefully restarts the node at index `place`.
     pub(crate) async fn restart(&mut self, place: usize) -> Result<(), ClusterError> {
         let id = self.nodes.id(place);
         let request = Request::to_drain(id).except([place]);
@@ -25,12 +25,13 @@ impl Cluster<'_> {
         let ended = self.nodes.ended(place, STOP).await?;
         if let Some(status) = ended.filter(|status| !status.success()) {
             self.faults
-                .push(format!("node {id} stopped badly ({status})"));
+                .push(format!("node {id} did not shut down cleanly ({status})"));
         }
         self.bring_back(place).await.map(drop)
     }
 
-    /// The same, but another program runs it from then on.
+    /// Gracefully restarts the node at index `place`, using `program` as its executable from now
+    /// on.
     pub(crate) async fn restart_as(
         &mut self,
         place: usize,

@@ -1,4 +1,4 @@
-//! Drills with the disk of a node: full, and failing so that it is read-only.
+//! Disk drills: a node's disk fills up, or fails and becomes read-only.
 
 use std::time::Duration;
 
@@ -8,20 +8,20 @@ use super::report::Drill;
 use crate::error::ClusterError;
 use crate::limits::FAILS;
 
-/// How long the others go on without the node.
+/// How long the other nodes run without the victim.
 const WITHOUT: Duration = Duration::from_secs(4);
 
 const FULL: (&str, &str) = (
     "full disk",
-    "end with the reason, and come back when there is room",
+    "exit with the cause, and recover once there is free space",
 );
 
 const READ_ONLY: (&str, &str) = (
     "read-only disk",
-    "end with the reason, refuse to start while it is so, and come back on a mended one",
+    "exit with the cause, refuse to start until the disk is repaired, then recover",
 );
 
-/// The drills as skipped ones.
+/// Returns the disk drills, marked as skipped.
 pub(super) fn skipped(why: &str) -> Vec<Drill> {
     [FULL, READ_ONLY]
         .map(|(name, must)| Drill::new(name, must).skipped(why.to_owned()))
@@ -59,22 +59,22 @@ async fn read_only(ground: &mut Ground<'_>, disk: &mut Disk) -> Result<Drill, Cl
     if let Err(why) = disk.fail().await {
         return Ok(drill.skipped(why));
     }
-    // The sync that is under way when the disk fails is answered with the one, every later call with the other.
+    // A sync in flight when the disk fails gets the first error. Every later call gets the second.
     let reasons = ["Input/output error", "Read-only file system"];
     ends(ground, &mut drill, logged, &reasons).await?;
     ground.goes_on(WITHOUT, &mut drill).await?;
-    // Somebody starts it without a look.
+    // Restart the node without repairing the disk first.
     let logged = ground.nodes.log(VICTIM).len();
     ground.nodes.start(VICTIM)?;
     ends(ground, &mut drill, logged, &["Read-only file system"]).await?;
-    drill.faults.extend(disk.mend().await.err());
+    drill.faults.extend(disk.repair().await.err());
     let took = ground.bring_back().await?;
     drill.back(took);
     Ok(drill)
 }
 
-/// Waits until the node has ended with a failure, and looks for one of the reasons in what it has logged
-/// since it had `before` bytes of log.
+/// Waits for the victim to exit with an error, and checks that its log contains one of `reasons`
+/// after byte offset `before`.
 async fn ends(
     ground: &mut Ground<'_>,
     drill: &mut Drill,
@@ -83,10 +83,14 @@ async fn ends(
 ) -> Result<(), ClusterError> {
     match ground.nodes.ends_by_itself(VICTIM, FAILS).await? {
         Some(status) if status.code() == Some(1) => {}
-        Some(status) => drill.faults.push(format!("it ended so: {status}")),
+        Some(status) => drill.faults.push(format!(
+            "the node ended with {status}, expected exit code 1"
+        )),
         None => {
             let limit = FAILS.as_secs();
-            drill.faults.push(format!("it went on for {limit} s"));
+            drill
+                .faults
+                .push(format!("the node was still running after {limit} s"));
             ground.nodes.kill(VICTIM).await.map(drop)?;
         }
     }

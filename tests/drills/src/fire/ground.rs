@@ -1,5 +1,5 @@
-//! Where drills are held: a cluster of its own under load, from its start to the proof that nothing
-//! is lost. What a drill does is not known here.
+//! The test bed for drills: starts a cluster under load, and verifies at the end that no write was
+//! lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::status::{links_total, missing};
 use crate::wait::Look;
 use crate::workload::Workload;
 
-/// The place of the node that has the trouble.
+/// The index of the node that suffers the faults.
 pub(super) const VICTIM: usize = 2;
 
 /// A cluster under load.
@@ -53,25 +53,26 @@ impl<'a> Ground<'a> {
         })
     }
 
-    /// The cluster, to wait for something and to do something to it.
+    /// Returns a handle for polling and operating on the cluster.
     pub(super) fn cluster(&mut self) -> Cluster<'_> {
         Cluster::new(self.nodes, &self.watchers, &mut self.observed)
     }
 
-    /// Gives every node its share of the leaders, so that the next trouble meets one.
+    /// Rebalances the leaders so that the next fault hits a leader.
     pub(super) async fn balance(&mut self) -> Result<(), ClusterError> {
         self.cluster().balance().await
     }
 
-    /// Starts the victim again, and waits until it has its links and all that was committed.
+    /// Restarts the victim and waits until it has reconnected and caught up. Returns the time
+    /// taken.
     pub(super) async fn bring_back(&mut self) -> Result<Duration, ClusterError> {
         let began = Instant::now();
         self.cluster().bring_back(VICTIM).await?;
         Ok(began.elapsed())
     }
 
-    /// Lets the load go on for so long, and notes what was served meanwhile: the other nodes are to
-    /// go on whatever the victim has.
+    /// Runs the load for `time` and records the requests served in `drill`. The other nodes must
+    /// keep serving regardless of the victim's state.
     pub(super) async fn goes_on(
         &mut self,
         time: Duration,
@@ -90,25 +91,25 @@ impl<'a> Ground<'a> {
         Ok(())
     }
 
-    /// Waits until every group has a leader that all know and every two nodes have a link. Returns how
-    /// long it took.
+    /// Waits until every group has a leader known to all nodes and every pair of nodes has a link.
+    /// Returns the time taken.
     pub(super) async fn heals(&mut self) -> Result<Duration, ClusterError> {
         let began = Instant::now();
         let mut cluster = self.cluster();
-        let healed = cluster.until("a cluster as before", BACK, |all| {
+        let healed = cluster.until("the cluster to recover", BACK, |all| {
             Look::unless(missing(&all), ())
         });
         healed.await?;
         Ok(began.elapsed())
     }
 
-    /// Links of the victim since it started.
+    /// Returns the number of links that the victim has established since it started.
     pub(super) async fn links_of_victim(&self) -> u64 {
         let status = self.watchers.status(VICTIM).await.ok();
         links_total(status.as_slice())
     }
 
-    /// Stops the load, and looks whether every node has all that was acknowledged, and the same.
+    /// Stops the load, and checks that all nodes have the same state and every acknowledged write.
     pub(super) async fn end(mut self) -> Result<(Served, Vec<String>), ClusterError> {
         let expected = self.load.finish().await?;
         self.served.merge(self.load.take());
@@ -125,7 +126,7 @@ impl<'a> Ground<'a> {
         if self.observed.links_max() != 1 {
             let most = self.observed.links_max();
             faults.push(format!(
-                "a pair of nodes had {most} links at once instead of 1"
+                "a pair of nodes had {most} simultaneous links, expected 1"
             ));
         }
         faults.extend(self.nodes.stop().await);

@@ -1,9 +1,12 @@
-//! Real processes under fire: one node of three is killed, stopped, and left without descriptors; its
-//! disk is full, and fails; the path to it loses, delays, reorders and is cut.
+//! The `fire` job: injects process, disk and network faults into one node of a three-node cluster.
 //!
-//! The invariant: the other nodes go on; the node says what is wrong, and goes on itself or ends;
-//! when the trouble is over it is back; nothing acknowledged is lost, and no read gives anything but
-//! what was acknowledged last. A drill that this machine does not allow is skipped in words.
+//! The node is killed, paused and starved of file descriptors. Its disk fills up and fails. Its
+//! packets are dropped, delayed, reordered and blocked.
+//!
+//! The other nodes must keep serving. The affected node must log the cause, either continue or
+//! exit, and recover once the fault ends. No acknowledged write may be lost, and every read must
+//! return the last acknowledged value. A drill that this machine does not support is reported as
+//! skipped, with the reason.
 
 mod cables;
 mod disk;
@@ -27,17 +30,19 @@ use super::layout::{Layout, Tuning};
 use super::mixed::Served;
 use super::nodes::Nodes;
 
-/// Nodes of each cluster.
+/// Number of nodes in each cluster.
 const NODES: u8 = 3;
 
-/// Log entries of a group after which it makes a snapshot, so that some are made in every trouble.
+/// Number of log entries between snapshots. It is low so that snapshots are taken during every
+/// fault.
 const SNAPSHOT_EVERY: u64 = 50;
 
-/// Log entries that are kept although a snapshot has them: so few that who was away gets a snapshot.
+/// Number of log entries kept after a snapshot. It is low so that a returning node needs a
+/// snapshot.
 const KEEP_ENTRIES: u64 = 20;
 
 impl FireOptions {
-    /// Where the nodes of a place are.
+    /// Creates the layout of the cluster for one category of drills.
     pub(super) fn layout(&self) -> Result<Layout, ClusterError> {
         let tuning = Tuning {
             snapshot_every: Some(SNAPSHOT_EVERY),
@@ -48,11 +53,11 @@ impl FireOptions {
     }
 }
 
-/// Holds the drills, each place on nodes of its own.
+/// Runs the drills, using a new cluster for each category.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when a cluster is not there or does not come back.
+/// Fails if a cluster does not start or does not recover.
 pub async fn fire(options: &FireOptions, nodes: &mut Nodes) -> Result<FireReport, ClusterError> {
     let mut report = FireReport {
         seed: options.seed,
@@ -78,7 +83,7 @@ pub async fn fire(options: &FireOptions, nodes: &mut Nodes) -> Result<FireReport
     Ok(report)
 }
 
-/// What was found at one place.
+/// The results of one category: its drills, the load statistics and any other problems.
 type Found = (Vec<Drill>, Served, Vec<String>);
 
 async fn ended(ground: Ground<'_>, drills: Vec<Drill>) -> Result<Found, ClusterError> {
@@ -103,11 +108,11 @@ async fn through_a_proxy(options: &FireOptions, nodes: &mut Nodes) -> Result<Fou
     *nodes = Nodes::laid_out(options.layout()?.behind_fronts()?)?;
     let proxy = Proxy::start(&nodes.layout().fronts(), options.seed).await;
     let proxy = proxy.map_err(|source| ClusterError::System {
-        what: "the sockets of a path",
+        what: "to open the proxy's sockets",
         source,
     })?;
     let mut ground = Ground::begin(options, nodes).await?;
-    let drills = paths::weathers(&mut ground, &proxy).await?;
+    let drills = paths::impairments(&mut ground, &proxy).await?;
     ended(ground, drills).await
 }
 

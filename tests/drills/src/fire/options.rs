@@ -1,4 +1,4 @@
-//! What can be asked of the drills under fire on the command line.
+//! Command-line options of the `fire` job.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use crate::mixed::Mix;
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 #[non_exhaustive]
 pub struct FireOptions {
-    /// Where the drills are held; all of them without it
+    /// Run only this category of drills (default: all)
     #[arg(long, value_enum)]
     pub only: Option<Place>,
-    /// Raft groups that the keys are spread over; every node has all of them
+    /// Number of Raft groups to shard the keys across; every node hosts every group
     #[arg(long, default_value_t = 4, value_parser = RangedU64ValueParser::<u64>::new().range(1..=SHARDS))]
     pub groups: u64,
-    /// Clients at the same time
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 8, value_parser = RangedU64ValueParser::<usize>::new().range(1..=1024))]
     pub clients: usize,
-    /// Reads and writes a second, of all clients together
+    /// Total reads and writes per second across all clients
     #[arg(long, default_value_t = 80, value_parser = RangedU64ValueParser::<u64>::new().range(1..=100_000))]
     pub rate: u64,
-    /// The weather, and all keys and values, derive from this number
+    /// Seed for the network faults, keys and values
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Print the result as one JSON object on the last line of standard output
@@ -31,17 +31,17 @@ pub struct FireOptions {
     pub json: bool,
 }
 
-/// Where drills are held: each on a cluster of its own.
+/// A category of drills. Each runs on its own cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 #[non_exhaustive]
 pub enum Place {
-    /// Processes that are killed, stopped, or have no descriptors left
+    /// Kill a process, pause it, and exhaust its file descriptors
     Processes,
-    /// A disk that is full, and one that fails
+    /// Fill a disk, then make it fail
     Disk,
-    /// A path that loses, delays, reorders and cuts
+    /// Drop, delay, reorder and block packets with a proxy
     Path,
-    /// Cables between network namespaces that are pulled
+    /// Disconnect a virtual cable between network namespaces
     Cables,
 }
 

@@ -1,4 +1,4 @@
-//! Drills with the path between nodes: weather, and cuts of one and of both directions.
+//! Network drills: packet loss and delay, and one-way and two-way partitions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,29 +7,29 @@ use tokio::time::sleep;
 
 use super::cables::Cables;
 use super::ground::{Ground, VICTIM};
-use super::proxy::{Proxy, Weather};
+use super::proxy::{Impairment, Proxy};
 use super::report::Drill;
 use crate::error::ClusterError;
 use crate::limits::CALM;
 
-/// How long bad weather lasts.
+/// How long packet loss and delay last.
 const BAD: Duration = Duration::from_secs(10);
 
-/// How long nothing comes: longer than the idle timeout of a link, 4 s.
+/// How long a partition lasts. This exceeds the 4 s idle timeout of a link.
 const CUT: Duration = Duration::from_secs(7);
 
 const PULLED: (&str, &str) = (
     "cable pulled",
-    "answer nothing that it cannot know, and follow when the cable is back",
+    "serve no stale data, and rejoin as a follower once reconnected",
 );
 
-/// The drill with a cable as a skipped one.
+/// Returns the cable drill, marked as skipped.
 pub(super) fn skipped(why: String) -> Vec<Drill> {
     vec![Drill::new(PULLED.0, PULLED.1).skipped(why)]
 }
 
-/// With packets that come through here.
-pub(super) async fn weathers(
+/// Runs the drills that impair packets in the proxy.
+pub(super) async fn impairments(
     ground: &mut Ground<'_>,
     proxy: &Proxy,
 ) -> Result<Vec<Drill>, ClusterError> {
@@ -40,49 +40,49 @@ pub(super) async fn weathers(
         .collect();
     let to_it = others.iter().map(|&other| (other, own));
     let from_it = others.iter().map(|&other| (own, other));
-    let rain = Weather {
+    let lossy = Impairment {
         lost: 50,
         twice: 10,
         delay: (1, 30),
-        ..Weather::default()
+        ..Impairment::default()
     };
-    let cut = |cut: BTreeSet<(u64, u64)>| Weather {
+    let cut = |cut: BTreeSet<(u64, u64)>| Impairment {
         cut,
-        ..Weather::default()
+        ..Impairment::default()
     };
     let all = [
         (
-            "5 % lost, 1 to 30 ms late, out of order, 1 % twice",
-            "go on",
-            rain,
+            "5% loss, 1-30 ms delay, reordering, 1% duplicates",
+            "keep serving",
+            lossy,
             BAD,
         ),
         (
-            "cut off",
-            "answer nothing that it cannot know, and follow when it hears the others",
+            "fully partitioned",
+            "serve no stale data, and rejoin as a follower once the partition ends",
             cut(to_it.clone().chain(from_it.clone()).collect()),
             CUT,
         ),
         (
-            "hears nobody, is heard",
-            "not keep the others from going on",
+            "inbound packets blocked",
+            "not disrupt the other nodes",
             cut(to_it.collect()),
             CUT,
         ),
         (
-            "is not heard, hears all",
-            "not keep the others from going on",
+            "outbound packets blocked",
+            "not disrupt the other nodes",
             cut(from_it.collect()),
             CUT,
         ),
     ];
     let mut drills = Vec::new();
-    for (name, must, weather, time) in all {
+    for (name, must, impairment, time) in all {
         ground.balance().await?;
         let mut drill = Drill::new(name, must);
-        proxy.weather(weather);
+        proxy.impair(impairment);
         ground.goes_on(time, &mut drill).await?;
-        proxy.weather(Weather::default());
+        proxy.impair(Impairment::default());
         let took = ground.heals().await?;
         drill.back(took);
         drills.push(drill);
@@ -91,7 +91,7 @@ pub(super) async fn weathers(
     Ok(drills)
 }
 
-/// With packets of the kernel, between namespaces.
+/// Runs the drill that disconnects the victim's network namespace in the kernel.
 pub(super) async fn pulled(
     ground: &mut Ground<'_>,
     cables: &mut Cables,

@@ -1,4 +1,4 @@
-//! Drills with the process itself: killed, stopped for a while, without descriptors.
+//! Process drills: a node is killed, paused, or runs out of file descriptors.
 
 use std::time::Duration;
 
@@ -10,17 +10,17 @@ use crate::error::ClusterError;
 use crate::limits::CALM;
 use crate::seen::limit_descriptors;
 
-/// How long a node is dead: longer than an election.
+/// How long a killed node stays down. This is longer than an election.
 const DEAD: Duration = Duration::from_secs(4);
 
-/// How long a node is stopped: longer than the idle timeout of its links, 4 s, so that it comes back
-/// to a cluster that has gone on without it, and does not know.
+/// How long a node is paused. This exceeds the 4 s idle timeout of its links, so the node resumes
+/// unaware that the cluster has moved on.
 const STOPPED: Duration = Duration::from_secs(6);
 
-/// How long a node has no descriptor: longer than a client waits for an answer, 8 s.
+/// How long a node has no free file descriptors. This exceeds the clients' 8 s timeout.
 const USED_UP: Duration = Duration::from_secs(15);
 
-/// A limit under which there is no number for a new descriptor: those of the process are open.
+/// A file descriptor limit that prevents opening new ones. Those already open keep working.
 const NONE: u64 = 3;
 
 pub(super) async fn drills(ground: &mut Ground<'_>) -> Result<Vec<Drill>, ClusterError> {
@@ -38,7 +38,7 @@ pub(super) async fn drills(ground: &mut Ground<'_>) -> Result<Vec<Drill>, Cluste
 }
 
 async fn killed(ground: &mut Ground<'_>) -> Result<Drill, ClusterError> {
-    let mut drill = Drill::new("kill -9", "come back with all that it had acknowledged");
+    let mut drill = Drill::new("kill -9", "recover with every acknowledged write");
     ground.nodes.kill(VICTIM).await?;
     ground.goes_on(DEAD, &mut drill).await?;
     let took = ground.bring_back().await?;
@@ -49,7 +49,7 @@ async fn killed(ground: &mut Ground<'_>) -> Result<Drill, ClusterError> {
 async fn stopped(ground: &mut Ground<'_>) -> Result<Drill, ClusterError> {
     let mut drill = Drill::new(
         "SIGSTOP for 6 s",
-        "answer nothing that it does not know to be so any more, and follow",
+        "serve no stale data, and rejoin as a follower",
     );
     ground.nodes.pause(VICTIM).await?;
     ground.goes_on(STOPPED, &mut drill).await?;
@@ -59,15 +59,15 @@ async fn stopped(ground: &mut Ground<'_>) -> Result<Drill, ClusterError> {
     Ok(drill)
 }
 
-/// Its links and its files are open already; what fails is what is new: connections of clients, and
-/// the files of snapshots.
+/// Exhausts the victim's file descriptors. Its links and files are already open, so only new client
+/// connections and snapshot files fail.
 async fn without_descriptors(ground: &mut Ground<'_>) -> Result<Drill, ClusterError> {
     let mut drill = Drill::new(
-        "no descriptors",
-        "say so, keep its links and groups, and serve clients again when there are some",
+        "out of file descriptors",
+        "log the error, keep its links and groups, and serve clients again afterwards",
     );
     let Some(pid) = ground.nodes.pid(VICTIM) else {
-        return Ok(drill.skipped("the node does not run".to_owned()));
+        return Ok(drill.skipped("the node is not running".to_owned()));
     };
     let before = ground.links_of_victim().await;
     if let Err(why) = limit_descriptors(pid, Some(NONE)).await {
@@ -82,9 +82,10 @@ async fn without_descriptors(ground: &mut Ground<'_>) -> Result<Drill, ClusterEr
     drill.must_say(&ground.nodes.log(VICTIM), &["Too many open files"]);
     let after = ground.links_of_victim().await;
     if after != before {
-        drill
-            .faults
-            .push(format!("it had {} links anew", after.abs_diff(before)));
+        drill.faults.push(format!(
+            "the node re-established {} links",
+            after.abs_diff(before)
+        ));
     }
     Ok(drill)
 }

@@ -1,8 +1,8 @@
-//! A path between nodes with weather: each packet of a node to another one comes through here, and
-//! may be lost, late, earlier than the one before it, or twice.
+//! A UDP proxy between nodes that can drop, delay, reorder and duplicate packets.
 //!
-//! Each node is told to look for the others at fronts. Behind a front stands one socket for each node
-//! that sends there, so that whoever is behind it sees one peer at one address, as behind a NAT.
+//! Each node is configured to reach its peers at their front ports. The proxy forwards from each
+//! front port through one socket per sender, so the receiving node sees each peer at a fixed
+//! address, as with a NAT.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,56 +17,56 @@ use tokio::time::sleep;
 
 use crate::draws::Draws;
 
-/// Packets that are on their way at the same time; more are lost, as in a full queue.
-const UNDER_WAY: usize = 65_536;
+/// Maximum number of delayed packets. Further packets are dropped, as by a full queue.
+const IN_FLIGHT_MAX: usize = 65_536;
 
-/// The longest datagram.
+/// The maximum datagram size, in bytes.
 const DATAGRAM: usize = 65_536;
 
-/// What happens to packets.
+/// The faults applied to packets.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Weather {
-    /// Lost packets of a thousand.
+pub(super) struct Impairment {
+    /// Packets dropped per thousand.
     pub(super) lost: u64,
-    /// Packets of a thousand that come twice.
+    /// Packets duplicated per thousand.
     pub(super) twice: u64,
-    /// The shortest and the longest time on the way, in milliseconds. What is drawn shorter than for
-    /// the packet before overtakes it.
+    /// The minimum and maximum delay, in milliseconds. Each packet gets a random delay, so packets
+    /// can be reordered.
     pub(super) delay: (u64, u64),
-    /// From whom to whom nothing comes.
+    /// The `(sender, receiver)` pairs whose packets are all dropped.
     pub(super) cut: BTreeSet<(u64, u64)>,
 }
 
-/// The fronts of all nodes. Dropping it closes them.
+/// The proxy for all nodes. Dropping it closes the front ports.
 #[derive(Debug)]
 pub(super) struct Proxy {
-    sky: Arc<Sky>,
+    shared: Arc<Shared>,
     _tasks: JoinSet<()>,
 }
 
-/// What all paths share.
+/// The state shared by all forwarding tasks.
 #[derive(Debug)]
-struct Sky {
-    weather: Mutex<(Weather, Draws)>,
-    room: Arc<Semaphore>,
-    /// The node behind each port.
+struct Shared {
+    impairment: Mutex<(Impairment, Draws)>,
+    permits: Arc<Semaphore>,
+    /// The node ID for each real port.
     nodes: BTreeMap<u16, u64>,
 }
 
 impl Proxy {
-    /// Opens the fronts: of each node its id, the port of its front, and the port where it is.
+    /// Starts the proxy. Each element of `fronts` is a node's ID, front port and real port.
     pub(super) async fn start(fronts: &[(u64, u16, u16)], seed: u64) -> io::Result<Self> {
-        let weather = (Weather::default(), Draws::new("weather", seed));
-        let sky = Arc::new(Sky {
-            weather: Mutex::new(weather),
-            room: Arc::new(Semaphore::new(UNDER_WAY)),
+        let impairment = (Impairment::default(), Draws::new("weather", seed));
+        let shared = Arc::new(Shared {
+            impairment: Mutex::new(impairment),
+            permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             nodes: fronts.iter().map(|&(id, _, real)| (real, id)).collect(),
         });
         let mut tasks = JoinSet::new();
         for &(node, front, real) in fronts {
             let front = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, front)).await?);
             let mut behind = BTreeMap::new();
-            for (&port, &peer) in sky.nodes.iter().filter(|&(_, &peer)| peer != node) {
+            for (&port, &peer) in shared.nodes.iter().filter(|&(_, &peer)| peer != node) {
                 let socket = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?);
                 socket.connect((Ipv4Addr::LOCALHOST, real)).await?;
                 behind.insert(port, Arc::clone(&socket));
@@ -74,15 +74,18 @@ impl Proxy {
                     from: (node, peer),
                     to: To::Front(Arc::clone(&front), at(port)),
                 };
-                tasks.spawn(answers(Arc::clone(&sky), socket, back));
+                tasks.spawn(responses(Arc::clone(&shared), socket, back));
             }
-            tasks.spawn(requests(Arc::clone(&sky), front, node, behind));
+            tasks.spawn(requests(Arc::clone(&shared), front, node, behind));
         }
-        Ok(Self { sky, _tasks: tasks })
+        Ok(Self {
+            shared,
+            _tasks: tasks,
+        })
     }
 
-    pub(super) fn weather(&self, weather: Weather) {
-        self.sky.lock().0 = weather;
+    pub(super) fn impair(&self, impairment: Impairment) {
+        self.shared.lock().0 = impairment;
     }
 }
 
@@ -90,17 +93,17 @@ const fn at(port: u16) -> SocketAddr {
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), port)
 }
 
-/// Where a packet leaves.
+/// The socket through which a packet is forwarded.
 #[derive(Debug, Clone)]
 enum To {
-    /// From the front, to whoever sent something to it.
+    /// From a front port back to the given address.
     Front(Arc<UdpSocket>, SocketAddr),
-    /// To the node behind it.
+    /// To the node that the front port belongs to.
     Node(Arc<UdpSocket>),
 }
 
 impl To {
-    /// What the system does not take is lost, as packets are.
+    /// Sends a packet. A send error is treated as packet loss.
     async fn send(&self, packet: &[u8]) {
         drop(match self {
             Self::Front(front, to) => front.send_to(packet, to).await,
@@ -109,7 +112,7 @@ impl To {
     }
 }
 
-/// From whom to whom, and how.
+/// One direction of traffic: the `(sender, receiver)` pair and the outgoing socket.
 #[derive(Debug, Clone)]
 struct Way {
     from: (u64, u64),
@@ -117,18 +120,19 @@ struct Way {
 }
 
 async fn requests(
-    sky: Arc<Sky>,
+    shared: Arc<Shared>,
     front: Arc<UdpSocket>,
     node: u64,
     behind: BTreeMap<u16, Arc<UdpSocket>>,
 ) {
     let mut buffer = vec![0; DATAGRAM];
     loop {
-        // A node that is gone is told of here as an error of the socket; it may be back soon.
+        // A node that is down causes a socket error here. It may come back soon.
         let Ok((length, from)) = front.recv_from(&mut buffer).await else {
             continue;
         };
-        let (Some(socket), Some(&peer)) = (behind.get(&from.port()), sky.nodes.get(&from.port()))
+        let (Some(socket), Some(&peer)) =
+            (behind.get(&from.port()), shared.nodes.get(&from.port()))
         else {
             continue;
         };
@@ -136,52 +140,56 @@ async fn requests(
             from: (peer, node),
             to: To::Node(Arc::clone(socket)),
         };
-        sky.pass(&way, buffer.get(..length).unwrap_or_default())
+        shared
+            .pass(&way, buffer.get(..length).unwrap_or_default())
             .await;
     }
 }
 
-async fn answers(sky: Arc<Sky>, socket: Arc<UdpSocket>, way: Way) {
+async fn responses(shared: Arc<Shared>, socket: Arc<UdpSocket>, way: Way) {
     let mut buffer = vec![0; DATAGRAM];
     loop {
         if let Ok(length) = socket.recv(&mut buffer).await {
-            sky.pass(&way, buffer.get(..length).unwrap_or_default())
+            shared
+                .pass(&way, buffer.get(..length).unwrap_or_default())
                 .await;
         }
     }
 }
 
-impl Sky {
-    fn lock(&self) -> std::sync::MutexGuard<'_, (Weather, Draws)> {
-        // No code panics while it holds this lock, so a poisoned one is still whole.
-        self.weather.lock().unwrap_or_else(PoisonError::into_inner)
+impl Shared {
+    fn lock(&self) -> std::sync::MutexGuard<'_, (Impairment, Draws)> {
+        // Poisoning is ignored because no code panics while holding the lock.
+        self.impairment
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long each copy of a packet is on its way.
-    fn fate(&self, from: (u64, u64)) -> Vec<Duration> {
-        let mut sky = self.lock();
-        let (weather, draws) = &mut *sky;
+    /// Returns the delay for each copy of a packet. An empty list drops the packet.
+    fn delays(&self, from: (u64, u64)) -> Vec<Duration> {
+        let mut shared = self.lock();
+        let (impairment, draws) = &mut *shared;
         let mut share =
             |of_thousand: u64| of_thousand > 0 && draws.between((1, 1_000)) <= of_thousand;
-        if weather.cut.contains(&from) || share(weather.lost) {
+        if impairment.cut.contains(&from) || share(impairment.lost) {
             return Vec::new();
         }
-        let copies = 1 + usize::from(share(weather.twice));
-        let delay = weather.delay;
+        let copies = 1 + usize::from(share(impairment.twice));
+        let delay = impairment.delay;
         let delays = (0..copies).map(|_| Duration::from_millis(draws.between(delay)));
         delays.collect()
     }
 
     async fn pass(&self, way: &Way, packet: &[u8]) {
-        for delay in self.fate(way.from) {
+        for delay in self.delays(way.from) {
             if delay.is_zero() {
                 way.to.send(packet).await;
-            } else if let Ok(place) = Arc::clone(&self.room).try_acquire_owned() {
+            } else if let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() {
                 let (to, packet) = (way.to.clone(), packet.to_vec());
                 tokio::spawn(async move {
                     sleep(delay).await;
                     to.send(&packet).await;
-                    drop(place);
+                    drop(permit);
                 });
             }
         }
@@ -200,15 +208,15 @@ mod tests {
         (socket, port)
     }
 
-    async fn heard(socket: &UdpSocket) -> Option<(Vec<u8>, SocketAddr)> {
+    async fn received(socket: &UdpSocket) -> Option<(Vec<u8>, SocketAddr)> {
         let mut buffer = [0; 64];
-        let heard = timeout(Duration::from_millis(300), socket.recv_from(&mut buffer)).await;
-        let (length, from) = heard.ok()?.unwrap();
+        let received = timeout(Duration::from_millis(300), socket.recv_from(&mut buffer)).await;
+        let (length, from) = received.ok()?.unwrap();
         Some((buffer[..length].to_vec(), from))
     }
 
     #[tokio::test]
-    async fn packets_pass_both_ways_until_a_way_is_cut() {
+    async fn packets_pass_both_ways_until_one_direction_is_blocked() {
         let ((one, first), (two, second)) = (socket().await, socket().await);
         let ((front_1, at_1), (front_2, at_2)) = (socket().await, socket().await);
         drop((front_1, front_2));
@@ -216,23 +224,23 @@ mod tests {
             .await
             .unwrap();
         one.send_to(b"a", at(at_2)).await.unwrap();
-        let (said, from) = heard(&two).await.unwrap();
+        let (said, from) = received(&two).await.unwrap();
         assert_eq!(said, b"a");
         assert_ne!(from.port(), first);
         two.send_to(b"b", from).await.unwrap();
-        assert_eq!(heard(&one).await, Some((b"b".to_vec(), at(at_2))));
+        assert_eq!(received(&one).await, Some((b"b".to_vec(), at(at_2))));
 
-        proxy.weather(Weather {
+        proxy.impair(Impairment {
             cut: BTreeSet::from([(1, 2)]),
             twice: 1_000,
             delay: (1, 5),
-            ..Weather::default()
+            ..Impairment::default()
         });
         one.send_to(b"c", at(at_2)).await.unwrap();
         two.send_to(b"d", from).await.unwrap();
         for _ in 0..2 {
-            assert_eq!(heard(&one).await, Some((b"d".to_vec(), at(at_2))));
+            assert_eq!(received(&one).await, Some((b"d".to_vec(), at(at_2))));
         }
-        assert_eq!((heard(&two).await, heard(&one).await), (None, None));
+        assert_eq!((received(&two).await, received(&one).await), (None, None));
     }
 }

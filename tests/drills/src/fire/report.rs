@@ -1,4 +1,4 @@
-//! What the drills have shown, for people and as JSON.
+//! The results of the `fire` job, as a table and as JSON.
 
 use std::time::Duration;
 
@@ -9,25 +9,25 @@ use serde::Serialize;
 use crate::mixed::Served;
 use crate::report::{Outcome, millis};
 
-/// One drill.
+/// The result of one drill.
 #[derive(Debug, Clone, Default, Serialize)]
 #[non_exhaustive]
 pub struct Drill {
-    /// What happens to the node.
+    /// The fault that was injected.
     pub name: &'static str,
-    /// What the node has to do then.
+    /// The behaviour required of the node.
     pub must: &'static str,
-    /// Why it was not held, if it was not.
+    /// The reason why the drill was skipped, if it was.
     pub skipped: Option<String>,
-    /// What the node said of it.
+    /// The line in which the node logged the fault.
     pub said: Option<String>,
-    /// Reads and writes that were served while it lasted.
+    /// Number of reads and writes served during the fault.
     pub served: u64,
-    /// The slowest of them, in milliseconds.
+    /// The highest latency of those requests, in milliseconds.
     pub slowest_ms: f64,
-    /// From the end of the trouble until all was as before, in milliseconds.
+    /// Time from the end of the fault until recovery, in milliseconds.
     pub back_ms: Option<u64>,
-    /// What is wrong, in words.
+    /// Descriptions of the problems found.
     pub faults: Vec<String>,
 }
 
@@ -40,7 +40,7 @@ impl Drill {
         }
     }
 
-    /// Not held, for this reason.
+    /// Marks the drill as skipped for the reason `why`.
     pub(super) fn skipped(mut self, why: String) -> Self {
         self.skipped = Some(why);
         self
@@ -50,7 +50,8 @@ impl Drill {
         self.served += served.reads + served.writes;
         self.slowest_ms = self.slowest_ms.max(served.latency.max() as f64 / 1e3);
         if served.reads + served.writes == 0 {
-            self.faults.push("nobody was served meanwhile".to_owned());
+            self.faults
+                .push("no request was served during the fault".to_owned());
         }
     }
 
@@ -58,34 +59,35 @@ impl Drill {
         self.back_ms = Some(millis(took));
     }
 
-    /// The last line of a log that has one of these reasons; that there is none is a fault.
+    /// Records the last line of `log` that contains one of `reasons`, or a problem if there is
+    /// none.
     pub(super) fn must_say(&mut self, log: &str, reasons: &[&str]) {
         let said = |line: &&str| reasons.iter().any(|reason| line.contains(reason));
         self.said = log.lines().rev().find(said).map(str::to_owned);
         if self.said.is_none() {
             self.faults
-                .push(format!("the node did not say {reasons:?}"));
+                .push(format!("the node did not log any of {reasons:?}"));
         }
     }
 }
 
-/// All drills.
+/// The results of all drills.
 #[derive(Debug, Clone, Default, Serialize)]
 #[non_exhaustive]
 pub struct FireReport {
-    /// What the weather, keys and values derive from.
+    /// The seed for network faults, keys and values.
     pub seed: u64,
-    /// The drills in their order.
+    /// The drills, in the order in which they ran.
     pub drills: Vec<Drill>,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub writes_acked: u64,
-    /// Reads that were answered, all of them linearizable.
+    /// Number of completed reads. All reads are linearizable.
     pub reads: u64,
-    /// Of these, reads that did not give what was acknowledged last.
+    /// Number of reads that did not return the last acknowledged value.
     pub reads_wrong: u64,
-    /// Attempts whose fate was unknown.
+    /// Number of write attempts with an unknown outcome.
     pub unknown: u64,
-    /// What is wrong beside the drills, in words: lost writes among it.
+    /// Descriptions of problems not tied to one drill, including lost writes.
     pub faults: Vec<String>,
 }
 
@@ -116,7 +118,12 @@ impl Outcome for FireReport {
     fn table(&self) -> String {
         let mut table = Table::new();
         table.load_style(UTF8_FULL_CONDENSED);
-        table.set_header(["drill", "served, slowest", "back after", "the node said"]);
+        table.set_header([
+            "drill",
+            "requests, max latency",
+            "recovered in",
+            "node's log",
+        ]);
         for drill in &self.drills {
             if let Some(why) = &drill.skipped {
                 let why = format!("skipped: {why}");
@@ -131,7 +138,7 @@ impl Outcome for FireReport {
             table.add_row([drill.name.to_owned(), served, back, said]);
         }
         let writes = format!("{} writes, {} reads", self.writes_acked, self.reads);
-        format!("{table}\n{writes}, {} of unknown fate", self.unknown)
+        format!("{table}\n{writes}, {} with unknown outcome", self.unknown)
     }
 }
 
@@ -140,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_is_a_fault_and_so_is_a_cluster_that_stands_still() {
+    fn missing_log_line_and_stalled_cluster_are_faults() {
         let mut drill = Drill::new("a disk", "end");
         let reasons = ["no inode", "no space"];
         drill.must_say("one\nno space left on disk 1\nother\n", &reasons);

@@ -1,5 +1,7 @@
-//! A namespace of its own, held by a shell. What is mounted or linked in it is gone when the shell
-//! is, and the shell ends with our pipe, whatever ends us: nothing is left on the machine.
+//! A Linux namespace kept alive by a shell.
+//!
+//! The namespace's mounts and interfaces disappear when the shell exits. The shell exits when its
+//! input pipe closes, so nothing is left on the machine however this process ends.
 
 use std::process::Stdio;
 
@@ -9,12 +11,12 @@ use tokio::time::timeout;
 
 use crate::limits::ROOM;
 
-/// What a room has of its own.
+/// The kind of namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Own {
-    /// Its mounts.
+    /// A mount namespace.
     Mounts,
-    /// Its interfaces.
+    /// A network namespace.
     Network,
 }
 
@@ -34,19 +36,19 @@ impl Own {
     }
 }
 
-/// A namespace, and the shell that holds it.
+/// A namespace and the shell that keeps it alive.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct Namespace {
     own: Own,
     pid: u32,
     stdin: ChildStdin,
     lines: Lines<BufReader<ChildStdout>>,
-    // Dropping it ends it.
+    // Dropping this kills the shell.
     _shell: Child,
 }
 
-impl Room {
-    /// A new one; in words, why this machine does not allow it.
+impl Namespace {
+    /// Creates a namespace. Fails with a description if this machine does not allow it.
     pub(super) async fn open(own: Own) -> Result<Self, String> {
         let mut shell = Command::new("unshare")
             .args(own.unshare())
@@ -56,40 +58,40 @@ impl Room {
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()
-            .map_err(|error| format!("no unshare: {error}"))?;
+            .map_err(|error| format!("cannot run unshare: {error}"))?;
         let pipes = shell.stdin.take().zip(shell.stdout.take());
         let (Some((stdin, stdout)), Some(pid)) = (pipes, shell.id()) else {
-            return Err("no pipes to a shell".to_owned());
+            return Err("cannot open pipes to the shell".to_owned());
         };
-        let mut room = Self {
+        let mut namespace = Self {
             own,
             pid,
             stdin,
             lines: BufReader::new(stdout).lines(),
             _shell: shell,
         };
-        let entered = room.run("true").await;
-        entered.map_err(|why| format!("no namespace of our own ({why})"))?;
-        Ok(room)
+        let entered = namespace.run("true").await;
+        entered.map_err(|why| format!("cannot create a namespace ({why})"))?;
+        Ok(namespace)
     }
 
     pub(super) const fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// The words that start a program in here, as the same process.
+    /// Returns the wrapper command that runs a program in this namespace without forking.
     pub(super) fn prefix(&self) -> Vec<String> {
         let (flag, file) = self.own.nsenter();
         let namespace = format!("--{flag}=/proc/{}/ns/{file}", self.pid);
         vec!["nsenter".to_owned(), namespace, "--".to_owned()]
     }
 
-    /// Runs a line of shell in here. Returns what it said; in words, how it failed.
+    /// Runs a shell command in this namespace. Returns its output, or a description of the failure.
     pub(super) async fn run(&mut self, line: &str) -> Result<String, String> {
         let asked = format!("({line}) </dev/null 2>&1; s=$?; echo; echo \"=$s\"\n");
         let answer = async {
             let sent = self.stdin.write_all(asked.as_bytes()).await;
-            sent.map_err(|_| "the shell has ended".to_owned())?;
+            sent.map_err(|_| "the shell has exited".to_owned())?;
             let mut said = Vec::new();
             loop {
                 match self.lines.next_line().await {
@@ -102,11 +104,11 @@ impl Room {
                         };
                     }
                     Ok(Some(other)) => said.push(other),
-                    Ok(None) | Err(_) => return Err("the shell has ended".to_owned()),
+                    Ok(None) | Err(_) => return Err("the shell has exited".to_owned()),
                 }
             }
         };
-        let late = || format!("{line}: no end within {} s", ROOM.as_secs());
+        let late = || format!("{line}: timed out after {} s", ROOM.as_secs());
         timeout(ROOM, answer).await.unwrap_or_else(|_| Err(late()))
     }
 }

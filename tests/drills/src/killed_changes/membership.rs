@@ -1,16 +1,16 @@
-//! Who is in the cluster and in every group, as each node reports it at `GET /admin/status`.
+//! Checks the cluster and group membership that each node reports at `GET /admin/status`.
 
 use std::collections::BTreeSet;
 
 use reqwest::StatusCode;
 use serde::Deserialize;
 
-use crate::client::{Clients, in_words};
+use crate::client::{Clients, describe};
 use crate::error::ClusterError;
 use crate::limits::SETTLE;
 use crate::wait::{Look, until};
 
-/// The cluster as a node sees it.
+/// One node's view of the cluster.
 #[derive(Debug, Deserialize)]
 struct Seen {
     nodes: Vec<NodeSeen>,
@@ -36,31 +36,35 @@ struct MemberSeen {
     role: Option<String>,
 }
 
-/// Waits until every node sees these members, and no others, in the cluster and as voters of every
-/// group. Returns what is wrong, in words, if they do not in time.
+/// Waits until every node reports exactly `members` as the cluster's members and as the voters of
+/// every group. Returns a description of the mismatch on timeout.
 ///
 /// # Errors
 ///
-/// None so far: a node that does not answer is wrong as well.
+/// Currently never fails. A node that does not respond counts as a mismatch.
 pub(super) async fn wrong(
     clients: &Clients,
     members: &[u64],
     groups: u64,
 ) -> Result<Option<String>, ClusterError> {
     let members: BTreeSet<_> = members.iter().copied().collect();
-    let waited = until("the members of all groups", SETTLE, async || {
-        for place in 0..clients.nodes() {
-            let missing = match seen_by(clients, place).await {
-                Ok(seen) => differs(&seen, &members, groups),
-                Err(why) => Some(why),
-            };
-            if let Some(missing) = missing {
-                let url = clients.url(place);
-                return Ok(Look::Missing(format!("{missing}, as {url} sees it")));
+    let waited = until(
+        "the expected membership in all groups",
+        SETTLE,
+        async || {
+            for place in 0..clients.nodes() {
+                let missing = match seen_by(clients, place).await {
+                    Ok(seen) => differs(&seen, &members, groups),
+                    Err(why) => Some(why),
+                };
+                if let Some(missing) = missing {
+                    let url = clients.url(place);
+                    return Ok(Look::Missing(format!("{missing}, according to {url}")));
+                }
             }
-        }
-        Ok(Look::There(()))
-    });
+            Ok(Look::There(()))
+        },
+    );
     match waited.await {
         Ok(()) => Ok(None),
         Err(ClusterError::NotInTime { missing, .. }) => Ok(Some(missing)),
@@ -70,11 +74,11 @@ pub(super) async fn wrong(
 
 async fn seen_by(clients: &Clients, place: usize) -> Result<Seen, String> {
     let url = format!("{}/admin/status", clients.url(place));
-    let answer = clients.http.get(url).send().await.map_err(in_words)?;
+    let answer = clients.http.get(url).send().await.map_err(describe)?;
     if answer.status() != StatusCode::OK {
         return Err(format!("HTTP {}", answer.status()));
     }
-    answer.json().await.map_err(in_words)
+    answer.json().await.map_err(describe)
 }
 
 fn differs(seen: &Seen, members: &BTreeSet<u64>, groups: u64) -> Option<String> {
@@ -89,9 +93,9 @@ fn differs(seen: &Seen, members: &BTreeSet<u64>, groups: u64) -> Option<String> 
     }
     let between: BTreeSet<_> = &stand("Joining") | &stand("Leaving");
     if !between.is_empty() {
-        return Some(format!("the end of a change of {between:?}"));
+        return Some(format!("completion of the change for nodes {between:?}"));
     }
-    // One more holds the cluster.
+    // The extra group is the meta group.
     if seen.groups.len() as u64 != groups + 1 {
         return Some(format!(
             "{} groups instead of {}",
@@ -137,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_members_everywhere() {
+    fn members_must_be_settled_voters_in_every_group() {
         let wrong = |seen: &Seen| differs(seen, &BTreeSet::from([1, 2]), 1);
         assert_eq!(wrong(&seen("Member", "Voter", true)), None);
         for bad in [

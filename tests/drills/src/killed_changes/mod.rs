@@ -1,8 +1,9 @@
-//! Changes whose driver dies: nodes are added and removed under load, the node that was asked for it
-//! kills itself at a drawn step of a drawn group, and another one that is asked the same ends it.
+//! The `killed-changes` job: kills the node that drives a membership change.
 //!
-//! The invariant: every change is made in the end, every group has the members that it is to have,
-//! and nothing acknowledged is lost.
+//! Nodes are added and removed under load. The node that receives each request aborts at a random
+//! step of a random group, and the same request is then sent to another node. Every change must
+//! eventually complete, every group must have the expected members, and no acknowledged write may
+//! be lost.
 
 mod membership;
 pub mod options;
@@ -30,12 +31,12 @@ use super::start::start;
 use super::wait::{Look, until};
 use super::workload::Workload;
 
-/// Makes the changes and looks at what they leave.
+/// Makes the changes, then checks the membership and the data.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when a change does not come to its end or a node does not come back; what is
-/// wrong with the cluster is in the report.
+/// Fails if a change does not complete or a node does not recover. Problems found in the cluster
+/// are in the report.
 pub async fn killed_changes(
     options: &KilledChangesOptions,
     nodes: &mut Nodes,
@@ -44,7 +45,7 @@ pub async fn killed_changes(
     let mut observed = Observed::default();
     let workload = Workload::new(options.seed, options.groups, options.value_bytes);
     let clients = start(nodes, workload, options.clients, &mut observed).await?;
-    // At any node, so that none keeps writes from the nodes that come.
+    // Spread the writes across all nodes so that newly added nodes also receive some.
     clients.spread();
     let load = Load::endless(&clients, options.clients, 0, options.pace());
     let mut drill = Drill {
@@ -68,17 +69,17 @@ pub async fn killed_changes(
     Ok(KilledChangesReport::new(options, findings))
 }
 
-/// The cluster that is changed, and what it is by now.
+/// The cluster under test, the plan and the current membership.
 struct Drill<'a> {
     cluster: Cluster<'a>,
     plan: Plan,
-    /// The ids of all members, in their order.
+    /// The IDs of all members, in ascending order.
     members: Vec<u64>,
 }
 
 impl Drill<'_> {
-    /// Makes changes until so many nodes have died in one. A change that nobody died in is made as
-    /// well; there may be as many of them again.
+    /// Makes changes until `kills` nodes have aborted during one. A change that never reaches its
+    /// abort point still completes. At most `2 * kills` changes are made.
     async fn make_all(&mut self, kills: usize) -> Result<Vec<PairReport>, ClusterError> {
         let mut pairs: Vec<PairReport> = Vec::new();
         let mut left = kills;
@@ -95,7 +96,7 @@ impl Drill<'_> {
         Ok(pairs)
     }
 
-    /// One change: asked of a node that dies in it, and then of another one.
+    /// Requests one change from a node that aborts partway, then from another node.
     async fn make(&mut self, number: usize, pair: &Pair) -> Result<PairReport, ClusterError> {
         let node = self.prepare(pair).await?;
         let mut made = PairReport::new(number, pair, node);
@@ -110,7 +111,7 @@ impl Drill<'_> {
             made.met = true;
             made.killed_seconds = seconds_of(started.elapsed());
             if !is_abort(status) {
-                let fault = format!("{made}: it ended in another way ({status})");
+                let fault = format!("{made}: the node exited without aborting ({status})");
                 self.cluster.faults.push(fault);
             }
             let other = self.place(pair.other)?;
@@ -118,13 +119,13 @@ impl Drill<'_> {
             let request = request.clone().except(all_but);
             request.ask(self.cluster.clients).await?;
         }
-        // Whoever did not hear the answer asks again, anywhere, and finds it done.
+        // Repeat the request on any node, as after a lost response. It must change nothing.
         let changed = self.cluster.nodes.place(node);
         let gone = made.met.then_some(killed);
         let request = request.except(gone.into_iter().chain(changed));
         let again = request.ask(self.cluster.clients).await?;
         if again.get("changed").and_then(Value::as_u64) != Some(0) {
-            let fault = format!("{made}: it was said to be done and was not ({again})");
+            let fault = format!("{made}: reported as complete, but a retry made changes ({again})");
             self.cluster.faults.push(fault);
         }
         made.finished_seconds = seconds_of(started.elapsed());
@@ -133,8 +134,8 @@ impl Drill<'_> {
         Ok(made)
     }
 
-    /// What comes before the change: a process for a new node, or the lead of a group that a node is
-    /// to hand over. Returns the id of the node that is changed.
+    /// Prepares a change by starting the new node, or by making the departing node lead the group
+    /// whose leadership it must transfer. Returns the ID of the node to add or remove.
     async fn prepare(&mut self, pair: &Pair) -> Result<u64, ClusterError> {
         let node = match pair.change {
             Change::Add => {
@@ -147,20 +148,24 @@ impl Drill<'_> {
         if let Some(group) = pair.at.group_to_hand_over() {
             let to_lead = Request::post("/admin/transfer", json!({ "group": group, "to": node }));
             let asked = self.place(pair.killed)?;
-            until("a leader that can hand over", START, async || {
-                self.cluster.nodes.check()?;
-                Ok(match to_lead.attempt(self.cluster.clients, asked).await {
-                    Attempt::Done(_) => Look::There(()),
-                    Attempt::Again(why) | Attempt::Refused(why) => Look::Missing(why),
-                })
-            })
+            until(
+                "leadership to move to the departing node",
+                START,
+                async || {
+                    self.cluster.nodes.check()?;
+                    Ok(match to_lead.attempt(self.cluster.clients, asked).await {
+                        Attempt::Done(_) => Look::There(()),
+                        Attempt::Again(why) | Attempt::Refused(why) => Look::Missing(why),
+                    })
+                },
+            )
             .await?;
         }
         Ok(node)
     }
 
-    /// Asks the node at place `killed` until it dies. Returns how it ended, or nothing if the change
-    /// was made without coming to where it was to die.
+    /// Sends the request to the node at index `killed` until it aborts. Returns its exit status, or
+    /// `None` if the change completed without reaching the abort point.
     async fn die(
         &mut self,
         request: &Request,
@@ -172,17 +177,18 @@ impl Drill<'_> {
             let why = match request.attempt(self.cluster.clients, killed).await {
                 Attempt::Done(_) => return Ok(None),
                 Attempt::Refused(answer) => {
-                    let what = "a change in which a node dies".to_owned();
+                    let what = "a membership change with an abort point".to_owned();
                     return Err(ClusterError::Refused { what, answer });
                 }
                 Attempt::Again(why) => why,
             };
-            // No answer is the end of the process, unless it was too busy to give one: then it is
-            // asked again, and so it is looked at here without closing its standard input.
+            // No response means that the process aborted, or that it was too busy to respond. In
+            // the latter case the request is retried, so poll the process without closing its
+            // standard input.
             let id = self.cluster.nodes.id(killed);
-            let dead = until("the death of a node", KILL, async || {
+            let dead = until("a node to abort", KILL, async || {
                 match self.cluster.nodes.check() {
-                    Ok(()) => Ok(Look::Missing(format!("the end of node {id} ({why})"))),
+                    Ok(()) => Ok(Look::Missing(format!("the exit of node {id} ({why})"))),
                     Err(ClusterError::NodeEnded { node, status }) if node == id => {
                         Ok(Look::There(status))
                     }
@@ -198,8 +204,8 @@ impl Drill<'_> {
         }
     }
 
-    /// What comes after the change: the node that is removed stops, the one that died comes back, and
-    /// all get their share of the leaders again.
+    /// Finishes a change: stops a removed node, restarts the aborted node and rebalances the
+    /// leaders.
     async fn conclude(&mut self, pair: &Pair, node: u64) -> Result<(), ClusterError> {
         let place = self.place(node)?;
         match pair.change {
@@ -217,29 +223,29 @@ impl Drill<'_> {
         if self.cluster.nodes.pid(killed).is_none() {
             self.cluster.bring_back(killed).await?;
         }
-        // Leaders on all nodes make the next change a harder one; where they are is no promise here.
+        // Spreading the leaders makes the next change harder. The result does not matter here.
         let balance = Request::post("/admin/balance", json!({}));
         drop(balance.attempt(self.cluster.clients, killed).await);
         Ok(())
     }
 
-    /// Where a node is by now.
+    /// Returns the current index of the node with ID `node`.
     fn place(&self, node: u64) -> Result<usize, ClusterError> {
         let place = self.cluster.nodes.place(node);
         place.ok_or(ClusterError::NoSuchId { node })
     }
 }
 
-/// Whether a process has ended itself as a drill does.
+/// Returns whether the process exited by aborting.
 #[cfg(unix)]
 fn is_abort(status: ExitStatus) -> bool {
     use std::os::unix::process::ExitStatusExt as _;
-    /// The number of SIGABRT on every Unix.
+    /// The number of SIGABRT on all Unix systems.
     const ABORT: i32 = 6;
     status.signal() == Some(ABORT)
 }
 
-/// Whether a process has ended itself as a drill does: not with a code of its own.
+/// Returns whether the process exited by aborting, rather than with one of the node's exit codes.
 #[cfg(not(unix))]
 fn is_abort(status: ExitStatus) -> bool {
     !matches!(status.code(), Some(0..=3))

@@ -1,10 +1,10 @@
-//! Which change is made, who runs it, and at which step of which group it dies: drawn from a seed.
-//! Pure: no process, no clock.
+//! Uses a seed to choose each change, the node that drives it, and the step and group at which that
+//! node aborts.
 //!
-//! The places before and after each step are two decks of cards, one for nodes that come and one for
-//! nodes that go. A card that was dealt comes again only when its deck is empty. A cluster of three
-//! grows and shrinks as often in the end, so twenty kills meet each of the twenty places once, if no
-//! change passes its place by.
+//! The abort points before and after each step form two decks of cards, one for additions and one
+//! for removals. A card is dealt again only once its deck is empty. Additions and removals balance
+//! out, so twenty kills cover each of the twenty points once, provided that every change reaches
+//! its point.
 
 use quicraft_manager::{ChangeStep, GroupName, InvalidGroupName};
 
@@ -13,20 +13,20 @@ use crate::die_at::DieAt;
 use crate::draws::Draws;
 use crate::kv::{META, shard};
 
-/// The most nodes: two more than have founded the cluster, so that a majority grows and shrinks.
+/// The maximum cluster size. Two extra nodes are enough to make the majority grow and shrink.
 const MOST: usize = FOUNDERS as usize + 2;
 
-/// What becomes of a node.
+/// A membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Change {
-    /// A new one comes.
+    /// Adds a new node.
     Add,
-    /// The one with this id goes.
+    /// Removes the node with this ID.
     Remove(u64),
 }
 
-/// The steps of a node that comes, each of which every such change takes.
+/// The steps that every addition goes through.
 const ADD: [ChangeStep; 5] = [
     ChangeStep::NoteJoining,
     ChangeStep::AwaitSeat,
@@ -35,7 +35,7 @@ const ADD: [ChangeStep; 5] = [
     ChangeStep::NoteMember,
 ];
 
-/// The steps of a node that goes and leads the group.
+/// The steps of removing a node that leads the group.
 const REMOVE: [ChangeStep; 5] = [
     ChangeStep::NoteLeaving,
     ChangeStep::MoveLeader,
@@ -44,24 +44,24 @@ const REMOVE: [ChangeStep; 5] = [
     ChangeStep::NoteRemoved,
 ];
 
-/// A change whose driver is killed.
+/// A change whose driving node is killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pair {
-    /// The change.
+    /// The change to make.
     pub change: Change,
-    /// The id of the node that is asked first, and dies.
+    /// The ID of the node that receives the request first and aborts.
     pub killed: u64,
-    /// The id of the node that is asked then.
+    /// The ID of the node that receives the retry.
     pub other: u64,
-    /// Where it dies.
+    /// The point at which the first node aborts.
     pub at: DieAt,
 }
 
-/// A step, and whether it is done.
+/// An abort point: a step, and whether to abort after it rather than before.
 type Card = (ChangeStep, bool);
 
-/// Draws one pair after the other.
+/// A generator of [`Pair`]s.
 #[derive(Debug)]
 pub struct Plan {
     draws: Draws,
@@ -72,11 +72,11 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Pairs for a cluster with so many groups beside the one that holds the cluster.
+    /// Creates a plan for a cluster with `groups` data groups plus the meta group.
     ///
     /// # Errors
     ///
-    /// [`InvalidGroupName`], when there are more groups than a family can have.
+    /// Returns [`InvalidGroupName`] if `groups` exceeds the size of a group family.
     pub fn new(seed: u64, groups: u64) -> Result<Self, InvalidGroupName> {
         let groups = (0..groups).map(|group| shard(group).parse());
         Ok(Self {
@@ -88,7 +88,7 @@ impl Plan {
         })
     }
 
-    /// The next pair of a cluster whose members have these ids, in their order.
+    /// Returns the next change for a cluster whose member IDs, in ascending order, are `members`.
     pub fn next(&mut self, members: &[u64]) -> Pair {
         let change = self.change(members);
         let (changed, (step, done)) = match change {
@@ -110,7 +110,7 @@ impl Plan {
         }
     }
 
-    /// Nobody died: the place is met another time.
+    /// Returns an abort point that was not reached to its deck, so that it is tried again.
     pub fn take_back(&mut self, pair: &Pair) {
         let card = (pair.at.step, pair.at.done);
         match pair.change {
@@ -119,14 +119,15 @@ impl Plan {
         }
     }
 
-    /// Nodes come and go as it happens, but the founders stay and two more are enough.
+    /// Chooses a random change that keeps the bootstrap nodes and at most two others.
     fn change(&mut self, members: &[u64]) -> Change {
         let mut added: Vec<_> = members.to_vec();
         added.retain(|&node| node > FOUNDERS);
         let grow = if added.is_empty() || members.len() >= MOST {
             added.is_empty()
         } else {
-            // Those cards that are left are all met only if the others wait for them.
+            // Once the addition deck is empty, prefer removals so that their remaining cards are
+            // dealt.
             !self.add.is_empty() && self.draws.one_in(2)
         };
         if grow {
@@ -136,14 +137,15 @@ impl Plan {
         }
     }
 
-    /// A group that takes the step by itself, and none for a step that a change takes once.
+    /// Chooses a group for a per-group step. Returns `None` for a step that runs once per change.
     fn group(&mut self, step: ChangeStep) -> Option<GroupName> {
         let groups = match step {
             ChangeStep::AddLearner
             | ChangeStep::Promote
             | ChangeStep::MoveLeader
             | ChangeStep::Remove => self.groups.len() + 1,
-            // Nobody is told to close the group that holds the cluster: it tells him so itself.
+            // The meta group has no close step: the removed node learns of its removal from that
+            // group.
             ChangeStep::Close => self.groups.len(),
             _ => return None,
         };
@@ -151,7 +153,7 @@ impl Plan {
         Some(self.groups.get(drawn).unwrap_or(&self.meta).clone())
     }
 
-    /// Takes one out; 0 if there is none.
+    /// Removes and returns a random ID, or 0 if `ids` is empty.
     fn draw(&mut self, ids: &mut Vec<u64>) -> u64 {
         if ids.is_empty() {
             return 0;
@@ -166,7 +168,7 @@ fn deck(steps: &[ChangeStep]) -> Vec<Card> {
     cards.collect()
 }
 
-/// A card of the deck; of a new one, when all were dealt.
+/// Deals a random card, refilling the deck first if it is empty.
 fn deal(cards: &mut Vec<Card>, steps: &[ChangeStep; 5], draws: &mut Draws) -> Card {
     if cards.is_empty() {
         *cards = deck(steps);
@@ -181,7 +183,7 @@ mod tests {
 
     use super::*;
 
-    /// Draws so many pairs, and makes each change.
+    /// Generates `number` pairs, applying each change to the member list.
     fn drawn(seed: u64, number: usize) -> (Vec<Pair>, Vec<u64>) {
         let mut plan = Plan::new(seed, 4).unwrap();
         let mut members = vec![1, 2, 3];
@@ -210,13 +212,13 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_draws_the_same_pairs() {
+    fn pairs_are_determined_by_the_seed() {
         assert_eq!(drawn(7, 40).0, drawn(7, 40).0);
         assert_ne!(drawn(7, 40).0, drawn(8, 40).0);
     }
 
     #[test]
-    fn twenty_pairs_meet_every_place_once() {
+    fn twenty_pairs_cover_every_abort_point_once() {
         let mut largest = false;
         for seed in 0..100 {
             let (pairs, members) = drawn(seed, 40);
@@ -238,10 +240,10 @@ mod tests {
     }
 
     #[test]
-    fn groups_have_what_is_theirs() {
+    fn only_per_group_steps_name_a_group() {
         let mut meta = BTreeSet::new();
         for pair in (0..100).flat_map(|seed| drawn(seed, 20).0) {
-            // As the node will read it, which refuses a group where there is none.
+            // Parse it as the node does, which rejects a group on a step that takes none.
             let text = pair.at.to_string();
             assert_eq!(text.parse::<DieAt>().unwrap(), pair.at);
             let noted = text.contains("note-") || text.contains("await-");
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_was_not_met_comes_again() {
+    fn unreached_abort_point_returns_to_the_deck() {
         let mut plan = Plan::new(1, 4).unwrap();
         let pair = plan.next(&[1, 2, 3]);
         let left = plan.add.clone();

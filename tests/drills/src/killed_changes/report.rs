@@ -1,4 +1,4 @@
-//! The result of killed changes, for people and as JSON.
+//! The results of the `killed-changes` job, as a table and as JSON.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,33 +11,33 @@ use super::plan::{Change, Pair};
 use crate::cluster::Proof;
 use crate::report::{Outcome, lasting_faults, seconds_of, table};
 
-/// What became of one change.
+/// The result of one change.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct PairReport {
-    /// Its number, from 1.
+    /// The change's number, starting at 1.
     pub pair: usize,
     /// `add` or `remove`.
     pub change: &'static str,
-    /// The node that came or went.
+    /// The node that was added or removed.
     pub node: u64,
-    /// The node that ran the change and was to die in it.
+    /// The node that drove the change and was told to abort.
     pub killed_node: u64,
-    /// The node that was asked to end it.
+    /// The node that was asked to complete the change.
     pub other_node: u64,
     /// `before` or `after`.
     pub when: &'static str,
-    /// The step.
+    /// The step at which to abort.
     pub step: String,
-    /// The group that took the step, unless the change takes it once.
+    /// The group, for a per-group step.
     pub group: Option<String>,
-    /// Whether the change came there, and the node died.
+    /// Whether the change reached the abort point and the node aborted.
     pub met: bool,
-    /// From the first call to the end of the process.
+    /// Time from the first request until the process exited.
     pub killed_seconds: f64,
-    /// From the first call until another node said twice that the change is made.
+    /// Time from the first request until other nodes had twice confirmed the change.
     pub finished_seconds: f64,
-    /// From the first call until the node that had died was back with all its links and groups.
+    /// Time from the first request until the aborted node had reconnected and caught up.
     pub seconds: f64,
 }
 
@@ -71,7 +71,7 @@ impl fmt::Display for PairReport {
         let (killed, when, step) = (self.killed_node, self.when, &self.step);
         write!(
             f,
-            "pair {pair}: {change} {node}, node {killed} dies {when} {step}"
+            "change {pair}: {change} node {node}; node {killed} aborts {when} {step}"
         )?;
         self.group
             .iter()
@@ -79,7 +79,7 @@ impl fmt::Display for PairReport {
     }
 }
 
-/// What the steps have found.
+/// The raw results from which the report is built.
 #[derive(Debug)]
 pub(super) struct Findings {
     pub(super) took: Duration,
@@ -90,50 +90,51 @@ pub(super) struct Findings {
     pub(super) faults: Vec<String>,
 }
 
-/// What killed changes have left.
+/// The results of the `killed-changes` job.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct KilledChangesReport {
-    /// Raft groups, beside the one that holds the cluster.
+    /// Number of Raft groups, excluding the meta group.
     pub groups: u64,
-    /// What the pairs, keys and values derive from.
+    /// The seed for changes, keys and values.
     pub seed: u64,
-    /// Kills that were asked for.
+    /// Number of kills requested.
     pub kills_wanted: usize,
-    /// Nodes that died in a change.
+    /// Number of nodes that aborted during a change.
     pub kills: usize,
-    /// Changes that were made without coming to where the node was to die.
+    /// Number of changes that completed without reaching their abort point.
     pub not_met: usize,
-    /// Different places that nodes died at: before or after a step of a kind of change.
+    /// Number of distinct abort points reached. A point is before or after a step of one kind of
+    /// change.
     pub places: usize,
-    /// Every change.
+    /// The result of each change.
     pub pairs: Vec<PairReport>,
-    /// The members in the end.
+    /// The final members.
     pub members: Vec<u64>,
-    /// Where a node sees other members, if one does.
+    /// A description of the mismatch if a node reports different members.
     pub members_wrong: Option<String>,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub writes_acked: u64,
-    /// Attempts whose fate was unknown; each was repeated until it was acknowledged.
+    /// Number of attempts with an unknown outcome. Each was retried until it was acknowledged.
     pub writes_unknown: u64,
-    /// Attempts that were repeated, those included.
+    /// Number of retried attempts, including those with an unknown outcome.
     pub retries: u64,
-    /// Acknowledged writes that some node does not have as they were sent.
+    /// Number of acknowledged writes that are missing or different on some node.
     pub writes_lost: u64,
     /// Groups whose digests differ between nodes at the same applied index.
     pub digests_differ: Vec<u64>,
-    /// The most live connections that a pair of nodes had at any time that was seen.
+    /// The highest number of simultaneous links seen between any two nodes.
     pub links_max: u64,
-    /// Elections after the first of each group, over all groups.
+    /// Number of elections in all groups, excluding the first in each.
     pub elections: u64,
-    /// All of it.
+    /// The duration of the whole job.
     pub seconds: f64,
-    /// What went wrong without ending the job.
+    /// Problems that did not abort the job.
     pub faults: Vec<String>,
 }
 
 impl KilledChangesReport {
-    /// Puts together what the steps have found.
+    /// Builds the report from the results of the job's steps.
     pub(super) fn new(options: &KilledChangesOptions, found: Findings) -> Self {
         let met = || found.pairs.iter().filter(|pair| pair.met);
         let places = met().map(|pair| (pair.change, pair.when, &pair.step));
@@ -172,11 +173,11 @@ impl Outcome for KilledChangesReport {
         if self.kills != self.kills_wanted {
             let (kills, wanted) = (self.kills, self.kills_wanted);
             faults.push(format!(
-                "{kills} nodes died in a change instead of {wanted}"
+                "{kills} nodes aborted during a change, expected {wanted}"
             ));
         }
         if let Some(wrong) = &self.members_wrong {
-            faults.push(format!("not as it is to be: {wrong}"));
+            faults.push(format!("wrong membership; missing: {wrong}"));
         }
         faults.extend(lasting_faults(
             self.writes_lost,
@@ -188,19 +189,23 @@ impl Outcome for KilledChangesReport {
 
     fn table(&self) -> String {
         let pairs = self.pairs.iter().map(|pair| {
-            let end = if pair.met { "made" } else { "NOT MET, made" };
+            let end = if pair.met {
+                "completed"
+            } else {
+                "ABORT POINT NOT REACHED, completed"
+            };
             let (finished, seconds) = (pair.finished_seconds, pair.seconds);
-            let took = format!("{end} in {finished} s, all well after {seconds}");
+            let took = format!("{end} in {finished} s, recovered after {seconds} s");
             (pair.to_string(), took)
         });
         let kills = format!("{}, {}", self.kills, self.places);
         let rest = [
-            ("kills, at different places", kills),
+            ("kills, distinct abort points", kills),
             ("members", format!("{:?}", self.members)),
             ("writes acknowledged", self.writes_acked.to_string()),
             ("writes lost", self.writes_lost.to_string()),
             ("elections", self.elections.to_string()),
-            ("all of it", format!("{} s", self.seconds)),
+            ("total time", format!("{} s", self.seconds)),
         ];
         table(pairs.chain(rest.map(|(name, value)| (name.to_owned(), value))))
     }
@@ -234,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn each_promise_is_held() {
+    fn each_violated_invariant_is_a_fault() {
         assert_eq!(report().faults(), Vec::<String>::new());
         for change in [
             (|report| report.kills = 1) as fn(&mut KilledChangesReport),
@@ -242,7 +247,7 @@ mod tests {
             |report| report.writes_lost = 1,
             |report| report.digests_differ = vec![0],
             |report| report.links_max = 2,
-            |report| report.faults = vec!["it ended in another way".to_owned()],
+            |report| report.faults = vec!["the node exited without aborting".to_owned()],
         ] {
             let mut wrong = report();
             change(&mut wrong);

@@ -1,19 +1,20 @@
-//! The keys of one client, and what must be under them. Pure: no clock, no network.
+//! Tracks one client's keys and their expected values.
 //!
-//! Nobody else writes them, so whatever is read must be what was acknowledged last. They are written
-//! again and again, so that the data do not grow however long it lasts. A write that had an
-//! attempt of unknown fate is the last one to its key: that attempt may still arrive, and must not
-//! find a newer value that it would take back. The slot goes on with another key.
+//! No other client writes these keys, so a read must return the last acknowledged value. Keys are
+//! overwritten repeatedly so that the data does not grow during a long run.
+//!
+//! A key is retired after a write attempt with an unknown outcome, because that attempt could still
+//! arrive and overwrite a newer value. Its slot continues with a new key.
 
 use std::mem;
 
-/// Keys of a client that hold small values.
+/// Number of keys per client that hold small values.
 const SMALL: usize = 24;
 
-/// Keys of a client that hold large values.
+/// Number of keys per client that hold large values.
 const LARGE: usize = 2;
 
-/// A key, and the number of the value that was acknowledged last.
+/// A key and the version of its last acknowledged value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Expected {
     pub(crate) key: String,
@@ -25,9 +26,9 @@ pub(crate) struct Expected {
 #[derive(Debug)]
 pub(super) struct Keys {
     client: usize,
-    /// How many keys each slot has had before.
+    /// The number of keys that each slot has retired.
     slots: Vec<u32>,
-    /// What each slot's key must hold, if anything.
+    /// The expected version for each slot's key, if it has been written.
     held: Vec<Option<u64>>,
     retired: Vec<Expected>,
     next: u64,
@@ -44,7 +45,7 @@ impl Keys {
         }
     }
 
-    /// A slot for the draw of any number; a large one if it `is_large`.
+    /// Maps the random number `draw` to a slot for a large or small value.
     pub(super) const fn slot(&self, draw: usize, is_large: bool) -> usize {
         if is_large {
             SMALL + draw % LARGE
@@ -53,20 +54,21 @@ impl Keys {
         }
     }
 
-    /// The key of a slot, with the next value to write to it.
+    /// Returns the slot's key with the next version to write.
     pub(super) fn next(&mut self, slot: usize) -> Expected {
         let version = self.next;
         self.next += 1;
         self.expected(slot, version)
     }
 
-    /// What a slot must hold, if anything was written to it.
+    /// Returns the slot's key and expected version, if it has been written.
     pub(super) fn held(&self, slot: usize) -> Option<Expected> {
         let version = self.held.get(slot).copied().flatten()?;
         Some(self.expected(slot, version))
     }
 
-    /// A write was acknowledged, behind attempts of which nobody knows the fate or not.
+    /// Records an acknowledged write. If `unknown` is true, an earlier attempt had an unknown
+    /// outcome and the key is retired.
     pub(super) fn acknowledged(&mut self, slot: usize, written: Expected, unknown: bool) {
         if let (Some(held), Some(generation)) = (self.held.get_mut(slot), self.slots.get_mut(slot))
         {
@@ -79,7 +81,7 @@ impl Keys {
         }
     }
 
-    /// All that must be there.
+    /// Returns every written key with its expected version, including retired keys.
     pub(super) fn into_expected(mut self) -> Vec<Expected> {
         let mut all = mem::take(&mut self.retired);
         all.extend((0..self.slots.len()).filter_map(|slot| self.held(slot)));
@@ -97,7 +99,7 @@ impl Keys {
 }
 
 impl Expected {
-    /// The value: so many bytes, which follow from the seed, the key and the version.
+    /// Derives a value of `bytes` bytes from the seed, the key and the version.
     pub(super) fn value(&self, seed: u64, bytes: usize) -> Vec<u8> {
         let mut value = vec![0; bytes];
         blake3::Hasher::new()
@@ -115,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_written_again_until_a_fate_is_unknown() {
+    fn key_is_reused_until_an_outcome_is_unknown() {
         let mut keys = Keys::new(3);
         assert_eq!(keys.held(0), None);
         let first = keys.next(0);
@@ -123,7 +125,7 @@ mod tests {
         let second = keys.next(0);
         assert_eq!((&second.key, second.version), (&first.key, 2));
         keys.acknowledged(0, second.clone(), true);
-        // The next one must not be taken back by what may still arrive.
+        // A delayed attempt must not be able to overwrite the next write.
         let third = keys.next(0);
         assert_ne!(third.key, second.key);
         assert_eq!(keys.held(0), None);
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn values_follow_from_seed_key_and_version() {
+    fn values_are_determined_by_seed_key_and_version() {
         let mut keys = Keys::new(0);
         let (one, two) = (keys.next(0), keys.next(0));
         assert_eq!(one.value(1, 64), one.value(1, 64));

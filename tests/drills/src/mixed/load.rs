@@ -1,8 +1,8 @@
-//! The mixed load: each client writes its own keys again and again and reads them at other
-//! nodes, small values and large ones.
+//! Runs the mixed load: each client overwrites its own keys with small and large values, and reads
+//! them through random nodes.
 //!
-//! What a read gives is compared at once: a client's own keys hold what was acknowledged last, so
-//! anything else is a lost or a stale value.
+//! Each read is checked immediately. Anything other than the last acknowledged value is lost or
+//! stale data.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,43 +19,43 @@ use crate::error::ClusterError;
 use crate::limits::WRITE;
 use crate::load::histogram;
 
-/// Of ten operations so many are reads.
+/// Number of reads per ten operations.
 const READS_IN_TEN: u64 = 4;
 
-/// Of so many writes one has a large value.
+/// One in this many writes has a large value.
 const LARGE_EVERY: u64 = 32;
 
-/// Examples of wrong reads that are kept: the first ones tell enough.
+/// Maximum number of incorrect reads kept as examples. The first few are enough for diagnosis.
 const EXAMPLES: usize = 5;
 
-/// How much of what is asked for.
+/// The parameters of a mixed load.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mix {
-    /// All keys and values derive from it.
+    /// The seed for keys and values.
     pub(crate) seed: u64,
-    /// Clients at the same time.
+    /// Number of concurrent clients.
     pub(crate) clients: usize,
-    /// How often each begins something.
+    /// The interval at which each client starts operations.
     pub(crate) period: Duration,
-    /// Bytes of a small value.
+    /// Size of a small value, in bytes.
     pub(crate) value_bytes: usize,
-    /// Bytes of a large one.
+    /// Size of a large value, in bytes.
     pub(crate) large_bytes: usize,
 }
 
-/// What was served since the last look.
+/// Statistics of the requests served since the last sample.
 #[derive(Debug)]
 pub(crate) struct Served {
-    /// Microseconds from the first attempt to the answer, of reads and writes.
+    /// Time from the first attempt to the response for reads and writes, in microseconds.
     pub(crate) latency: Histogram<u64>,
     pub(crate) writes: u64,
     pub(crate) large: u64,
     pub(crate) reads: u64,
-    /// Attempts to write that were refused or had no answer.
+    /// Number of write attempts that were refused or got no response.
     pub(crate) retries: u64,
-    /// Of these, attempts of unknown fate.
+    /// Number of failed write attempts whose outcome is unknown.
     pub(crate) unknown: u64,
-    /// Reads that did not give what was acknowledged last.
+    /// Number of reads that did not return the last acknowledged value.
     pub(crate) wrong: u64,
     pub(crate) examples: Vec<String>,
 }
@@ -75,7 +75,7 @@ impl Served {
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
-        // Both have the same bounds, so every value fits.
+        // Both histograms have the same bounds, so every value fits.
         self.latency += other.latency;
         self.writes += other.writes;
         self.large += other.large;
@@ -93,7 +93,7 @@ impl Served {
     }
 }
 
-/// What all clients share.
+/// The state shared by the client tasks.
 struct Shared {
     clients: Arc<Clients>,
     mix: Mix,
@@ -103,7 +103,7 @@ struct Shared {
 
 impl Shared {
     fn note(&self, note: impl FnOnce(&mut Served)) {
-        // No code panics while it holds this lock, so a poisoned one is still whole.
+        // Poisoning is ignored because no code panics while holding the lock.
         note(&mut self.served.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -117,7 +117,7 @@ impl Shared {
     }
 }
 
-/// A load that is under way. Dropping it stops the clients.
+/// A running mixed load. Dropping it stops the clients.
 pub(crate) struct MixedLoad {
     shared: Arc<Shared>,
     tasks: JoinSet<Result<Vec<Expected>, ClusterError>>,
@@ -138,7 +138,7 @@ impl MixedLoad {
         Self { shared, tasks }
     }
 
-    /// What was served since the last call.
+    /// Returns the statistics collected since the last call, and resets them.
     pub(crate) fn take(&self) -> Served {
         let mut taken = Served::new();
         self.shared
@@ -146,7 +146,7 @@ impl MixedLoad {
         taken
     }
 
-    /// Finds out whether a client gave up.
+    /// Returns the error of a client that has given up, if any.
     pub(crate) fn check(&mut self) -> Result<(), ClusterError> {
         match self.tasks.try_join_next() {
             Some(ended) => ended?.map(drop),
@@ -154,7 +154,8 @@ impl MixedLoad {
         }
     }
 
-    /// Waits for the last answers. Returns what must be there.
+    /// Stops the clients and waits for their last responses. Returns every key with its expected
+    /// value.
     pub(crate) async fn finish(&mut self) -> Result<Vec<(Expected, Vec<u8>)>, ClusterError> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut all = Vec::new();
@@ -179,14 +180,14 @@ async fn client(shared: Arc<Shared>, number: usize) -> Result<Vec<Expected>, Clu
             draws.one_in(LARGE_EVERY),
         );
         let slot = keys.slot(draws.one_of(usize::MAX), large);
-        // Any node: most of them are not the leader, and forward it.
+        // Use a random node. Most are not the leader and will forward the request.
         let node = draws.one_of(shared.clients.nodes());
         match keys.held(slot).filter(|_| reads) {
             Some(held) => read(&shared, &held, node).await?,
             None => write(&shared, &mut keys, slot, node).await?,
         }
         due += shared.mix.period;
-        // What was late by more than that is not made up for: a rush would hide the next outage.
+        // Catch up by at most one period, because a burst of requests would mask the next outage.
         due = due.max(Instant::now() - shared.mix.period);
         sleep_until(due).await;
     }
@@ -229,7 +230,7 @@ async fn read(shared: &Shared, held: &Expected, node: usize) -> Result<(), Clust
                 let (key, version) = (&held.key, held.version);
                 let bytes = found.map_or(0, |found| found.len());
                 let example =
-                    format!("{bytes} other bytes under {key} instead of version {version}");
+                    format!("read {bytes} bytes for {key} that are not version {version}");
                 served.examples.push(example);
             }
         }

@@ -1,10 +1,9 @@
-//! A mixed load of reads and writes, small and large values, at all nodes, whose every read is
-//! compared with what was acknowledged last.
+//! A mixed load of reads and writes across all nodes that checks every read for linearizability.
 //!
-//! Each key has one client that writes and reads it, one thing after the other. So for each key
-//! alone the history is linearizable if and only if every read gives the value that was acknowledged
-//! last, and that can be judged at once, for any length of a run. Histories of several clients on one
-//! key need a search; they are not made here.
+//! Each key is used by one client, which issues its operations sequentially. A key's history is
+//! therefore linearizable if and only if every read returns the last acknowledged value, which can
+//! be checked immediately in a run of any length. Histories with several clients per key need a
+//! search and are not generated here.
 
 mod keys;
 mod load;
@@ -18,8 +17,8 @@ use super::limits::READERS;
 pub(super) use self::keys::Expected;
 pub(super) use self::load::{Mix, MixedLoad, Served};
 
-/// Looks at every node for what was acknowledged last under every key. Returns what is not there, in
-/// words.
+/// Checks that every node has the last acknowledged value of every key. Returns a description of
+/// each mismatch.
 pub(super) async fn read_back(
     clients: &Clients,
     nodes: usize,
@@ -42,7 +41,7 @@ pub(super) async fn read_back(
         if let Held::Other(what) = held? {
             let (node, key, version) = (node + 1, &expected.key, expected.version);
             lost.push(format!(
-                "node {node} has {what} under {key} instead of version {version}"
+                "node {node} has {what} for {key} instead of version {version}"
             ));
         }
     }

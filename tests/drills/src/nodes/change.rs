@@ -1,4 +1,4 @@
-//! Nodes that come to a running cluster, leave it and move, as processes.
+//! Adds, removes and reconfigures the node processes of a running cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,12 +11,12 @@ use crate::error::{ClusterError, file};
 use crate::limits::STOP;
 
 impl Nodes {
-    /// One more node with the next id, on ports that are free now. It knows the others and does not
-    /// run yet. Returns its place, which is the last.
+    /// Prepares a node with the next ID on free ports, configured with the existing nodes as peers.
+    /// Returns its index, which is the last. The node is not started.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when there are no ports or its files cannot be written.
+    /// Fails if no port is free or the node's files cannot be written.
     pub fn add(&mut self) -> Result<usize, ClusterError> {
         let id = self.layout.add()?;
         let folder = self.folder.path().join(format!("node-{id}"));
@@ -29,12 +29,12 @@ impl Nodes {
         Ok(self.nodes.len() - 1)
     }
 
-    /// Stops the node at place `node` in order, for good: those behind it move up by one place.
-    /// Returns how it ended, if it ran.
+    /// Gracefully stops the node at index `node` and removes it, which decreases later indices by
+    /// one. Returns its exit status if it was running.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotInTime`], when it does not end.
+    /// Returns [`ClusterError::NotInTime`] if the node does not exit.
     pub async fn retire(&mut self, node: usize) -> Result<Option<ExitStatus>, ClusterError> {
         self.terminate(node).await?;
         let ended = self.ended(node, STOP).await?;
@@ -45,26 +45,28 @@ impl Nodes {
         Ok(ended)
     }
 
-    /// Lets another program run the node at place `node` from its next start on: one of another release.
+    /// Sets the executable, such as another release, that runs the node at index `node` from its
+    /// next start.
     pub fn run_by(&mut self, node: usize, program: &Path) {
         if let Some(node) = self.nodes.get_mut(node) {
             node.program = Some(program.to_owned());
         }
     }
 
-    /// Lets the node at place `node` be started by other words, which end with its own: in a namespace,
-    /// where they must not fork. It does not run yet.
+    /// Sets a wrapper command for the node at index `node`, for example to run it in a namespace.
+    /// The node's command line is appended to `prefix`. The wrapper must not fork. Call this before
+    /// starting the node.
     pub fn start_with(&mut self, node: usize, prefix: Vec<String>) {
         if let Some(node) = self.nodes.get_mut(node) {
             node.prefix = prefix;
         }
     }
 
-    /// Gives the node at place `node`, which does not run yet, another folder for its data.
+    /// Sets the data directory of the node at index `node`, which must not be running.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when its configuration cannot be written.
+    /// Fails if the node's configuration cannot be written.
     pub fn keep_data_in(&mut self, node: usize, data: PathBuf) -> Result<(), ClusterError> {
         let Some(node) = self.nodes.get_mut(node) else {
             return Ok(());
@@ -74,11 +76,11 @@ impl Nodes {
             .write(node.id, &node.folder, &node.data, &node.certificates)
     }
 
-    /// Gives a node that does not run another address for the others, and tells nobody but itself.
+    /// Moves a stopped node to a new Raft address without updating the other nodes.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when there is no port or its configuration cannot be written.
+    /// Fails if no port is free or the node's configuration cannot be written.
     pub fn relocate(&mut self, node: usize) -> Result<(), ClusterError> {
         let Some(node) = self.nodes.get(node) else {
             return Ok(());

@@ -1,8 +1,9 @@
-//! The nodes as operating-system processes: their files, how they are started, killed and stopped.
+//! Manages nodes as operating system processes: creates their files, and starts, kills and stops
+//! them.
 //!
-//! A node is this very program with a hidden subcommand, so that the main job needs no other
-//! binary. Its standard input is a pipe that we hold: however this process ends, the pipe ends with
-//! it, and the nodes stop. Nothing here knows what the nodes do.
+//! A node is the current executable run with a hidden subcommand, so the demo needs no other
+//! binary. This process holds the pipe to each node's standard input. However this process exits,
+//! the pipes close and the nodes stop.
 
 mod change;
 mod process;
@@ -27,46 +28,47 @@ use super::limits::{KILL, POLL, STOP};
 use super::logs::{last_lines, panics};
 use super::pause::{Pause, terminate};
 
-/// The data of a second process with the id of a node.
+/// The data that a second process with an existing node's ID starts with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TwinData {
-    /// None: the disk was lost, or is another machine's.
+    /// No data, as after losing the disk or moving to another machine.
     None,
-    /// A copy of the node's, as it is now.
+    /// A copy of the node's current data.
     Copied,
-    /// The very folder of the node.
+    /// The node's own data directory.
     Same,
 }
 
-/// All nodes, in the order of their ids. Dropping it kills those that run and removes the folder.
+/// All node processes, ordered by ID. Dropping this kills the running nodes and removes their
+/// directory.
 #[derive(Debug)]
 pub struct Nodes {
     nodes: Vec<NodeProcess>,
     layout: Layout,
     authority: Arc<Authority>,
-    // Dropped last: the processes write into it.
+    // Dropped last because the processes write to it.
     folder: TempDir,
 }
 
 impl Nodes {
-    /// Makes certificates and configurations for `nodes` nodes, on ports that are free now. No
-    /// node runs yet.
+    /// Creates certificates and configurations for `nodes` nodes on free ports, without starting
+    /// them.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`]; nothing is left on the disk then.
+    /// Fails if the ports or files cannot be created. Nothing is left on disk in that case.
     pub fn prepare(nodes: u64, groups: u64) -> Result<Self, ClusterError> {
         Self::laid_out(Layout::new(nodes, groups)?)
     }
 
-    /// Makes certificates and configurations for the nodes of `layout`. No node runs yet.
+    /// Creates certificates and configurations for the nodes of `layout`, without starting them.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`]; nothing is left on the disk then.
+    /// Fails if the files cannot be created. Nothing is left on disk in that case.
     pub fn laid_out(layout: Layout) -> Result<Self, ClusterError> {
-        let folder = place_for_nodes()?;
+        let folder = temp_dir_for_nodes()?;
         let authority = Arc::new(Authority::new(ClusterName::new(CLUSTER)?)?);
         let mut nodes = Vec::new();
         for id in layout.ids() {
@@ -85,16 +87,17 @@ impl Nodes {
         })
     }
 
-    /// A second process for the node at place `node`, elsewhere and with the same certificate, that
-    /// nobody is told of. It is the only one of the nodes that are returned, and does not run yet.
+    /// Prepares a second process for the node at index `node`, with the same certificate but on
+    /// ports that no other node knows. The result contains only that process, which is not started.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`]; nothing is left on the disk then.
+    /// Fails if the node does not exist or the ports or files cannot be created. Nothing is left on
+    /// disk in that case.
     pub fn twin(&self, node: usize, data: TwinData) -> Result<Self, ClusterError> {
         let id = self.id(node);
         let layout = self.layout.with_twin(id)?;
-        let folder = place_for_nodes()?;
+        let folder = temp_dir_for_nodes()?;
         let own = folder.path().join(format!("node-{id}"));
         fs::create_dir(&own).map_err(file("create", &own))?;
         let Some(first) = self.nodes.get(node) else {
@@ -115,77 +118,78 @@ impl Nodes {
         })
     }
 
-    /// The same nodes anew, without data and on other ports. Those that run are killed.
+    /// Kills all nodes and recreates them on new ports with no data.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`]; no node runs then.
+    /// Fails if the ports or files cannot be created. No node is running in that case.
     pub async fn redraw(&mut self) -> Result<(), ClusterError> {
         self.kill_all().await;
         *self = Self::laid_out(self.layout.redrawn()?)?;
         Ok(())
     }
 
-    /// Where the nodes are.
+    /// Returns the addresses and settings of the nodes.
     pub const fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    /// Who has issued the certificates of all nodes.
+    /// Returns the CA that issued the nodes' certificates.
     pub fn authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// The files of the credentials of the node at place `node`; it follows them while it runs.
+    /// Returns the credential files of the node at index `node`. A running node reloads them when
+    /// they change.
     pub fn certificates(&self, node: usize) -> Option<&CredentialFiles> {
         Some(&self.nodes.get(node)?.certificates)
     }
 
-    /// Where each node serves HTTP: `http://host:port`.
+    /// Returns the base URL of each node, as `http://host:port`.
     pub fn urls(&self) -> Vec<String> {
         self.layout.urls()
     }
 
-    /// Where the node at place `node` serves HTTP.
+    /// Returns the base URL of the node at index `node`.
     pub fn url(&self, node: usize) -> Option<String> {
         self.layout.url(self.id(node))
     }
 
-    /// The folder with the data of the node at place `node`.
+    /// Returns the data directory of the node at index `node`.
     pub fn data(&self, node: usize) -> Option<&Path> {
         Some(&self.nodes.get(node)?.data)
     }
 
-    /// The folder with everything of all nodes.
+    /// Returns the directory that contains the files of all nodes.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     pub const fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Whether there is no node at all.
+    /// Returns whether there are no nodes.
     pub const fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// The id of the node at place `node`.
+    /// Returns the ID of the node at index `node`, or 0 if there is none.
     pub fn id(&self, node: usize) -> u64 {
         self.nodes.get(node).map_or(0, |node| node.id)
     }
 
-    /// The place of the node with this id.
+    /// Returns the index of the node with this ID.
     pub fn place(&self, id: u64) -> Option<usize> {
         self.nodes.iter().position(|node| node.id == id)
     }
 
-    /// Starts the node at place `node`; its log is continued.
+    /// Starts the node at index `node`, appending its output to its log.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when the process cannot be made.
+    /// Fails if the log cannot be opened or the process cannot be spawned.
     pub fn start(&mut self, node: usize) -> Result<(), ClusterError> {
         let Some(node) = self.nodes.get_mut(node) else {
             return Ok(());
@@ -219,28 +223,28 @@ impl Nodes {
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when a process cannot be made.
+    /// Fails if a process cannot be spawned.
     pub fn start_all(&mut self) -> Result<(), ClusterError> {
         (0..self.len()).try_for_each(|node| self.start(node))
     }
 
-    /// The process id of the node at place `node`, while it runs.
+    /// Returns the process ID of the node at index `node` if it is running.
     pub fn pid(&self, node: usize) -> Option<u32> {
         self.nodes.get(node)?.child.as_ref()?.id()
     }
 
-    /// Whether the node at place `node` is paused.
+    /// Returns whether the node at index `node` is paused.
     pub fn is_paused(&self, node: usize) -> bool {
         self.nodes
             .get(node)
             .is_some_and(|node| node.pause.is_some())
     }
 
-    /// Finds out whether a node that should run has ended.
+    /// Checks that no node has exited unexpectedly.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NodeEnded`].
+    /// Returns [`ClusterError::NodeEnded`] for the first node that has.
     pub fn check(&mut self) -> Result<(), ClusterError> {
         for node in &mut self.nodes {
             let Some(child) = node.child.as_mut().filter(|_| !node.stopping) else {
@@ -259,12 +263,12 @@ impl Nodes {
         Ok(())
     }
 
-    /// Kills the node at place `node` with SIGKILL and waits until the process is gone. A paused one
-    /// dies as it is. Returns the moment of the signal.
+    /// Kills the node at index `node` with SIGKILL, even if it is paused, and waits for it to exit.
+    /// Returns the time of the signal.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when the system does not let us.
+    /// Fails if the signal cannot be sent or the process does not exit.
     pub async fn kill(&mut self, node: usize) -> Result<Instant, ClusterError> {
         let killed = Instant::now();
         if let Some(child) = self
@@ -277,17 +281,18 @@ impl Nodes {
                 source,
             })?;
         }
-        // Before the process is reaped, so that its id is still its own.
+        // End any pause before reaping the process, because its PID can be reused afterwards.
         self.go_on(node).await?;
         self.ended(node, KILL).await?;
         Ok(killed)
     }
 
-    /// Asks the node at place `node` to stop in order, with SIGTERM. [`Nodes::ended`] waits for it.
+    /// Sends SIGTERM to the node at index `node` to request a graceful shutdown. Use
+    /// [`Nodes::ended`] to wait for it.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when the system does not let us.
+    /// Fails if the signal cannot be sent.
     pub async fn terminate(&mut self, node: usize) -> Result<(), ClusterError> {
         let Some(pid) = self.pid(node) else {
             return Ok(());
@@ -298,11 +303,12 @@ impl Nodes {
         terminate(pid).await
     }
 
-    /// Waits for the end of the node at place `node`. Returns how it ended, if it ran.
+    /// Waits for the node at index `node` to exit, and returns its exit status if it was running.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotInTime`] after `limit`, or what the system says.
+    /// Returns [`ClusterError::NotInTime`] after `limit`, or [`ClusterError::System`] if waiting
+    /// fails.
     pub async fn ended(
         &mut self,
         node: usize,
@@ -317,7 +323,7 @@ impl Nodes {
         };
         let ended = timeout(limit, child.wait()).await;
         let ended = ended.map_err(|_| ClusterError::NotInTime {
-            what: "the end of a process",
+            what: "a process to exit",
             limit,
             missing: format!("node {id}"),
         })?;
@@ -328,12 +334,15 @@ impl Nodes {
         })?))
     }
 
-    /// Waits for a node that is to end by itself: unlike [`Nodes::ended`] it keeps the pipe open whose
-    /// end would tell it to stop. Returns how it ended, or nothing if it still runs after `limit`.
+    /// Waits for a node to exit on its own. Returns its exit status, or `None` if it is still
+    /// running after `limit`.
+    ///
+    /// Unlike [`Nodes::ended`], this keeps the node's standard input open, since closing it stops
+    /// the node.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when the system does not say.
+    /// Fails if the state of the process cannot be queried.
     pub async fn ends_by_itself(
         &mut self,
         node: usize,
@@ -360,11 +369,11 @@ impl Nodes {
         Ok(None)
     }
 
-    /// Stops the process of the node at place `node` with SIGSTOP, if it runs.
+    /// Pauses the node at index `node` with SIGSTOP if it is running.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when the system does not let us.
+    /// Fails if the signal cannot be sent.
     pub async fn pause(&mut self, node: usize) -> Result<(), ClusterError> {
         if let Some(pid) = self.pid(node)
             && let Some(node) = self.nodes.get_mut(node)
@@ -374,11 +383,11 @@ impl Nodes {
         Ok(())
     }
 
-    /// Lets a paused node go on with SIGCONT. Returns the moment.
+    /// Resumes a paused node with SIGCONT and returns the time at which it resumed.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`], when the system does not let us.
+    /// Fails if the signal cannot be sent.
     pub async fn go_on(&mut self, node: usize) -> Result<Instant, ClusterError> {
         match self.nodes.get_mut(node).and_then(|node| node.pause.take()) {
             Some(pause) => pause.end().await,
@@ -386,9 +395,10 @@ impl Nodes {
         }
     }
 
-    /// Asks all nodes to stop in order, and kills those that do not. Returns what went wrong.
+    /// Shuts all nodes down gracefully and kills any that take too long. Returns the problems
+    /// found.
     pub async fn stop(&mut self) -> Vec<String> {
-        // A paused node would not hear us.
+        // A paused node cannot react to the shutdown request.
         for node in &mut self.nodes {
             node.pause = None;
         }
@@ -405,8 +415,10 @@ impl Nodes {
         for (id, mut child) in children {
             match timeout_at(deadline, child.wait()).await {
                 Ok(Ok(status)) if status.success() => {}
-                Ok(Ok(status)) => faults.push(format!("node {id} stopped badly ({status})")),
-                Ok(Err(error)) => faults.push(format!("node {id} cannot be watched: {error}")),
+                Ok(Ok(status)) => {
+                    faults.push(format!("node {id} did not shut down cleanly ({status})"))
+                }
+                Ok(Err(error)) => faults.push(format!("cannot wait for node {id}: {error}")),
                 Err(_) => {
                     faults.push(format!(
                         "node {id} did not stop within {} s",
@@ -419,7 +431,7 @@ impl Nodes {
         faults
     }
 
-    /// Kills all nodes that run, and waits until they are gone.
+    /// Kills all running nodes and waits for them to exit.
     pub async fn kill_all(&mut self) {
         let children = self.nodes.iter_mut().filter_map(|node| node.child.take());
         for mut child in children {
@@ -427,7 +439,7 @@ impl Nodes {
         }
     }
 
-    /// What the node at place `node` has logged.
+    /// Returns the log of the node at index `node`.
     pub fn log(&self, node: usize) -> String {
         let text = self
             .nodes
@@ -436,12 +448,12 @@ impl Nodes {
         text.and_then(Result::ok).unwrap_or_default()
     }
 
-    /// Which nodes' logs tell of a panic, with the first lines that do.
+    /// Returns a message for each node whose log mentions a panic, with the first matching lines.
     pub fn panics(&self) -> Vec<String> {
         panics(self.all_logs())
     }
 
-    /// The last lines of every node's log.
+    /// Returns the last lines of every node's log.
     pub fn logs(&self) -> String {
         last_lines(self.all_logs())
     }
@@ -453,26 +465,26 @@ impl Nodes {
         })
     }
 
-    /// Leaves the folder on the disk, and says where.
+    /// Keeps the nodes' directory on disk and returns its path.
     pub fn keep(self) -> PathBuf {
         self.folder.keep()
     }
 }
 
-/// A folder for everything of some nodes.
-fn place_for_nodes() -> Result<TempDir, ClusterError> {
+/// Creates a temporary directory for the files of a set of nodes.
+fn temp_dir_for_nodes() -> Result<TempDir, ClusterError> {
     tempfile::Builder::new()
         .prefix("kv-cluster-")
         .tempdir()
-        .map_err(file("create a folder in", &std::env::temp_dir()))
+        .map_err(file("create a directory in", &std::env::temp_dir()))
 }
 
-/// Whether a node ended because another process had one of its ports.
+/// Returns whether a node exited because one of its ports was in use.
 pub fn lost_its_port(status: ExitStatus) -> bool {
     status.code() == Some(ADDRESS_IN_USE)
 }
 
-/// Kills a process; that it cannot be waited for is nothing that we could mend.
+/// Kills a process. A failure to wait for it is ignored because nothing can be done about it.
 async fn kill_now(child: &mut Child) {
     drop(timeout(KILL, child.kill()).await);
 }

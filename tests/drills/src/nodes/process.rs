@@ -1,4 +1,4 @@
-//! One node's process: where its files are, and how it is started.
+//! A single node's process, with its file locations and start command.
 
 use std::path::{Path, PathBuf};
 
@@ -13,14 +13,14 @@ pub(super) struct NodeProcess {
     pub(super) folder: PathBuf,
     pub(super) data: PathBuf,
     pub(super) certificates: CredentialFiles,
-    /// Before the child, so that a stopped process is let go on before it is killed.
+    /// Declared before `child`, so that on drop a paused process is resumed before it is killed.
     pub(super) pause: Option<Pause>,
     pub(super) child: Option<Child>,
-    /// It was asked to stop, so its end is no surprise.
+    /// Whether the node was asked to stop, in which case its exit is expected.
     pub(super) stopping: bool,
-    /// The words before the node's own that start it elsewhere, if any.
+    /// The wrapper command that precedes the node's own command line, if any.
     pub(super) prefix: Vec<String>,
-    /// What runs it, if not what runs the others.
+    /// The node's executable, if it differs from that of the other nodes.
     pub(super) program: Option<PathBuf>,
 }
 
@@ -44,7 +44,7 @@ impl NodeProcess {
         }
     }
 
-    /// The words that start it, up to its own.
+    /// Builds the command that starts the node, without the node's arguments.
     pub(super) fn command(&self, program: &Path) -> Command {
         let program = self.program.as_deref().unwrap_or(program);
         match self.prefix.split_first() {

@@ -1,8 +1,8 @@
-//! A rotation of certificates while the nodes work: first the leaf certificates, then the CA with a
-//! time in which both are trusted. The nodes follow their files.
+//! The `rotate` job: replaces the leaf certificates and then the CA under load. Both CAs are
+//! trusted during the transition, and nodes reload their files automatically.
 //!
-//! The invariant: no call between nodes fails, no write has to be repeated, nobody is elected, and a
-//! pair of nodes never has two links.
+//! No call between nodes may fail, no write may need a retry, no election may occur, and no pair of
+//! nodes may have two links.
 
 pub mod options;
 pub mod report;
@@ -25,11 +25,11 @@ use super::status::{Calls, Status};
 use super::wait::Look;
 use super::workload::Workload;
 
-/// Rotates all certificates and looks at what became of calls and writes meanwhile.
+/// Rotates all certificates and reports the effect on calls and writes.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when a step is not done in time or a node ends by itself.
+/// Fails if a step times out or a node exits unexpectedly.
 pub async fn rotate(
     options: &RotateOptions,
     nodes: &mut Nodes,
@@ -40,7 +40,7 @@ pub async fn rotate(
     let load = Load::endless(&clients, options.clients, 0, PACE);
     let mut cluster = Cluster::new(nodes, &clients, &mut observed);
     let under_load = |all: Vec<Status>| Look::unless(outdated(&all), all);
-    let what = "links under load";
+    let what = "healthy links under load";
     cluster.until(what, START, under_load).await?;
     sleep(HOLD).await;
     let mut all = cluster.until(what, START, under_load).await?;
@@ -55,7 +55,7 @@ pub async fn rotate(
         });
         all = done.await?;
         steps.push((step, started.elapsed()));
-        // Under load, and behind the drain of what was replaced.
+        // Keep the load running while the replaced connections finish draining.
         sleep(HOLD).await;
     }
     let last = cluster.until(what, START, under_load).await?;
@@ -76,7 +76,7 @@ pub async fn rotate(
     Ok(RotateReport::new(options, findings))
 }
 
-/// The calls of all nodes together.
+/// Sums the call statistics of all nodes.
 fn calls(all: &[Status]) -> Calls {
     let mut sum = Calls::default();
     for calls in all.iter().map(|status| &status.calls) {

@@ -1,4 +1,4 @@
-//! The result of a rotation, for people and as JSON.
+//! The results of the `rotate` job, as a table and as JSON.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::cluster::Proof;
 use crate::report::{Outcome, lasting_faults, millis, table};
 use crate::status::Calls;
 
-/// The share of the calls that were asked for which has to be made, in percent: a load that does not
-/// come about shows nothing.
+/// The minimum percentage of the requested call rate that must be achieved. A run with too little
+/// load proves nothing.
 const LOAD_PERCENT: f64 = 95.0;
 
-/// What the steps have found.
+/// The raw results from which the report is built.
 #[derive(Debug)]
 pub(super) struct Findings {
     pub(super) steps: Vec<(Step, Duration)>,
@@ -25,57 +25,57 @@ pub(super) struct Findings {
     pub(super) proof: Proof,
 }
 
-/// One step.
+/// The result of one rotation step.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct StepReport {
-    /// What the nodes were given.
+    /// The credentials that the nodes received.
     pub step: &'static str,
-    /// Until no link showed anything older.
+    /// Time until every link used the new credentials.
     pub took_ms: u64,
 }
 
-/// What a rotation has shown.
+/// The results of the `rotate` job.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct RotateReport {
-    /// Node processes.
+    /// Number of node processes.
     pub nodes: u64,
-    /// Raft groups.
+    /// Number of Raft groups.
     pub groups: u64,
-    /// The steps in their order.
+    /// The steps, in the order in which they ran.
     pub steps: Vec<StepReport>,
-    /// From before the first step to after the last.
+    /// Time from the start of the first step to the end of the last.
     pub took_ms: u64,
-    /// Calls between nodes that were answered meanwhile.
+    /// Number of successful calls between nodes during the rotation.
     pub calls: u64,
-    /// The same for each second.
+    /// Successful calls per second.
     pub calls_per_second: f64,
-    /// What was asked for.
+    /// The requested number of calls per second.
     pub calls_wanted: u64,
-    /// Calls that failed.
+    /// Number of failed calls.
     pub calls_failed: u64,
-    /// The slowest answer, in milliseconds.
+    /// The highest call latency, in milliseconds.
     pub calls_slowest_ms: u64,
-    /// Why the last of those that failed did.
+    /// The reason for the last failed call.
     pub last_failure: Option<String>,
-    /// Elections during the rotation, over all groups.
+    /// Number of elections in all groups during the rotation.
     pub elections: u64,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub writes_acked: u64,
-    /// Attempts that were repeated.
+    /// Number of write attempts that were retried.
     pub retries: u64,
-    /// Acknowledged writes that some node does not have as they were sent.
+    /// Number of acknowledged writes that are missing or different on some node.
     pub writes_lost: u64,
     /// Groups whose digests differ between nodes at the same applied index.
     pub digests_differ: Vec<u64>,
-    /// The most live connections that a pair of nodes had at any time; those that drain do not
-    /// count.
+    /// The highest number of simultaneous links between any two nodes, excluding draining
+    /// connections.
     pub links_max: u64,
 }
 
 impl RotateReport {
-    /// Puts together what the steps have found.
+    /// Builds the report from the results of the job's steps.
     pub(super) fn new(options: &RotateOptions, found: Findings) -> Self {
         let (before, after) = (found.before, found.after);
         let calls = after.answered - before.answered;
@@ -112,20 +112,23 @@ impl Outcome for RotateReport {
     fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         if self.calls_failed > 0 {
-            let why = self.last_failure.as_deref().unwrap_or("nobody knows why");
+            let why = self.last_failure.as_deref().unwrap_or("no reason reported");
             faults.push(format!("{} calls failed ({why})", self.calls_failed));
         }
         if self.calls_per_second < self.calls_wanted as f64 * LOAD_PERCENT / 100.0 {
             faults.push(format!(
-                "{:.0} calls a second came about, not {}",
+                "the load reached only {:.0} calls/s of the requested {}",
                 self.calls_per_second, self.calls_wanted
             ));
         }
         if self.elections > 0 {
-            faults.push(format!("{} elections", self.elections));
+            faults.push(format!(
+                "{} elections occurred, expected none",
+                self.elections
+            ));
         }
         if self.retries > 0 {
-            faults.push(format!("{} writes had to be repeated", self.retries));
+            faults.push(format!("{} writes had to be retried", self.retries));
         }
         faults.extend(lasting_faults(
             self.writes_lost,
@@ -139,19 +142,19 @@ impl Outcome for RotateReport {
         let steps = self.steps.iter();
         let steps = steps.map(|step| (step.step, format!("{} ms", step.took_ms)));
         let calls = format!(
-            "{}, {:.0} a second, the slowest {} ms",
+            "{}, {:.0} calls/s, max latency {} ms",
             self.calls, self.calls_per_second, self.calls_slowest_ms
         );
         let writes = (self.writes_acked, self.retries, self.writes_lost);
         table(steps.chain([
             ("calls between nodes", calls),
-            ("calls that failed", self.calls_failed.to_string()),
+            ("calls failed", self.calls_failed.to_string()),
             ("elections", self.elections.to_string()),
             (
-                "writes acknowledged, repeated, lost",
+                "writes acknowledged, retried, lost",
                 format!("{}, {}, {}", writes.0, writes.1, writes.2),
             ),
-            ("most links of a pair", self.links_max.to_string()),
+            ("max links per node pair", self.links_max.to_string()),
         ]))
     }
 }
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn each_promise_is_held_at_its_limit() {
+    fn each_check_fails_exactly_at_its_limit() {
         assert_eq!(report().faults(), Vec::<String>::new());
         let spoilt: [fn(&mut RotateReport); 7] = [
             |report| report.calls_per_second = 949.9,

@@ -1,4 +1,4 @@
-//! The steps of a rotation, as an operator takes them: files are written, and the nodes follow.
+//! The steps of a rotation. Each writes new files, as an operator would, and the nodes reload them.
 
 use quicraft_certs::{Audience, Authority, CredentialFiles, NodeId, Overwrite, StagedFiles};
 
@@ -6,16 +6,16 @@ use crate::error::ClusterError;
 use crate::nodes::Nodes;
 use crate::status::{Status, missing, not_one_link};
 
-/// A step that every node takes before the next one begins.
+/// A rotation step. All nodes complete one step before the next begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A new key and certificate, of the CA that was there from the start.
+    /// Installs a new key and a certificate from the original CA.
     Leaf,
-    /// The new CA is trusted beside the old one.
+    /// Trusts the new CA alongside the old one.
     Overlap,
-    /// A new key and certificate, of the new CA.
+    /// Installs a new key and a certificate from the new CA.
     LeafOfNew,
-    /// The old CA is trusted no more.
+    /// Stops trusting the old CA.
     OldGone,
 }
 
@@ -31,7 +31,7 @@ impl Step {
         }
     }
 
-    /// Writes what the nodes are to have from now on.
+    /// Writes this step's credential files for every node.
     pub(crate) fn write(self, nodes: &Nodes, new: &Authority) -> Result<(), ClusterError> {
         let old = nodes.authority();
         for node in 0..nodes.len() {
@@ -50,7 +50,7 @@ impl Step {
     }
 }
 
-/// A new key and certificate for a node.
+/// Writes a new key and certificate for a node.
 fn certify(files: &CredentialFiles, id: u64, issuer: &Authority) -> Result<(), ClusterError> {
     let issued = issuer.issue(NodeId::new(id)?)?;
     let mut staged = StagedFiles::new(Overwrite::Replace);
@@ -66,8 +66,8 @@ fn trust(files: &CredentialFiles, roots: &[&Authority]) -> Result<(), ClusterErr
     Ok(staged.commit()?)
 }
 
-/// What is missing until a step is done: every node has taken its files since `before`, and on every
-/// link each end sees the certificate that the other one shows now.
+/// Describes what is missing for a step to be complete. Every node must have reloaded its files
+/// since `before`, and both ends of every link must see the peer's current certificate.
 pub(super) fn lacks(before: &[Status], now: &[Status]) -> Option<String> {
     for (before, now) in before.iter().zip(now) {
         if now.credentials.generation <= before.credentials.generation {
@@ -77,7 +77,7 @@ pub(super) fn lacks(before: &[Status], now: &[Status]) -> Option<String> {
     outdated(now)
 }
 
-/// A link that is not as it should be, or that shows a certificate which was replaced.
+/// Describes a link that is unhealthy or still uses a replaced certificate, if there is one.
 pub(super) fn outdated(all: &[Status]) -> Option<String> {
     if let Some(missing) = missing(all).or_else(|| not_one_link(all)) {
         return Some(missing);
@@ -89,7 +89,7 @@ pub(super) fn outdated(all: &[Status]) -> Option<String> {
             link.certificate.as_deref() != shown
         })?;
         Some(format!(
-            "a link between nodes {} and {} with the certificate of now",
+            "a link between nodes {} and {} that uses the current certificate",
             status.node, of_old.peer
         ))
     })
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_done_when_all_show_and_see_the_new() {
+    fn step_completes_when_all_links_use_the_new_certificates() {
         let before = [status(1, 1, "A", "B"), status(2, 1, "B", "A")];
         let done = [status(1, 2, "C", "D"), status(2, 2, "D", "C")];
         assert_eq!(lacks(&before, &done), None);

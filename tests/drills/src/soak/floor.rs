@@ -1,8 +1,8 @@
-//! What the nodes hold when nobody asks for anything: before the load and behind it.
+//! Measures the resources that idle nodes use before and after the load.
 //!
-//! On a busy machine something is always under way, a heartbeat or its handler. So the nodes are
-//! looked at for a while, and what the lowest looks saw counts: what has leaked is there at every look.
-//! The tasks of all nodes are one sum, because a leader has more of them than a follower.
+//! On a busy machine a heartbeat or its handler is always in flight. The nodes are therefore
+//! sampled for a while and the lowest counts are used, since a leak shows in every sample. Tasks
+//! are summed over all nodes because a leader has more than a follower.
 
 use std::time::Duration;
 
@@ -15,38 +15,38 @@ use crate::seen::descriptors;
 use crate::status::{Status, missing, not_one_link};
 use crate::wait::{Look, until};
 
-/// One look in so many may see fewer tasks than there are to stay: one of them has just ended, and the
-/// one in its place has not begun. 1 of 150 did.
+/// One in this many samples may undercount the permanent tasks, because one task has just ended and
+/// its replacement has not started.
 const DIPS: usize = 20;
 
-/// What the nodes hold to stay.
+/// The resources that idle nodes hold permanently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Floor {
-    /// Tasks of all nodes together.
+    /// Number of tasks on all nodes together.
     tasks: u64,
-    /// Descriptors of each node.
+    /// Number of file descriptors on each node.
     descriptors: Vec<u64>,
 }
 
 impl Floor {
-    /// What is above what was there before.
+    /// Describes the difference if any count exceeds the baseline `before`.
     fn above(&self, before: &Self) -> Option<String> {
         let more = self.descriptors.iter().zip(&before.descriptors);
         let leaked = self.tasks > before.tasks || more.into_iter().any(|(now, then)| now > then);
-        leaked.then(|| format!("what there was before: {before:?}, and never less than {self:?}"))
+        leaked.then(|| format!("a return to {before:?}; the lowest was {self:?}"))
     }
 }
 
-/// What was seen at all looks so far.
+/// The samples collected so far.
 #[derive(Debug, Default)]
-struct Looks {
-    /// In ascending order.
+struct Samples {
+    /// The task count of each sample, in ascending order.
     tasks: Vec<u64>,
-    /// The fewest of each node.
+    /// The lowest file descriptor count of each node.
     descriptors: Vec<u64>,
 }
 
-impl Looks {
+impl Samples {
     fn add(&mut self, now: Floor) {
         let place = self.tasks.partition_point(|&tasks| tasks <= now.tasks);
         self.tasks.insert(place, now.tasks);
@@ -69,33 +69,37 @@ impl Looks {
 }
 
 impl Cluster<'_> {
-    /// Looks for a while at nodes that have nothing to do.
+    /// Samples the idle nodes for a while and returns their baseline.
     pub(super) async fn floor(&mut self) -> Result<Floor, ClusterError> {
-        let mut looks = Looks::default();
+        let mut samples = Samples::default();
         let ends = Instant::now() + SOAK_FLOOR;
         while Instant::now() < ends {
-            looks.add(self.held().await?.1);
+            samples.add(self.held().await?.1);
             sleep(POLL).await;
         }
-        Ok(looks.floor())
+        Ok(samples.floor())
     }
 
-    /// Waits until the nodes hold no more than `before`, with one link between every two. Returns how
-    /// long it took; in words, what was there to the last.
+    /// Waits until the nodes use no more resources than `before` and each pair has one link.
+    /// Returns the time taken, or on timeout a description of what was still missing.
     pub(super) async fn rest(
         &mut self,
         before: &Floor,
     ) -> Result<Result<Duration, String>, ClusterError> {
         let began = Instant::now();
-        let mut looks = Looks::default();
-        let rested = until("nodes at rest", SOAK_REST, async || {
-            let (all, now) = self.held().await?;
-            looks.add(now);
-            let missing = missing(&all)
-                .or_else(|| not_one_link(&all))
-                .or_else(|| looks.floor().above(before));
-            Ok(Look::unless(missing, ()))
-        });
+        let mut samples = Samples::default();
+        let rested = until(
+            "the nodes to return to their baseline",
+            SOAK_REST,
+            async || {
+                let (all, now) = self.held().await?;
+                samples.add(now);
+                let missing = missing(&all)
+                    .or_else(|| not_one_link(&all))
+                    .or_else(|| samples.floor().above(before));
+                Ok(Look::unless(missing, ()))
+            },
+        );
         match rested.await {
             Ok(()) => Ok(Ok(began.elapsed())),
             Err(ClusterError::NotInTime { missing, .. }) => Ok(Err(missing)),
@@ -103,11 +107,11 @@ impl Cluster<'_> {
         }
     }
 
-    /// All nodes at once; waits for one that does not answer yet.
+    /// Samples all nodes, retrying until every node responds.
     async fn held(&mut self) -> Result<(Vec<Status>, Floor), ClusterError> {
         until("the status of all nodes", SOAK_REST, async || {
             self.nodes.check()?;
-            // Descriptors first: nobody asks a node for anything then.
+            // Count file descriptors first, while no status request is open.
             let pids = (0..self.nodes.len()).filter_map(|node| self.nodes.pid(node));
             let descriptors = pids.map(descriptors).collect::<Result<_, _>>()?;
             self.look(|all| {
@@ -132,30 +136,30 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_at_every_look_has_leaked() {
+    fn resources_held_in_every_sample_count_as_leaked() {
         let before = floor(50, &[9, 9]);
-        let mut looks = Looks::default();
-        looks.add(floor(53, &[9, 10]));
-        assert!(looks.floor().above(&before).is_some());
-        looks.add(floor(50, &[11, 10]));
-        assert!(looks.floor().above(&before).is_some());
-        looks.add(floor(58, &[9, 9]));
-        assert_eq!(looks.floor(), before);
-        assert_eq!(looks.floor().above(&before), None);
-        looks.add(floor(49, &[8, 9]));
-        assert_eq!(looks.floor().above(&before), None);
+        let mut samples = Samples::default();
+        samples.add(floor(53, &[9, 10]));
+        assert!(samples.floor().above(&before).is_some());
+        samples.add(floor(50, &[11, 10]));
+        assert!(samples.floor().above(&before).is_some());
+        samples.add(floor(58, &[9, 9]));
+        assert_eq!(samples.floor(), before);
+        assert_eq!(samples.floor().above(&before), None);
+        samples.add(floor(49, &[8, 9]));
+        assert_eq!(samples.floor().above(&before), None);
     }
 
-    /// Otherwise all looks after the load would show one more than the one look before it.
+    /// Otherwise one low sample before the load would make every later sample look like a leak.
     #[test]
-    fn one_look_at_a_task_between_two_is_no_floor() {
-        let mut looks = Looks::default();
-        looks.add(floor(49, &[9]));
+    fn single_low_sample_does_not_lower_the_baseline() {
+        let mut samples = Samples::default();
+        samples.add(floor(49, &[9]));
         for _ in 1..DIPS {
-            looks.add(floor(50, &[9]));
+            samples.add(floor(50, &[9]));
         }
-        assert_eq!(looks.floor(), floor(50, &[9]));
-        looks.add(floor(49, &[9]));
-        assert_eq!(looks.floor(), floor(49, &[9]));
+        assert_eq!(samples.floor(), floor(50, &[9]));
+        samples.add(floor(49, &[9]));
+        assert_eq!(samples.floor(), floor(49, &[9]));
     }
 }

@@ -1,21 +1,21 @@
-//! Lines over time as SVG, written by hand. The plots of the measurements are bars; what the two would share
-//! is a style sheet.
+//! Renders time series as SVG line charts. The benchmarks draw bar charts, which have only the
+//! style sheet in common with these.
 
 use std::fmt::{self, Write};
 
-/// A plot. What is counted stands in `unit`.
+/// A line chart whose vertical axis is measured in `unit`.
 #[derive(Debug, Clone)]
 pub(super) struct Lines {
     pub(super) title: &'static str,
     pub(super) unit: &'static str,
     pub(super) series: Vec<Line>,
-    /// Seconds at which something happened to a node.
+    /// The times of node faults, in seconds.
     pub(super) marks: Vec<f64>,
-    /// The last second.
+    /// The end of the time axis, in seconds.
     pub(super) seconds: f64,
 }
 
-/// A name, and values at seconds. Where there is none for a while, the line has a gap.
+/// A named series of `(second, value)` points. A missing value leaves a gap in the line.
 #[derive(Debug, Clone)]
 pub(super) struct Line {
     pub(super) name: String,
@@ -24,15 +24,16 @@ pub(super) struct Line {
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 320.0;
-/// The field of the lines.
+/// The edges of the plot area.
 const LEFT: f64 = 76.0;
 const RIGHT: f64 = WIDTH - 16.0;
 const TOP: f64 = 72.0;
 const BOTTOM: f64 = HEIGHT - 48.0;
-/// Steps of an axis at most.
+/// Maximum number of steps on an axis.
 const STEPS: f64 = 6.0;
 
-/// Colours of series are seen on white and on black; the rest changes with the page.
+/// The style sheet. Series colours are legible on white and black, and the rest follows the colour
+/// scheme.
 const STYLE: &str = "\
 .page{fill:#ffffff}text{fill:#1f2328;font:13px system-ui,sans-serif}.title{font-size:16px;font-weight:600}\
 .grid{stroke:#d0d7de}.mark{stroke:#cf222e;stroke-opacity:.35}polyline{fill:none;stroke-width:1.5}\
@@ -42,12 +43,12 @@ const STYLE: &str = "\
 const COLOURS: usize = 5;
 
 impl Lines {
-    /// The plot, or `None` where there is nothing to show.
+    /// Renders the chart, or returns `None` if it has no values.
     pub(super) fn svg(&self) -> Option<String> {
         let values = self.series.iter().flat_map(|line| &line.values);
         let most = values.filter_map(|(_, value)| *value).reduce(f64::max)?;
         let mut svg = String::new();
-        // Writing into a string does not fail.
+        // Writing to a string cannot fail.
         self.write(&mut svg, &steps(most)).ok()?;
         Some(svg)
     }
@@ -130,7 +131,7 @@ impl Lines {
     }
 }
 
-/// From 0 in equal steps of 1, 2 or 5 times a power of ten to the value or above it.
+/// Returns ticks from 0 to at least `most`, in equal steps of 1, 2 or 5 times a power of ten.
 fn steps(most: f64) -> Vec<f64> {
     let lattice = (-3..9).flat_map(|power| {
         let unit = 10_f64.powi(power);
@@ -142,7 +143,7 @@ fn steps(most: f64) -> Vec<f64> {
     let mut count = 0.0;
     while ticks.last().is_some_and(|last| *last < most) {
         count += 1.0;
-        // Rounded, so that three steps of 0.1 are written as 0.3.
+        // Round so that three steps of 0.1 print as 0.3.
         ticks.push((count * step * 1e3).round() / 1e3);
     }
     if ticks.len() == 1 {
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_no_line() {
+    fn missing_value_splits_the_line() {
         let line = |values: &[Option<f64>]| Line {
             name: "node 1".to_owned(),
             values: (0..).map(f64::from).zip(values.iter().copied()).collect(),
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn axes_have_round_steps_and_reach_over_the_value() {
+    fn axes_have_round_steps_and_cover_the_maximum() {
         assert_eq!(steps(30.0), [0.0, 5.0, 10.0, 15.0, 20.0, 25.0, 30.0]);
         assert_eq!(steps(0.3), [0.0, 0.05, 0.1, 0.15, 0.2, 0.25, 0.3]);
         assert_eq!(steps(61.0).last(), Some(&80.0));

@@ -1,10 +1,10 @@
-//! A soak: node processes under a mixed load and a mild nemesis for as long as wanted, looked at
-//! every few seconds.
+//! The `soak` job: runs a long mixed load with occasional faults, and samples the nodes every few
+//! seconds.
 //!
-//! The invariant: nothing acknowledged is lost and every read gives what was acknowledged last;
-//! memory, tasks, descriptors, links and streams do not grow. The data do not grow either, because
-//! the same keys are written again and again; the caches of the nodes are small, so that they are
-//! full when the warm-up is over.
+//! No acknowledged write may be lost, and every read must return the last acknowledged value.
+//! Memory, tasks, file descriptors, links and streams must not grow. The data stays the same size
+//! because the same keys are overwritten, and the nodes' caches are small enough to fill during the
+//! warm-up.
 
 mod floor;
 mod lines;
@@ -38,23 +38,23 @@ use super::readback::settle;
 use super::start::start;
 use super::workload::Workload;
 
-/// Log entries of a group after which it makes a snapshot: some of them each minute, so that what
-/// they leave behind is seen.
+/// Number of log entries between snapshots. This gives several snapshots a minute, which exposes
+/// any leak that they cause.
 const SNAPSHOT_EVERY: u64 = 300;
 
-/// Log entries that are kept although a snapshot has them: so few that a node which was away gets a
-/// snapshot now and then.
+/// Number of log entries kept after a snapshot. It is low so that a returning node sometimes needs
+/// a snapshot.
 const KEEP_ENTRIES: u64 = 50;
 
-/// Memory of a node's database for its cache, in MiB: full within the warm-up.
+/// Size of each node's database cache, in MiB. It fills during the warm-up.
 const CACHE_MIB: u64 = 8;
 
-/// What the nodes are started with. glibc gives each thread a heap of its own, up to eight for each
-/// core, and each keeps its high-water mark; with two they are reached within the warm-up.
+/// The wrapper command for the nodes. By default glibc creates up to eight malloc arenas per core,
+/// and each stays at its high-water mark. With only two, the marks are reached during the warm-up.
 const HEAPS: [&str; 2] = ["env", "MALLOC_ARENA_MAX=2"];
 
 impl SoakOptions {
-    /// Where the nodes of a soak are.
+    /// Creates the layout of the cluster for the soak test.
     pub(super) fn layout(&self) -> Result<Layout, ClusterError> {
         let heartbeat_ms = (!self.calm).then_some(self.heartbeat_ms);
         let tuning = Tuning {
@@ -86,23 +86,23 @@ impl SoakOptions {
     }
 }
 
-/// Soaks, and writes the report.
+/// Runs the soak test and writes its report.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when it cannot be done or something is not served any more; what is wrong with
-/// the cluster else is in the report.
+/// Fails if the job cannot be completed or a request is not served in time. Other problems found in
+/// the cluster are in the report.
 pub async fn soak(options: &SoakOptions, nodes: &mut Nodes) -> Result<SoakReport, ClusterError> {
     let mut observed = Observed::default();
     let workload = Workload::new(options.seed, options.groups, options.value_bytes);
     for place in 0..nodes.len() {
         nodes.start_with(place, HEAPS.map(str::to_owned).to_vec());
     }
-    // Without connections that are kept: each would be a descriptor and a task of a node.
+    // Keep no idle connections, because each would add a file descriptor and a task on a node.
     let watchers = start(nodes, workload, 0, &mut observed).await?;
     watchers.touch(0).await.map(drop)?;
     if options.calm {
-        // It is to leave its groups, and an election would follow if it led them.
+        // This node will leave its groups, which would cause elections if it led any.
         let last = Request::to_drain(nodes.id(nodes.len() - 1));
         last.ask(&watchers).await.map(drop)?;
     }
@@ -140,7 +140,9 @@ pub async fn soak(options: &SoakOptions, nodes: &mut Nodes) -> Result<SoakReport
     let mut faults = cluster.faults;
     let elections = observed.elections() - elections;
     if options.calm && elections > 0 {
-        faults.push(format!("{elections} elections, and nobody was hurt"));
+        faults.push(format!(
+            "{elections} elections occurred without any injected fault"
+        ));
     }
     let digests_differ = settle(nodes, &watchers, &mut observed).await?;
     let lost = read_back(&watchers, nodes.len(), &expected).await?;
@@ -164,7 +166,7 @@ pub async fn soak(options: &SoakOptions, nodes: &mut Nodes) -> Result<SoakReport
     Ok(report)
 }
 
-/// A soak that is under way.
+/// A running soak test.
 struct Run<'a> {
     cluster: Cluster<'a>,
     nemesis: Nemesis,
@@ -175,7 +177,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Lets the events happen and looks at the nodes, until the time is over.
+    /// Executes the events and samples the nodes until the time is up.
     async fn last(&mut self, options: &SoakOptions, events: &[Event]) -> Result<(), ClusterError> {
         let began = Instant::now();
         let ends = began + options.lasts();
@@ -197,7 +199,7 @@ impl Run<'_> {
                 }
                 None => {
                     self.look().await;
-                    // What was late is not made up for: two looks at once show nothing.
+                    // Skip missed samples, because two samples taken back to back add nothing.
                     look_at = (look_at + options.every()).max(Instant::now());
                 }
             }

@@ -1,4 +1,4 @@
-//! Lets what was planned happen to real processes.
+//! Applies the planned events of a soak test to the node processes.
 
 use std::sync::Arc;
 
@@ -16,27 +16,27 @@ use crate::kv::shard;
 use crate::limits::OPERATION;
 use crate::rotate::step::Step;
 
-/// How often what happened.
+/// The number of events of each kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Happened {
-    /// SIGKILL, and a start.
+    /// Number of nodes killed with SIGKILL and restarted.
     pub kills: u64,
-    /// SIGSTOP, and SIGCONT.
+    /// Number of nodes paused with SIGSTOP and resumed.
     pub pauses: u64,
-    /// Leaders that were moved.
+    /// Number of successful leadership transfers.
     pub transfers: u64,
-    /// Leaders that were not moved: the node that was to lead was away or behind.
+    /// Number of leadership transfers that failed because the target was down or lagging.
     pub transfers_refused: u64,
-    /// New certificates for all nodes.
+    /// Number of times that all nodes received new certificates.
     pub rotations: u64,
-    /// A node drained, stopped and started.
+    /// Number of nodes drained, stopped and restarted.
     pub rolling_restarts: u64,
-    /// A node that got all its groups again, which it had left.
+    /// Number of times that a node rejoined the groups it had left.
     pub returns: u64,
 }
 
-/// Who does it.
+/// The fault injector.
 #[derive(Debug)]
 pub(super) struct Nemesis {
     pub(super) happened: Happened,
@@ -88,7 +88,8 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Asks a node that is always there, and does not wait for the answer.
+    /// Requests a leadership transfer through a node that is never killed, without waiting for the
+    /// response.
     fn transfer(&mut self, group: u64, to: u64) {
         let body = json!({ "group": shard(group), "to": to });
         let request = Request::post("/admin/transfer", body);
@@ -99,9 +100,9 @@ impl Nemesis {
         });
     }
 
-    /// Waits for the answers that are still to come.
+    /// Waits for the responses to all pending leadership transfers.
     pub(super) async fn finish(&mut self) {
-        // Each attempt has a deadline of its own, so this one is only for a clock that jumps.
+        // Each attempt has its own deadline, so this timeout matters only if the clock jumps.
         drop(
             timeout(OPERATION * 2, async {
                 while let Some(moved) = self.transfers.join_next().await {
@@ -116,7 +117,7 @@ impl Nemesis {
     }
 }
 
-/// Lets the node at place `node` be this in all groups with keys.
+/// Gives the node at index `node` the role `role` in every data group.
 async fn place(cluster: &Cluster<'_>, node: usize, role: &str) -> Result<(), ClusterError> {
     let body = json!({ "node": cluster.nodes.id(node), "role": role });
     let request = Request::post("/admin/place", body);

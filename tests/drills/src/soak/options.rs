@@ -1,4 +1,4 @@
-//! What can be asked of the soak on the command line.
+//! Command-line options of the `soak` job.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,46 +11,46 @@ use crate::kv::{SHARDS, VALUE_BYTES};
 #[derive(Debug, Clone, PartialEq, clap::Args)]
 #[non_exhaustive]
 pub struct SoakOptions {
-    /// Minutes of load; a part of one is possible
+    /// Duration of the load in minutes; fractions are allowed
     #[arg(long, default_value = "30", value_parser = minutes)]
     pub minutes: f64,
-    /// Node processes to start; the first two are never killed
+    /// Number of node processes to start; the first two are never killed
     #[arg(long, default_value_t = 5, value_parser = RangedU64ValueParser::<u64>::new().range(3..=16))]
     pub nodes: u64,
-    /// Raft groups that the keys are spread over; every node has all of them
+    /// Number of Raft groups to shard the keys across; every node hosts every group
     #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<u64>::new().range(1..=SHARDS))]
     pub groups: u64,
-    /// Clients at the same time
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 16, value_parser = RangedU64ValueParser::<usize>::new().range(1..=1024))]
     pub clients: usize,
-    /// Reads and writes a second, of all clients together
+    /// Total reads and writes per second across all clients
     #[arg(long, default_value_t = 120, value_parser = RangedU64ValueParser::<u64>::new().range(1..=100_000))]
     pub rate: u64,
-    /// Bytes of a small value
+    /// Size of a small value in bytes
     #[arg(long, default_value_t = 256, value_parser = RangedU64ValueParser::<usize>::new().range(8..=VALUE_BYTES))]
     pub value_bytes: usize,
-    /// Bytes of a large value, of which there is one among 32 writes
+    /// Size of a large value in bytes; one write in 32 is large
     #[arg(long, default_value_t = 64 * 1024, value_parser = RangedU64ValueParser::<usize>::new().range(8..=VALUE_BYTES))]
     pub large_bytes: usize,
-    /// Milliseconds between two heartbeats of a leader, and a fifth of the shortest election timeout;
-    /// more on a machine that has other things to do
+    /// Heartbeat interval in milliseconds; the minimum election timeout is five times this.
+    /// Increase it on a busy machine
     #[arg(long, default_value_t = 200, value_parser = RangedU64ValueParser::<u64>::new().range(50..=5_000))]
     pub heartbeat_ms: u64,
-    /// Hurt nobody, and let the nodes have the timeouts of their defaults: one leaves its groups and
-    /// gets them again, with snapshots; an election is a fault
+    /// Inject no faults, use the default timeouts and fail on any election. One node repeatedly
+    /// leaves its groups and rejoins them from snapshots
     #[arg(long, conflicts_with = "heartbeat_ms")]
     pub calm: bool,
-    /// Seconds between two looks at all nodes
+    /// Seconds between samples of all nodes
     #[arg(long, default_value_t = 5, value_parser = RangedU64ValueParser::<u64>::new().range(1..=60))]
     pub sample_seconds: u64,
-    /// Percent by which the memory of a node may grow in the second half, if that has five minutes; more is a
-    /// failure
+    /// Fail if a node's memory grows by this percentage during the second half of the run. Applies
+    /// only to runs of at least ten minutes
     #[arg(long, default_value_t = 5.0)]
     pub growth_percent: f64,
-    /// The folder that gets the report, its plots and all samples
+    /// Directory for the report, plots and samples
     #[arg(long, default_value = "target/soak")]
     pub out: PathBuf,
-    /// What happens to whom and when, and all keys and values, derive from this number
+    /// Seed for the fault schedule, keys and values
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Print the result as one JSON object on the last line of standard output
@@ -59,29 +59,29 @@ pub struct SoakOptions {
 }
 
 impl SoakOptions {
-    /// How long the load goes on.
+    /// Returns the duration of the load.
     pub(super) fn lasts(&self) -> Duration {
         Duration::from_secs_f64(self.minutes * 60.0)
     }
 
-    /// Between two looks.
+    /// Returns the interval between samples.
     pub(super) const fn every(&self) -> Duration {
         Duration::from_secs(self.sample_seconds)
     }
 
-    /// How often each client begins something, so that all together make the rate.
+    /// Returns the interval between each client's operations that gives the requested total rate.
     pub(super) fn period(&self) -> Duration {
         Duration::from_secs_f64(self.clients as f64 / self.rate as f64)
     }
 }
 
-/// A tenth of a minute is little more than a start; a week is longer than anybody watches.
+/// Parses a duration in minutes, from 0.1 (barely more than startup) to one week.
 fn minutes(text: &str) -> Result<f64, String> {
     let minutes: f64 = text.parse().map_err(|error| format!("{error}"))?;
     if (0.1..=10_080.0).contains(&minutes) {
         Ok(minutes)
     } else {
-        Err("give 0.1 to 10080 minutes".to_owned())
+        Err("must be between 0.1 and 10080 minutes".to_owned())
     }
 }
 
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn minutes_have_bounds() {
+    fn minutes_outside_the_range_are_rejected() {
         assert_eq!((minutes("0.1"), minutes("10080")), (Ok(0.1), Ok(10_080.0)));
         for wrong in ["0.09", "10080.1", "NaN", "", "-3"] {
             assert!(minutes(wrong).is_err(), "{wrong}");

@@ -1,78 +1,76 @@
-//! What happens to whom and when in a soak, drawn from a seed before anything happens. Pure: no
-//! process, no clock.
+//! Generates the event schedule of a soak test in advance from a seed.
 //!
-//! One trouble after the other, each with a rest behind it. The first nodes are spared: they are
-//! never killed and never restarted, so that their memory can be compared from the begin to the end.
+//! Faults happen one at a time, with a quiet period after each. The first nodes are never killed or
+//! restarted, so that their memory can be compared over the whole run.
 
 use std::time::Duration;
 
 use crate::draws::Draws;
 
-/// The places that are never killed or restarted: from 0 to this one.
+/// Nodes with an index below this are never killed or restarted.
 pub(super) const SPARED: usize = 2;
 
-/// From one trouble to the next, in milliseconds: longer than a node needs to be back.
+/// Range of intervals between faults, in milliseconds. It exceeds a node's recovery time.
 const BETWEEN: (u64, u64) = (9_000, 21_000);
 
-/// Before the first one.
+/// Range of delays before the first fault, in milliseconds.
 const FIRST: (u64, u64) = (2_000, 4_000);
 
-/// How long a killed node is gone, in milliseconds: shorter and longer than the idle timeout of its
-/// links, 4 s.
+/// Range of downtime after a kill, in milliseconds. It spans the 4 s idle timeout of a link.
 const GONE: (u64, u64) = (300, 6_000);
 
-/// How long a node is paused, in milliseconds: about the shortest election timeout, 1 s.
+/// Range of pause durations, in milliseconds. It spans the 1 s minimum election timeout.
 const PAUSED: (u64, u64) = (700, 1_300);
 
-/// No trouble begins so shortly before the end, in milliseconds.
+/// No fault starts within this many milliseconds of the end.
 const LAST: u64 = 8_000;
 
-/// How long a node is without its groups in a calm soak, in milliseconds: others write enough
-/// meanwhile for it to get snapshots.
+/// Range of time that a node spends outside its groups with `--calm`, in milliseconds. Enough is
+/// written meanwhile that it needs snapshots.
 const WITHOUT_GROUPS: (u64, u64) = (4_000, 12_000);
 
-/// One thing that happens.
+/// An action applied to the cluster. Nodes are identified by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Action {
-    /// The node at this place gets SIGKILL.
+    /// Sends SIGKILL to the node.
     Kill(usize),
-    /// It is started again.
+    /// Restarts the node.
     Start(usize),
-    /// The node at this place gets SIGSTOP.
+    /// Sends SIGSTOP to the node.
     Pause(usize),
-    /// It gets SIGCONT.
+    /// Sends SIGCONT to the node.
     Continue(usize),
-    /// This group is to be led by the node at this place.
+    /// Transfers leadership of the group to the node.
     Transfer(u64, usize),
-    /// All nodes get new certificates.
+    /// Gives all nodes new certificates.
     Rotate,
-    /// The node at this place is drained, stopped and started.
+    /// Drains, stops and restarts the node.
     Roll(usize),
-    /// It leaves its groups, and stays in the cluster.
+    /// Removes the node from its groups but keeps it in the cluster.
     Leave(usize),
-    /// It gets its groups again, and with them their snapshots.
+    /// Adds the node back to its groups, which send it snapshots.
     Return(usize),
 }
 
-/// One thing that happens, and when.
+/// A scheduled action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Event {
-    /// Since the start of the load.
+    /// Time since the start of the load.
     pub at: Duration,
-    /// What happens.
+    /// The action to apply.
     pub action: Action,
 }
 
-/// Draws what happens in a soak that `lasts` so long. With no more nodes than are spared nobody is
-/// killed.
+/// Generates the events for a soak test of duration `lasts`. No node is killed unless `nodes`
+/// exceeds `SPARED`.
 pub(super) fn plan(seed: u64, nodes: usize, groups: u64, lasts: Duration) -> Vec<Event> {
     let mut draws = Draws::new("soak", seed);
     let lasts = u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX);
     let mut events = Vec::new();
     let mut at = draws.between(FIRST);
-    // Each kind as often as the others, in one order: a short soak has met all of them soonest.
+    // Cycle through the actions in a fixed order so that even a short run covers all of them.
     for round in 0_u64.. {
         if at + LAST > lasts {
             break;
@@ -108,8 +106,8 @@ pub(super) fn plan(seed: u64, nodes: usize, groups: u64, lasts: Duration) -> Vec
     events
 }
 
-/// Draws what happens in a soak in which nobody is hurt: the last node leaves its groups and gets
-/// them again, so that snapshots are sent all the time.
+/// Generates the events for a soak test without faults. The last node repeatedly leaves and rejoins
+/// its groups, so that snapshots are sent throughout.
 pub(super) fn calm(seed: u64, nodes: usize, lasts: Duration) -> Vec<Event> {
     let mut draws = Draws::new("calm soak", seed);
     let lasts = u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX);
@@ -135,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_are_spared_and_all_is_well_at_the_end() {
+    fn first_nodes_are_never_killed_and_all_nodes_are_up_at_the_end() {
         for seed in 0..100 {
             let lasts = Duration::from_secs(1_800);
             let events = plan(seed, 5, 16, lasts);
@@ -183,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_plan_and_another_seed_another() {
+    fn plan_is_determined_by_the_seed() {
         let of = |seed| plan(seed, 5, 16, Duration::from_secs(600));
         assert_eq!(of(7), of(7));
         assert_ne!(of(7), of(8));

@@ -1,4 +1,5 @@
-//! The result of a soak: a table and JSON, and a folder with the report, its plots and all samples.
+//! The results of the `soak` job: a table, JSON, and a directory with the report, plots and
+//! samples.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,10 +19,10 @@ use crate::mixed::Served;
 use crate::observed::Observed;
 use crate::report::{Outcome, lasting_faults, millis, table};
 
-/// Lost keys that are named.
+/// Maximum number of lost keys listed in the report.
 const NAMED: usize = 5;
 
-/// What the steps have found.
+/// The raw results from which the report is built.
 #[derive(Debug)]
 pub(super) struct Findings<'a> {
     pub(super) happened: Happened,
@@ -38,63 +39,64 @@ pub(super) struct Findings<'a> {
     pub(super) lost: Vec<String>,
 }
 
-/// What a soak has found.
+/// The results of the `soak` job.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct SoakReport {
-    /// Minutes of load.
+    /// Duration of the load, in minutes.
     pub minutes: f64,
-    /// Node processes.
+    /// Number of node processes.
     pub nodes: u64,
-    /// Raft groups.
+    /// Number of Raft groups.
     pub groups: u64,
-    /// What the events, keys and values derive from.
+    /// The seed for events, keys and values.
     pub seed: u64,
-    /// What happened to the nodes.
+    /// Number of events of each kind.
     pub happened: Happened,
-    /// Looks at all nodes.
+    /// Number of samples taken.
     pub samples: usize,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub writes_acked: u64,
-    /// Of these, writes of large values.
+    /// Number of acknowledged writes with a large value.
     pub writes_large: u64,
-    /// Reads that were answered, all of them linearizable.
+    /// Number of completed reads. All reads are linearizable.
     pub reads: u64,
-    /// Of these, reads that did not give what was acknowledged last.
+    /// Number of reads that did not return the last acknowledged value.
     pub reads_wrong: u64,
-    /// Attempts to write that were repeated.
+    /// Number of write attempts that were retried.
     pub retries: u64,
-    /// Of these, attempts of unknown fate.
+    /// Number of retried attempts whose outcome is unknown.
     pub unknown: u64,
-    /// Half of reads and writes were answered within this.
+    /// Median latency of reads and writes.
     pub p50_ms: f64,
-    /// 99 of 100 were.
+    /// 99th percentile latency of reads and writes.
     pub p99_ms: f64,
-    /// Snapshots that were seen, at least.
+    /// Number of snapshots observed, which is a lower bound on the number taken.
     pub snapshots: u64,
-    /// Keys that were read back at every node.
+    /// Number of keys read back from every node.
     pub keys: usize,
-    /// Keys under which some node did not have what was acknowledged last.
+    /// Number of keys for which some node lacked the last acknowledged value.
     pub writes_lost: usize,
     /// Groups whose digests differ between nodes at the same applied index.
     pub digests_differ: Vec<u64>,
-    /// The most live connections of a pair of nodes that were seen.
+    /// The highest number of simultaneous links seen between any two nodes.
     pub links_per_pair: u64,
-    /// Elections since the load began.
+    /// Number of elections since the load began.
     pub elections: u64,
-    /// Milliseconds from the last answer until tasks, descriptors and links were as before the load.
+    /// Milliseconds from the last response until tasks, file descriptors and links were back at
+    /// their baseline.
     pub rested_ms: Option<u64>,
-    /// What there was first and at last: the memory of processes that lived all the time, and what all
-    /// nodes had together.
+    /// Resource usage in the first and last windows: the memory of each process that was never
+    /// restarted, and other resources summed over all nodes.
     pub growth: Vec<Growth>,
-    /// Percent by which memory may grow.
+    /// The limit on memory growth, in percent.
     pub growth_percent: f64,
-    /// What is wrong, in words.
+    /// Descriptions of the problems found.
     pub faults: Vec<String>,
 }
 
 impl SoakReport {
-    /// Puts together what the steps have found.
+    /// Builds the report from the results of the job's steps.
     pub(super) fn new(options: &SoakOptions, found: Findings<'_>) -> Self {
         let mut faults = found.faults;
         faults.extend(found.served.examples.iter().cloned());
@@ -105,12 +107,14 @@ impl SoakReport {
             found.observed.links_max(),
         ));
         if let Err(missing) = &found.rest {
-            faults.push(format!("not as before the load: {missing}"));
+            faults.push(format!(
+                "the cluster did not return to its baseline; missing: {missing}"
+            ));
         }
         let percent = options.growth_percent;
         faults.extend(found.growth.iter().filter_map(|it| it.fault(percent)));
         if !found.growth.iter().any(|it| it.node.is_some()) {
-            faults.push("no process lived long enough to be judged".to_owned());
+            faults.push("no process ran long enough to measure its memory growth".to_owned());
         }
         let quantile = |quantile| found.served.latency.value_at_quantile(quantile) as f64 / 1e3;
         Self {
@@ -141,7 +145,7 @@ impl SoakReport {
         }
     }
 
-    /// Writes the report with its plots, and all samples, into a folder.
+    /// Writes the report, its plots and all samples to the directory `folder`.
     pub(super) fn write(
         &self,
         folder: &Path,
@@ -167,13 +171,13 @@ impl SoakReport {
 
     fn page(&self, plots: &str, events: &[Event]) -> String {
         let mut page = format!(
-            "# A soak of {} minutes\n\n`kv-cluster soak --minutes {} --nodes {} --groups {} --seed {}`\n\n",
+            "# Soak test of {} minutes\n\n`kv-cluster soak --minutes {} --nodes {} --groups {} --seed {}`\n\n",
             self.minutes, self.minutes, self.nodes, self.groups, self.seed
         );
         page += if self.faults.is_empty() {
-            "**Nothing was lost, and nothing grew.**\n\n"
+            "**Passed: no writes were lost and no resource usage grew.**\n\n"
         } else {
-            "**It failed:**\n\n"
+            "**Failed:**\n\n"
         };
         for fault in &self.faults {
             page += &format!("- {fault}\n");
@@ -182,9 +186,11 @@ impl SoakReport {
         for (name, value) in self.rows() {
             page += &format!("| {name} | {value} |\n");
         }
-        page += "\n## What they had first and at last\n\n\
-                 In the first window behind the warm-up, and in the last: the fewest, the median, the most. Memory is\n                 that of the processes that were there from the begin to the end, the rest of all nodes together.\n\n\
-                 | node | of | first | last | median |\n| --- | --- | ---: | ---: | ---: |\n";
+        page += "\n## Resource growth\n\n\
+                 The table gives the minimum, median and maximum in the first window after the \
+                 warm-up and in the last window. Memory is shown for each process that was never \
+                 restarted. Other resources are summed over all nodes.\n\n\
+                 | node | resource | first | last | change in median |\n| --- | --- | ---: | ---: | ---: |\n";
         for it in &self.growth {
             let ([a, b, c], [d, e, f]) = (it.first, it.last);
             let percent = it.percent();
@@ -195,9 +201,8 @@ impl SoakReport {
                 it.of
             );
         }
-        page +=
-            &format!("\n## Over time\n\nRed: a node was killed, paused or restarted.\n\n{plots}");
-        page += "## What happened\n\n| second | what |\n| ---: | --- |\n";
+        page += &format!("\n## Over time\n\nRed lines mark kills, pauses and restarts.\n\n{plots}");
+        page += "## Events\n\n| second | event |\n| ---: | --- |\n";
         for event in events {
             page += &format!("| {:.1} | {:?} |\n", event.at.as_secs_f64(), event.action);
         }
@@ -207,7 +212,21 @@ impl SoakReport {
     fn rows(&self) -> Vec<(&'static str, String)> {
         let writes = format!("{}, {} of them large", self.writes_acked, self.writes_large);
         let reads = format!("{}, {} of them wrong", self.reads, self.reads_wrong);
-        let retries = format!("{}, {} of unknown fate", self.retries, self.unknown);
+        let retries = format!("{}, {} with unknown outcome", self.retries, self.unknown);
+        let Happened {
+            kills,
+            pauses,
+            transfers,
+            transfers_refused,
+            rotations,
+            rolling_restarts,
+            returns,
+        } = self.happened;
+        let events = format!(
+            "{kills} kills, {pauses} pauses, {transfers} leadership transfers \
+             ({transfers_refused} more refused), {rotations} certificate rotations, \
+             {rolling_restarts} restarts, {returns} rejoins"
+        );
         let rested = self.rested_ms.map(|ms| format!("after {ms} ms"));
         let memory = self.growth.iter().filter_map(|it| {
             let node = it.node?;
@@ -215,26 +234,26 @@ impl SoakReport {
         });
         vec![
             ("nodes, groups", format!("{}, {}", self.nodes, self.groups)),
-            ("happened", format!("{:?}", self.happened)),
+            ("events", events),
             ("writes acknowledged", writes),
             ("reads", reads),
-            ("attempts repeated", retries),
+            ("retries", retries),
             (
-                "p50, p99",
+                "latency p50, p99",
                 format!("{:.1} ms, {:.1} ms", self.p50_ms, self.p99_ms),
             ),
             ("snapshots seen", self.snapshots.to_string()),
             ("elections", self.elections.to_string()),
-            ("keys read back at every node", self.keys.to_string()),
+            ("keys read back from every node", self.keys.to_string()),
             ("writes lost", self.writes_lost.to_string()),
-            ("most links of a pair", self.links_per_pair.to_string()),
+            ("max links per node pair", self.links_per_pair.to_string()),
             (
-                "memory of who lived all the time",
+                "memory growth (nodes never restarted)",
                 memory.collect::<Vec<_>>().join(", "),
             ),
             (
-                "tasks, descriptors, links as before",
-                rested.unwrap_or_else(|| "NEVER AGAIN".to_owned()),
+                "resources back to baseline",
+                rested.unwrap_or_else(|| "TIMED OUT".to_owned()),
             ),
         ]
     }
@@ -254,7 +273,7 @@ impl Outcome for SoakReport {
     }
 }
 
-/// Every plot with the name of its file.
+/// Returns every plot with its file name.
 fn plots(events: &[Event], samples: &[Sample]) -> Vec<(&'static str, Lines)> {
     let hurts = events.iter().filter(|event| {
         matches!(
@@ -279,7 +298,7 @@ fn plots(events: &[Event], samples: &[Sample]) -> Vec<(&'static str, Lines)> {
         of_all(samples, "p99", |it| it.p99_ms),
     ];
     let mut plots = vec![
-        ("throughput.svg", plot("Throughput", "a second", served)),
+        ("throughput.svg", plot("Throughput", "requests/s", served)),
         (
             "latency.svg",
             plot("Latency of reads and writes", "ms", latency),
@@ -294,17 +313,17 @@ fn plots(events: &[Event], samples: &[Sample]) -> Vec<(&'static str, Lines)> {
 
 type OfNode = fn(&NodeSample) -> f64;
 
-/// The plots with a line for each node.
+/// The plots that have one line per node.
 const OF_NODES: [(&str, &str, &str, OfNode); 6] = [
     ("memory.svg", "Memory", "MiB", |it| it.memory_mib),
-    ("leaders.svg", "Groups that a node leads", "groups", |it| {
+    ("leaders.svg", "Groups led per node", "groups", |it| {
         it.leads as f64
     }),
     ("tasks.svg", "Tasks", "tasks", |it| it.tasks as f64),
-    ("descriptors.svg", "Descriptors", "descriptors", |it| {
+    ("descriptors.svg", "File descriptors", "descriptors", |it| {
         it.descriptors as f64
     }),
-    ("streams.svg", "Streams of the peers", "streams", |it| {
+    ("streams.svg", "Peer streams", "streams", |it| {
         it.streams as f64
     }),
     ("links.svg", "Connections", "connections", |it| {

@@ -1,5 +1,5 @@
-//! What a look at all nodes shows: their memory and descriptors as the system counts them, and what
-//! they say of themselves.
+//! Samples all nodes: memory and file descriptors from the operating system, and the rest from each
+//! node's status.
 
 use std::collections::BTreeMap;
 
@@ -13,49 +13,49 @@ use crate::mixed::Served;
 use crate::seen::{descriptors, resident};
 use crate::status::Status;
 
-/// One look at all nodes.
+/// One sample of all nodes.
 #[derive(Debug, Clone, Default, Serialize)]
 #[non_exhaustive]
 pub struct Sample {
     /// Seconds since the load began.
     pub at: f64,
-    /// The nodes that ran and answered.
+    /// The nodes that were running and responded.
     pub nodes: Vec<NodeSample>,
-    /// Acknowledged writes a second since the look before.
+    /// Acknowledged writes per second since the previous sample.
     pub writes_per_second: f64,
-    /// Answered reads a second since the look before.
+    /// Completed reads per second since the previous sample.
     pub reads_per_second: f64,
-    /// Half of both were answered within this.
+    /// Median latency of reads and writes.
     pub p50_ms: f64,
-    /// 99 of 100 were.
+    /// 99th percentile latency of reads and writes.
     pub p99_ms: f64,
-    /// Attempts whose fate was unknown.
+    /// Number of write attempts with an unknown outcome.
     pub unknown: u64,
 }
 
-/// One node at one look.
+/// One sample of one node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct NodeSample {
-    /// Its id.
+    /// The node ID.
     pub node: u64,
-    /// Seconds since its process was first seen.
+    /// Seconds since the node's process was first sampled.
     pub age: f64,
-    /// Memory, in MiB (VmRSS).
+    /// Resident memory (VmRSS), in MiB.
     pub memory_mib: f64,
-    /// Open descriptors.
+    /// Number of open file descriptors.
     pub descriptors: u64,
-    /// Alive tasks, without those of its peers' streams.
+    /// Number of live tasks, excluding those for peer streams.
     pub tasks: u64,
-    /// Connections with its peers, those that drain among them.
+    /// Number of connections to peers, including draining ones.
     pub links: u64,
-    /// Open streams of its peers.
+    /// Number of open streams initiated by peers.
     pub streams: u64,
-    /// Groups that it leads.
+    /// Number of groups that the node leads.
     pub leads: u64,
 }
 
-/// Looks at nodes, and remembers since when each process is there.
+/// Takes samples and tracks the age of each process.
 #[derive(Debug)]
 pub(super) struct Sampler {
     began: Instant,
@@ -78,19 +78,18 @@ impl Sampler {
         }
     }
 
-    /// Snapshots that were newer than at the look before: at least so many were made.
+    /// Returns the number of new snapshots observed, which is a lower bound on the number taken.
     pub(super) const fn snapshots(&self) -> u64 {
         self.snapshots_seen
     }
 
-    /// Looks once. A node that does not run, is paused, or does not answer within a second is left
-    /// out.
+    /// Takes one sample. It omits nodes that are down, paused, or do not respond within a second.
     pub(super) async fn look(&mut self, cluster: &mut Cluster<'_>, served: &Served) -> Sample {
         let (nodes, clients) = (&*cluster.nodes, cluster.clients);
         let now = Instant::now();
         let ask = |place: usize| async move {
             let pid = nodes.pid(place).filter(|_| !nodes.is_paused(place))?;
-            // The system first: nobody asks the node for anything then.
+            // Read `/proc` first, while no status request is open.
             let (memory, open) = (resident(pid).ok()?, descriptors(pid).ok()?);
             let status = timeout(LAST_WORDS, clients.status(place)).await;
             Some((pid, memory, open, status.ok()?.ok()?))
@@ -134,13 +133,13 @@ impl Sampler {
         }
     }
 
-    /// How long the load has gone on.
+    /// Returns the time since the load began.
     pub(super) fn elapsed(&self) -> Duration {
         self.began.elapsed()
     }
 }
 
-/// What a node says of itself.
+/// Creates a sample with the fields that come from a node's status.
 fn of(status: &Status) -> NodeSample {
     let links = &status.links;
     NodeSample {

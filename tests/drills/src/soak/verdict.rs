@@ -1,20 +1,20 @@
-//! Whether anything grew in a soak. Pure: samples in, findings out.
+//! Decides from the samples of a soak test whether any resource usage grew.
 //!
-//! Two windows of equal length are compared: the first and the last one of the second half. What grows at first
-//! and stays as it is then has not leaked: a node that left its groups and came back 227 times in an hour took its
-//! last memory after 37 minutes.
+//! Two windows of equal length are compared: the first and the last of the second half of the run.
+//! The first half is ignored because usage that grows early and then levels off is not a leak.
 //!
-//! Memory is judged for each process alone, and only if it lived from before the first window to the
-//! end: one that was started again is younger, and a young process is smaller. The medians are
-//! compared, because the building of a snapshot takes memory for a moment. In a run of less than ten minutes it is
-//! shown and not judged.
+//! Memory is checked per process, and only for processes that ran from before the first window to
+//! the end, because a restarted process is smaller. Medians are compared, since building a snapshot
+//! causes a brief spike. In runs shorter than ten minutes, memory is reported but not checked.
 //!
-//! Tasks, descriptors, connections and streams are judged for all nodes together, because a leader has
-//! more of them than a follower and leaders move; at looks at which all nodes were there. The fewest
-//! of the last window must not be more than the most of the first: what has leaked is there at every
-//! look, and what is just under way is not; with few looks it is not known. Streams that wait for the next call are kept, up to a
-//! bound of each link, so they are judged only behind a warm-up of full length. That nothing of all
-//! this is left when nobody asks for anything is judged behind the load, to the last one.
+//! Tasks, file descriptors, connections and streams are summed over all nodes, because a leader has
+//! more than a follower and leaders move. Only samples that include every node are used. The
+//! minimum of the last window must not exceed the maximum of the first: a leak shows in every
+//! sample, whereas in-flight work does not. The check is skipped if there are too few samples.
+//!
+//! Idle call streams are pooled up to a per-link limit, so streams are checked only after a full
+//! warm-up. A separate, exact check after the load verifies that idle nodes return to their
+//! baseline.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -23,21 +23,21 @@ use serde::Serialize;
 
 use super::sample::{NodeSample, Sample};
 
-/// Until the caches are full, in seconds.
+/// The time needed to fill the caches, in seconds.
 const WARM_UP: f64 = 300.0;
 
-/// The part of the second half that a window has.
+/// The length of each window as a fraction of the second half of the run.
 const WINDOW: f64 = 0.3;
 
-/// Looks at all nodes that each window needs, or nothing but memory is judged.
-const LOOKS: usize = 5;
+/// The minimum number of complete samples per window. With fewer, only memory is checked.
+const SAMPLES_MIN: usize = 5;
 
-/// The windows of a run that lasted so many seconds.
+/// The two time windows to compare, in seconds since the load began.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Windows {
     pub(super) first: RangeInclusive<f64>,
     pub(super) last: RangeInclusive<f64>,
-    /// Whether the caches were full before them.
+    /// Whether the warm-up ended before the first window.
     pub(super) is_warm: bool,
 }
 
@@ -53,31 +53,32 @@ impl Windows {
     }
 }
 
-/// What became of one resource between the windows.
+/// The change in one resource between the two windows.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Growth {
-    /// The node; all together without one.
+    /// The node ID, or `None` for the sum over all nodes.
     pub node: Option<u64>,
-    /// What is counted.
+    /// The name of the resource.
     pub of: &'static str,
-    /// The fewest in the first window, the median and the most.
+    /// The minimum, median and maximum in the first window.
     pub first: [f64; 3],
-    /// The same of the last window.
+    /// The minimum, median and maximum in the last window.
     pub last: [f64; 3],
-    /// Whether more of it at last is a fault.
+    /// Whether growth of this resource counts as a failure.
     pub judged: bool,
 }
 
 impl Growth {
-    /// By how many percent the median is more than it was.
+    /// Returns the growth of the median, in percent.
     pub fn percent(&self) -> f64 {
         let [_, first, _] = self.first;
         let [_, last, _] = self.last;
         (last - first) / first.max(f64::MIN_POSITIVE) * 100.0
     }
 
-    /// What is wrong with it, if memory may grow by so many percent.
+    /// Describes the growth if it counts as a failure. Memory must grow by less than `percent`
+    /// percent.
     pub(super) fn fault(&self, percent: f64) -> Option<String> {
         let ([_, first, most], [fewest, last, _]) = (self.first, self.last);
         if let Some(node) = self.node {
@@ -85,13 +86,13 @@ impl Growth {
             return (self.judged && grown >= percent).then(|| {
                 format!(
                     "the memory of node {node} grew by {grown:.1} % ({first:.1} to {last:.1} MiB); \
-                     less than {percent} % are allowed"
+                     the limit is {percent} %"
                 )
             });
         }
         let of = self.of;
         (self.judged && fewest > most).then(|| {
-            format!("the {of} of all nodes grew: at most {most} first, at least {fewest} at last")
+            format!("the {of} of all nodes grew: from at most {most} to at least {fewest}")
         })
     }
 }
@@ -107,7 +108,8 @@ const COUNTED: [(&str, Count); 4] = [
     (STREAMS, |it| it.streams),
 ];
 
-/// Compares the windows: the memory of each process that is old enough, and what all have together.
+/// Compares the windows, for the memory of each sufficiently old process and the totals of the
+/// other resources.
 pub(super) fn growth(samples: &[Sample], windows: &Windows) -> Vec<Growth> {
     let within = |window: &RangeInclusive<f64>| -> Vec<&Sample> {
         let inside = samples.iter().filter(|it| window.contains(&it.at));
@@ -158,13 +160,13 @@ pub(super) fn growth(samples: &[Sample], windows: &Windows) -> Vec<Growth> {
             of,
             first,
             last,
-            judged: looks >= LOOKS && (of != STREAMS || windows.is_warm),
+            judged: looks >= SAMPLES_MIN && (of != STREAMS || windows.is_warm),
         }));
     }
     found
 }
 
-/// The fewest, the median and the most.
+/// Returns the minimum, median and maximum, or `None` if there are no values.
 fn spread(values: impl Iterator<Item = f64>) -> Option<[f64; 3]> {
     let mut all: Vec<f64> = values.collect();
     all.sort_by(f64::total_cmp);
@@ -175,7 +177,7 @@ fn spread(values: impl Iterator<Item = f64>) -> Option<[f64; 3]> {
 mod tests {
     use super::*;
 
-    /// Node 1 lives from the start; node 2 is born anew at 310 s.
+    /// Generates samples in which node 1 runs throughout and node 2 restarts at 310 s.
     fn samples(memory: impl Fn(f64) -> f64, tasks: impl Fn(u64) -> u64) -> Vec<Sample> {
         let sample = |second: u64| {
             let at = second as f64;
@@ -199,14 +201,14 @@ mod tests {
 
     fn faults(samples: &[Sample]) -> Vec<String> {
         let growth = growth(samples, &Windows::of(600.0));
-        // The memory of node 2 is not judged: it is young.
+        // Node 2 restarted too recently for its memory to be checked.
         let nodes: Vec<u64> = growth.iter().filter_map(|it| it.node).collect();
         assert_eq!((nodes, growth.len()), (vec![1], 1 + COUNTED.len()));
         growth.iter().filter_map(|it| it.fault(5.0)).collect()
     }
 
     #[test]
-    fn windows_are_of_the_second_half() {
+    fn windows_lie_in_the_second_half() {
         let windows = Windows::of(600.0);
         assert_eq!(
             (windows.first, windows.last),
@@ -216,9 +218,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_flat_is_no_fault() {
+    fn flat_usage_is_not_a_fault() {
         assert_eq!(faults(&samples(|_| 50.0, |_| 7)), Vec::<String>::new());
-        // A spike now and then, in both windows.
+        // Occasional spikes in both windows.
         let spiky = samples(
             |at| if at % 25.0 == 0.0 { 90.0 } else { 50.0 },
             |at| 7 + at % 5,
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_is_judged_at_its_limit() {
+    fn growth_is_a_fault_at_the_limit() {
         let end = |memory: f64| move |at: f64| if at < 400.0 { 100.0 } else { memory };
         assert_eq!(faults(&samples(end(104.9), |_| 7)), Vec::<String>::new());
         let found = faults(&samples(end(105.0), |_| 7));
@@ -240,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn pools_may_fill_while_it_is_warming_up() {
+    fn stream_pools_may_fill_during_warm_up() {
         let grown = |judged| Growth {
             node: None,
             of: STREAMS,

@@ -1,7 +1,8 @@
-//! A rolling upgrade as an operator does it: nodes of a former release are restarted one by one as this one,
-//! while clients write, and one of them goes back.
+//! The `upgrade` job: restarts the nodes of an older build one at a time with this build under
+//! load, then rolls one node back.
 //!
-//! The invariant: every write is acknowledged in time, none is lost, and all nodes apply the same.
+//! Every write must be acknowledged in time, no write may be lost, and all nodes must reach the
+//! same state.
 
 pub mod options;
 mod program;
@@ -21,11 +22,11 @@ use super::observed::Observed;
 use super::start::start;
 use super::workload::Workload;
 
-/// Upgrades all nodes, which begin as the former release, and takes the last one back.
+/// Upgrades all nodes from the older build, then rolls the last node back.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when a node does not come back in time, or ends by itself.
+/// Fails if a node does not recover in time or exits unexpectedly.
 pub async fn upgrade(
     options: &UpgradeOptions,
     nodes: &mut Nodes,

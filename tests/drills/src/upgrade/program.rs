@@ -1,4 +1,4 @@
-//! The program of a former release: built from its commit, once.
+//! Builds and caches the `kv-cluster` executable of an older commit.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -8,14 +8,14 @@ use std::process::Command;
 use super::options::UpgradeOptions;
 use crate::error::{ClusterError, file};
 
-/// Where what is built for an upgrade stands, from the root of the repository.
-const FOLDER: &str = "target/upgrade";
+/// The build directory, relative to the repository root.
+const DIRECTORY: &str = "target/upgrade";
 
-/// The `kv-cluster` of the release that the nodes begin with.
+/// Returns the path of the `kv-cluster` executable to upgrade from, building it if necessary.
 ///
 /// # Errors
 ///
-/// [`ClusterError`], when there is no such commit, or it does not build.
+/// Fails if the commit does not exist or does not build.
 pub(crate) fn program(options: &UpgradeOptions) -> Result<PathBuf, ClusterError> {
     if let Some(program) = &options.from_program {
         return program.canonicalize().map_err(file("find", program));
@@ -24,14 +24,14 @@ pub(crate) fn program(options: &UpgradeOptions) -> Result<PathBuf, ClusterError>
     let root = PathBuf::from(run("git", &["rev-parse", "--show-toplevel"])?);
     let commit = format!("{wanted}^{{commit}}");
     let commit = run("git", &["rev-parse", "--verify", "--quiet", &commit])?;
-    let folder = root.join(FOLDER);
+    let folder = root.join(DIRECTORY);
     let program = folder.join(format!("kv-cluster-{commit}"));
     if !program.exists() {
-        eprintln!("building {wanted} below {}", folder.display());
+        eprintln!("building {wanted} in {}", folder.display());
         let source = folder.join(&commit);
         build(&root, &commit, &source, &folder.join("build"))?;
         let built = folder.join("build/release/kv-cluster");
-        // Under its name only when it is whole.
+        // Copy and then rename, so that the final path never holds a partial file.
         let part = folder.join(format!("{commit}.part"));
         fs::copy(&built, &part).map_err(file("copy", &built))?;
         fs::rename(&part, &program).map_err(file("write", &program))?;
@@ -42,7 +42,7 @@ pub(crate) fn program(options: &UpgradeOptions) -> Result<PathBuf, ClusterError>
 
 fn build(root: &Path, commit: &str, source: &Path, target: &Path) -> Result<(), ClusterError> {
     if source.exists() {
-        // Of a run that was interrupted.
+        // Left over from an interrupted run.
         fs::remove_dir_all(source).map_err(file("remove", source))?;
     }
     let clone = ["clone", "--quiet", "--shared", "--no-checkout"].map(OsStr::new);
@@ -69,7 +69,7 @@ fn build(root: &Path, commit: &str, source: &Path, target: &Path) -> Result<(), 
     run("cargo", &words).map(drop)
 }
 
-/// Runs a program to its end, and returns what it printed.
+/// Runs a program to completion and returns its standard output.
 fn run(program: &'static str, words: &[impl AsRef<OsStr>]) -> Result<String, ClusterError> {
     let ended = Command::new(program).args(words).output();
     let ended = ended.map_err(file("run", Path::new(program)))?;
@@ -91,10 +91,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_fails_says_what_was_asked_of_it() {
+    fn failed_command_is_named_in_the_error() {
         let error = run("git", &["no-such-command"]).unwrap_err().to_string();
         assert!(
-            error.starts_with("git no-such-command was refused: git: "),
+            error.starts_with("git no-such-command failed: git: "),
             "{error}"
         );
     }

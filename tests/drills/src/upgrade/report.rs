@@ -1,4 +1,4 @@
-//! The result of an upgrade, for people and as JSON.
+//! The results of the `upgrade` job, as a table and as JSON.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use crate::cluster::Proof;
 use crate::phase::Phase;
 use crate::report::{Outcome, lasting_faults, millis, table};
 
-/// The share of the writes that were asked for which has to be made, in percent: a load that does not come
-/// about shows nothing. Clients wait for the writes of a node that restarts.
+/// The minimum percentage of the requested write rate that must be achieved. A run with too little
+/// load proves nothing. The margin allows for clients waiting on a restarting node.
 const LOAD_PERCENT: f64 = 90.0;
 
-/// What the steps have found.
+/// The raw results from which the report is built.
 #[derive(Debug)]
 pub(super) struct Findings {
-    /// Each node that was restarted, whether as this release, and how long that took.
+    /// For each restart: the node ID, whether it was an upgrade, and the time taken.
     pub(super) steps: Vec<(u64, bool, Duration)>,
     pub(super) noticed: Option<Arc<Phase>>,
     pub(super) faults: Vec<String>,
@@ -25,54 +25,54 @@ pub(super) struct Findings {
     pub(super) proof: Proof,
 }
 
-/// One node that was restarted.
+/// The result of restarting one node.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct StepReport {
-    /// The node.
+    /// The node ID.
     pub node: u64,
-    /// Whether it was upgraded; if not, it went back.
+    /// Whether the node was upgraded rather than rolled back.
     pub upgraded: bool,
-    /// Until it had all its links and groups again.
+    /// Time until the node had reconnected and caught up.
     pub took_ms: u64,
 }
 
-/// What an upgrade has shown.
+/// The results of the `upgrade` job.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct UpgradeReport {
-    /// The commit or program that the nodes began with.
+    /// The commit or executable that the nodes started with.
     pub from: String,
-    /// Node processes.
+    /// Number of node processes.
     pub nodes: u64,
-    /// Raft groups.
+    /// Number of Raft groups.
     pub groups: u64,
-    /// The restarts in their order.
+    /// The restarts, in the order in which they happened.
     pub steps: Vec<StepReport>,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub writes_acked: u64,
-    /// The same for each second.
+    /// Acknowledged writes per second.
     pub writes_per_second: f64,
-    /// What was asked for.
+    /// The requested number of writes per second.
     pub writes_wanted: u64,
-    /// Writes that took over 5 s, or whose fate was unknown at first.
+    /// Descriptions of the writes that took over 5 s or had an attempt with an unknown outcome.
     pub writes_failed: Vec<String>,
-    /// 99 of 100 writes were acknowledged within this.
+    /// 99th percentile write latency.
     pub write_p99_ms: u64,
-    /// Acknowledged writes that some node does not have as they were sent.
+    /// Number of acknowledged writes that are missing or different on some node.
     pub writes_lost: u64,
-    /// Reads right after a write, at another node, that did not give it.
+    /// Descriptions of the reads through another node that did not return the value just written.
     pub reads_failed: Vec<String>,
     /// Groups whose digests differ between nodes at the same applied index.
     pub digests_differ: Vec<u64>,
-    /// The most live connections that a pair of nodes had at any time.
+    /// The highest number of simultaneous links seen between any two nodes.
     pub links_max: u64,
-    /// What else went wrong.
+    /// Descriptions of any other problems.
     pub other_faults: Vec<String>,
 }
 
 impl UpgradeReport {
-    /// Puts together what the steps have found.
+    /// Builds the report from the results of the job's steps.
     pub(super) fn new(options: &UpgradeOptions, found: Findings) -> Self {
         let program = options.from_program.as_ref();
         let from = program.map(|program| program.display().to_string());
@@ -111,7 +111,7 @@ impl Outcome for UpgradeReport {
         let mut faults = self.other_faults.clone();
         if self.writes_per_second < self.writes_wanted as f64 * LOAD_PERCENT / 100.0 {
             faults.push(format!(
-                "{:.0} writes a second came about, not {}",
+                "the load reached only {:.0} writes/s of the requested {}",
                 self.writes_per_second, self.writes_wanted
             ));
         }
@@ -130,7 +130,7 @@ impl Outcome for UpgradeReport {
             let what = if step.upgraded {
                 "upgraded"
             } else {
-                "taken back"
+                "rolled back"
             };
             let name = format!("node {} {what}", step.node);
             (name, format!("{} ms", step.took_ms))
@@ -146,8 +146,8 @@ impl Outcome for UpgradeReport {
                 "writes acknowledged, failed, lost",
                 format!("{acked}, {failed}, {lost}"),
             ),
-            ("writes a second, p99", rate),
-            ("most links of a pair", self.links_max.to_string()),
+            ("writes per second, p99 latency", rate),
+            ("max links per node pair", self.links_max.to_string()),
         ];
         table(steps.chain(rest.map(|(name, value)| (name.to_owned(), value))))
     }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn each_promise_is_held_at_its_limit() {
+    fn each_check_fails_exactly_at_its_limit() {
         assert_eq!(report().faults(), Vec::<String>::new());
         let spoilt: [fn(&mut UpgradeReport); 7] = [
             |report| report.writes_per_second = 449.9,
@@ -186,7 +186,11 @@ mod tests {
             |report| report.reads_failed.push("old".to_owned()),
             |report| report.digests_differ = vec![0],
             |report| report.links_max = 2,
-            |report| report.other_faults.push("stopped badly".to_owned()),
+            |report| {
+                report
+                    .other_faults
+                    .push("did not shut down cleanly".to_owned())
+            },
         ];
         for spoil in spoilt {
             let mut report = report();
