@@ -1,6 +1,6 @@
-//! What it takes to take a node into many idle groups: the time beside that of one group alone, who
-//! is without a leader meanwhile, and the memory of a group on a node. All nodes live in this process,
-//! on an in-memory network.
+//! Measures adding a node to many idle groups: the time compared with a single group, the number of
+//! leaderless groups meanwhile, and the memory per group and node. All nodes run in this process on
+//! an in-memory network.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,28 +14,28 @@ use serde::Serialize;
 
 use crate::memory;
 
-/// The nodes that found the cluster.
+/// The nodes that bootstrap the cluster.
 const FOUNDERS: [u64; 3] = [1, 2, 3];
-/// The node that is taken in.
+/// The node to add.
 const NEW: u64 = 4;
-/// How long anything here may take.
+/// Timeout for each step.
 const LIMIT: Duration = Duration::from_secs(300);
-/// How often all groups are looked at. Shorter than any election.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval between polls of all groups. It is shorter than any election.
+const POLL: Duration = Duration::from_millis(100);
 
-/// What is measured.
+/// Options of the `add-node` benchmark.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// The groups.
+    /// Number of groups.
     #[arg(long, default_value_t = 1_000)]
     groups: u32,
-    /// Groups that are changed at the same time.
+    /// Number of groups to change concurrently.
     #[arg(long, default_value_t = 32)]
     parallelism: usize,
-    /// Groups that are joined one by one, for the time of one alone.
+    /// Number of groups to join one at a time, to measure the time for a single group.
     #[arg(long, default_value_t = 21)]
     alone: u32,
-    /// Prints one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
@@ -46,22 +46,22 @@ struct Report {
     parallelism: usize,
     alone_median_ms: f64,
     together_ms: f64,
-    /// What the median of one alone allows: 2 x (groups / parallelism) x median.
+    /// The time limit: 2 x (groups / parallelism) x the median time for a single group.
     allowed_ms: f64,
-    /// The most groups that any of the founders knew no leader of, at any look.
+    /// The most groups for which a bootstrap node knew no leader, at any poll.
     leaderless_max: usize,
     looks: usize,
-    /// Resident bytes per group and node, before the new node came.
+    /// Resident bytes per group and node, before the new node joined.
     memory_per_group_and_node: f64,
 }
 
 pub(crate) async fn run(options: Options) -> Result<(), Box<dyn std::error::Error>> {
     if options.groups <= options.alone || options.alone == 0 {
-        return Err("--groups must be more than --alone, and --alone at least 1".into());
+        return Err("--groups must exceed --alone, and --alone must be at least 1".into());
     }
     let empty = memory::resident()?;
     let mut spec = ManagedSpec::new(FOUNDERS, options.groups);
-    // A third of the heartbeats of a small cluster: with a thousand groups nobody sends more.
+    // A third of a small cluster's heartbeat rate, which is realistic for a thousand groups.
     spec.raft.heartbeat_interval = 500;
     spec.raft.election_timeout_min = 2_500;
     spec.raft.election_timeout_max = 5_000;
@@ -115,8 +115,9 @@ pub(crate) async fn run(options: Options) -> Result<(), Box<dyn std::error::Erro
         memory_per_group_and_node: resident as f64 / parts,
     };
     println!(
-        "{} groups of {} nodes, {} at a time, took {:.0} ms; one alone takes {:.1} ms (median of {}), which allows {:.0} ms\n\
-         at {} looks at most {} groups had no leader; {:.1} KiB per group and node",
+        "joining {} groups of {} nodes, {} at a time, took {:.0} ms; a single group takes \
+         {:.1} ms (median of {}), so the limit is {:.0} ms\n\
+         in {} polls, at most {} groups had no leader; {:.1} KiB per group and node",
         options.groups - options.alone,
         FOUNDERS.len(),
         report.parallelism,
@@ -133,10 +134,10 @@ pub(crate) async fn run(options: Options) -> Result<(), Box<dyn std::error::Erro
     }
     let kept = report.together_ms <= report.allowed_ms && report.leaderless_max == 0;
     kept.then_some(())
-        .ok_or_else(|| "a promise was not kept".into())
+        .ok_or_else(|| "the time limit was exceeded or a group lost its leader".into())
 }
 
-/// Looks at the leaders of all groups until it is told to end.
+/// A background task that polls the leaders of all groups until it is stopped.
 struct Watch {
     end: Arc<AtomicBool>,
     task: tokio::task::JoinHandle<(usize, usize)>,
@@ -156,7 +157,7 @@ impl Watch {
                 });
                 most = most.max(leaderless.max().unwrap_or(0));
                 looks += 1;
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL).await;
             }
             (most, looks)
         });

@@ -1,13 +1,12 @@
-//! One snapshot beside the peers: bytes a second in one direction, and what a byte costs.
+//! Compares one-way snapshot throughput and CPU cost with other transports.
 //!
-//! Quicraft and bare quinn carry it twice: with datagrams of the ordinary size, which any path takes,
-//! and with those of a jumbo path, which loopback is.
+//! Quicraft and bare quinn are each measured twice: with ordinary datagrams, which fit any path,
+//! and with jumbo datagrams, which loopback supports.
 //!
-//! Quicraft, gRPC and TLS over TCP each bring every piece into memory of its own before they send it,
-//! as one does who reads a file, from bytes that are in the processor's cache; their receivers have
-//! every byte once in memory of their own and discard it. Nobody touches a disk and nobody hashes:
-//! `snapshot-resume` shows that of Quicraft alone. Bare quinn, the ceiling, sends one piece again and
-//! again and looks at no byte.
+//! The Quicraft, gRPC and TLS-over-TCP senders copy each chunk from cache-hot memory into a new
+//! buffer, as reading a file would. Their receivers copy each byte once and discard it. There is no
+//! disk I/O or hashing, which `snapshot-resume` measures for Quicraft alone. Bare quinn is the
+//! upper bound: it resends the same chunk and never reads the bytes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,36 +30,36 @@ use crate::report::{Spread, Table, processor_time, ratio};
 
 const KIB: usize = 1024;
 
-/// The largest datagram of a jumbo path: an Ethernet frame of 9,000 bytes less the headers.
+/// The largest datagram on a jumbo path: a 9,000-byte Ethernet frame minus the headers.
 const JUMBO_BYTES: u16 = 8_952;
 
-/// The same where frames have 1,500 bytes.
+/// The largest datagram with 1,500-byte Ethernet frames.
 const ETHERNET_BYTES: u16 = 1_452;
 
-/// Bytes of one write of those who have no messages; larger ones were not faster.
+/// The write size for transports without messages. Larger writes are not faster.
 const CHUNK_BYTES: usize = 256 * KIB;
 
-/// Sent before the first round, so that windows are open and the path's datagram size is found.
+/// Data sent before the first round, to open the windows and discover the path MTU.
 const WARM_UP_MIB: u64 = 32;
 
-/// What is measured.
+/// Options of the `bulk` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Size of the snapshot, MiB.
+    /// Size of the snapshot in MiB.
     #[arg(long, default_value_t = 1_024, value_parser = clap::value_parser!(u64).range(1..))]
     mib: u64,
-    /// Who carries it.
+    /// Transports to measure.
     #[arg(long, value_delimiter = ',', default_values_t = Way::ALL, value_enum)]
     ways: Vec<Way>,
-    /// How often each figure is taken.
+    /// Number of rounds to measure.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Print one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-/// A peer with its settings.
+/// A transport and its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 enum Way {
     QuicraftDefault,
@@ -76,7 +75,7 @@ enum Way {
     Tls,
 }
 
-/// Of one channel; which message size is best depends on the machine.
+/// The tonic variants, which share one channel. The best message size depends on the machine.
 const TONICS: [Way; 3] = [Way::Tonic64K, Way::Tonic256K, Way::Tonic1M];
 
 impl Way {
@@ -120,7 +119,7 @@ impl fmt::Display for Way {
     }
 }
 
-/// All of them, up for the whole run.
+/// All transports under test. They stay connected for the whole run.
 struct Peers {
     quicraft_default: Quicraft,
     quicraft_jumbo: Quicraft,
@@ -148,7 +147,7 @@ impl Peers {
         })
     }
 
-    /// Carries `mib` MiB in one go.
+    /// Transfers `mib` MiB in a single transfer.
     async fn carry(&self, way: Way, mib: u64) -> Result<(), PeerFailure> {
         match way {
             Way::QuicraftDefault => quicraft(&self.quicraft_default, mib).await,
@@ -183,12 +182,12 @@ async fn tonic(caller: &TonicCaller, message_bytes: usize, mib: u64) -> Result<(
     caller.bulk(message, count).await
 }
 
-/// A piece, and how many of it are `mib` MiB.
+/// Returns a chunk of `bytes` bytes and the number of such chunks in `mib` MiB.
 fn pieces(bytes: usize, mib: u64) -> (Bytes, u64) {
     (Bytes::from(vec![7; bytes]), mib * MIB / bytes as u64)
 }
 
-/// The figures of one way over all rounds.
+/// The results of one transport over all rounds.
 #[derive(Debug, Default)]
 struct Figures {
     mb_per_second: Spread,
@@ -197,12 +196,12 @@ struct Figures {
 
 type All = BTreeMap<Way, Figures>;
 
-/// Lets each way carry the snapshot in each round, and compares.
+/// Transfers the snapshot over each transport in each round, and prints the comparison.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let peers = Arc::new(Peers::start().await?);
     let carry = async |way: Way, mib: u64| {
         let peers = Arc::clone(&peers);
-        // On the workers: the thread of `main` would be one more.
+        // Run on the worker threads, because the main thread would add an extra one.
         let carrying = tokio::spawn(async move { peers.carry(way, mib).await });
         let carried = timeout(LIMIT, carrying).await??;
         carried.map_err(|error| Failure::from(format!("{way}: {error}")))
@@ -263,26 +262,24 @@ fn table(all: &All) -> Table {
     table
 }
 
-/// What the table does not show.
+/// Prints the notes that accompany the table.
 fn notes(peers: &Peers, ways: &[Way]) {
     println!(
-        "Quicraft's receiver reports what it has taken, and its sender waits for the reports;"
+        "Quicraft's receiver acknowledges the data it consumes, and its sender waits for that;"
     );
-    println!("the peers leave that to their windows. None of them hashes what it carries here.");
+    println!("the others rely on flow control alone. No transport hashes the data here.");
     for (way, bare) in [
         (Way::BareDefault, &peers.bare_default),
         (Way::BareJumbo, &peers.bare_jumbo),
     ] {
         if ways.contains(&way) {
-            println!(
-                "{way}: datagrams of {} bytes at the end",
-                bare.datagram_bytes()
-            );
+            println!("{way}: final datagram size {} bytes", bare.datagram_bytes());
         }
     }
 }
 
-/// The throughput of Quicraft for each of a peer, where both were measured; tonic's best.
+/// Returns Quicraft's throughput relative to each other transport measured, using tonic's best
+/// result.
 fn ratios(all: &All) -> Result<Vec<(&'static str, f64)>, Failure> {
     let of = |way: Way| all.get(&way).map(|figures| &figures.mb_per_second);
     let tonic = TONICS.into_iter().filter_map(of).max_by(|one, other| {
@@ -342,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_the_whole() {
+    fn chunks_add_up_to_the_total_size() {
         let (piece, count) = pieces(64 * KIB, 3);
         assert_eq!(piece.len() as u64 * count, 3 * MIB);
     }

@@ -1,9 +1,9 @@
-//! How long a live link outlives the right of its peer to be there: it was removed, suspended or
-//! revoked, or its certificate has expired.
+//! Measures how long a link survives after its peer is removed, suspended or revoked, or the peer's
+//! certificate expires.
 //!
-//! Each trial has two nodes of its own on real sockets, and a call in each direction that nobody
-//! answers. A trial ends when both ends have no link any more, both calls have heard of it, and the
-//! evicted node knows the code; where the code is fatal, it has stopped dialling.
+//! Each trial starts two nodes on real sockets, with a call pending in each direction. It ends when
+//! neither end has a link, both calls have failed, and the evicted node has the close code. If the
+//! code is fatal, that node must also have stopped dialling.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,44 +25,44 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::pair::{Failure, LIMIT, linked};
 
-/// What is measured.
+/// Options of the `eviction` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Trials of each cause.
+    /// Number of trials per cause.
     #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     trials: u32,
-    /// The longest that any of them may take, milliseconds; more is a failure.
+    /// Fail if any trial takes this many milliseconds.
     #[arg(long, default_value_t = 1_000)]
     limit_ms: u64,
-    /// Print one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-/// The node that evicts, and the one that is evicted.
+/// The evicting node (`HERE`) and the evicted node (`THERE`).
 const HERE: u64 = 1;
 const THERE: u64 = 2;
 
-/// How long a call runs that nobody answers, in milliseconds: longer than any trial.
+/// How long the pending calls are held, in milliseconds. This is longer than any trial.
 const UNANSWERED: u16 = 60_000;
 
-/// For how many seconds a certificate is valid that is to expire: time for a handshake.
+/// Lifetime of a certificate that is meant to expire, in seconds. It leaves time for a handshake.
 const SHORT_LIFE: u64 = 4;
 
-/// Trials at the same time that wait for a clock.
+/// Number of concurrent trials for causes that wait on a timer.
 const TOGETHER: usize = 5;
 
-/// Time between the starts of two of them, so that they meet the clock at different moments.
+/// Delay between the starts of concurrent trials, so that they hit the timer at different phases.
 const STAGGER: Duration = Duration::from_millis(130);
 
-/// Why a node may not be here any more.
+/// The reason for an eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     Removal,
     Suspension,
-    /// The host reads the new list.
+    /// The application reloads the CRL explicitly.
     Revocation,
-    /// The new list is written, and the host follows its files.
+    /// The CRL file is replaced, and the transport notices the change.
     RevocationFile,
     Expiry,
 }
@@ -87,7 +87,7 @@ impl Cause {
 
     const fn at_once(self) -> usize {
         match self {
-            // Both wait for a clock, and do nothing else meanwhile.
+            // These causes mostly wait on a timer, so their trials can overlap.
             Self::Expiry | Self::RevocationFile => TOGETHER,
             _ => 1,
         }
@@ -106,12 +106,12 @@ impl fmt::Display for Cause {
     }
 }
 
-/// Evicts a node again and again for each cause, and compares the worst with the bound.
+/// Runs the trials for each cause, and checks the worst time against the limit.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let took = all_trials(options.trials).await?;
     let worst = took.values().flatten().max().copied().unwrap_or_default();
     let millis = |took: Duration| took.as_secs_f64() * 1e3;
-    println!("a link after its peer lost the right to be there, ms");
+    println!("time until an evicted peer's link is closed, ms");
     println!("{:>16} {:>7} {:>8} {:>8}", "", "trials", "median", "worst");
     let mut causes = BTreeMap::new();
     for (cause, took) in &took {
@@ -138,12 +138,12 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         println!("{json}");
     }
     if worst >= Duration::from_millis(options.limit_ms) {
-        return Err(format!("{worst:?}, the bound is {} ms", options.limit_ms).into());
+        return Err(format!("slowest trial: {worst:?}, limit: {} ms", options.limit_ms).into());
     }
     Ok(())
 }
 
-/// What each trial took, in order.
+/// Returns the sorted durations of all trials for each cause.
 async fn all_trials(trials: u32) -> Result<BTreeMap<Cause, Vec<Duration>>, Failure> {
     let authority = Authority::new(ClusterName::new("bench.example")?)?;
     let numbers: Vec<u32> = (0..trials).collect();
@@ -166,7 +166,7 @@ async fn all_trials(trials: u32) -> Result<BTreeMap<Cause, Vec<Duration>>, Failu
     Ok(all)
 }
 
-/// Two linked nodes, of which one is evicted; returns how long its link lived on.
+/// Connects two nodes, evicts one, and returns how long its link survived.
 async fn trial(
     authority: &Authority,
     cause: Cause,
@@ -200,27 +200,27 @@ async fn trial(
         there.unanswered(here.transport.node_id()),
     );
     let evicted = async {
-        // Both calls are on their way.
+        // Wait until both calls are in flight.
         for (end, peer) in [(&here, THERE), (&there, HERE)] {
             end.until(peer, |link| link.in_flight == 1).await?;
         }
         let since = evict(&here, cause, authority, &issued, &files).await?;
         here.until(THERE, |link| link.links == 0).await?;
         there
-            .until(HERE, |link| is_told(link, cause.code()))
+            .until(HERE, |link| is_evicted(link, cause.code()))
             .await?;
         Ok::<_, Failure>(since)
     };
     let (since, here_cut, there_cut) = tokio::try_join!(evicted, from_here, from_there)?;
     for cut in [here_cut, there_cut] {
         if !matches!(cut, CallError::Cut { .. }) {
-            return Err(format!("a call that was not cut: {cut:?}").into());
+            return Err(format!("expected the call to be aborted, got {cut:?}").into());
         }
     }
     Ok(since.elapsed())
 }
 
-/// Takes the right to be here from the other node. Returns the moment at which it has lost it.
+/// Evicts the other node, and returns the time at which it lost its authorization.
 async fn evict(
     here: &End,
     cause: Cause,
@@ -240,11 +240,11 @@ async fn evict(
             if here.transport.suspend_peer(peer) {
                 Ok(now)
             } else {
-                Err("the peer to suspend is not there".into())
+                Err("the peer to suspend is not in the roster".into())
             }
         }
         Cause::Revocation | Cause::RevocationFile => {
-            let list = files.crl.as_deref().ok_or("no file of the CRL")?;
+            let list = files.crl.as_deref().ok_or("no CRL file is configured")?;
             let mut staged = StagedFiles::new(Overwrite::Replace);
             let revoked = authority.crl(&[issued.serial().clone()])?;
             staged.add(list, &revoked, Audience::Everybody)?;
@@ -260,9 +260,13 @@ async fn evict(
             let last = issued.certificate().not_after();
             let store = here.transport.credentials();
             if store.now().as_secs() > last {
-                return Err("the machine was too slow for a certificate of so few seconds".into());
+                return Err(
+                    "the certificate expired before the trial began; the machine is too slow"
+                        .into(),
+                );
             }
-            // The clock of certificates has whole seconds; its step is the moment that is wanted.
+            // Certificate times have a resolution of one second, so wait for the clock to tick
+            // over.
             while store.now().as_secs() <= last {
                 sleep(Duration::from_millis(1)).await;
             }
@@ -271,8 +275,9 @@ async fn evict(
     }
 }
 
-/// Whether the evicted end has no link, knows why, and has drawn the conclusion from it.
-fn is_told(link: &LinkStatus, code: CloseCode) -> bool {
+/// Returns whether the evicted node has no link, has received `code`, and is backing off exactly if
+/// the code is fatal.
+fn is_evicted(link: &LinkStatus, code: CloseCode) -> bool {
     let told = link.last_close.as_ref().and_then(|close| close.code) == Some(code);
     let fatal = code.class() == CloseClass::Fatal;
     link.links == 0 && told && matches!(link.state, LinkState::Parked(_)) == fatal
@@ -307,42 +312,43 @@ impl End {
         Ok(self.transport.roster().insert(entry)?)
     }
 
-    /// A call that is not answered: what cut it.
+    /// Makes a call that gets no response, and returns the error that ends it.
     async fn unanswered(&self, peer: NodeId) -> Result<CallError, Failure> {
         let peer = self.transport.peer(peer);
         let request = Request::new(ECHO, UNANSWERED, "x".into());
         let called = peer.call(CallLane::Call, request, Instant::now() + LIMIT);
         match called.await {
             Err(cut) => Ok(cut),
-            Ok(_) => Err("an answer that nobody gave".into()),
+            Ok(_) => Err("the pending call unexpectedly got a response".into()),
         }
     }
 
-    /// Waits until the status of a peer is as wanted.
+    /// Waits until the link status of `peer` satisfies `wanted`.
     async fn until(&self, peer: u64, wanted: impl Fn(&LinkStatus) -> bool) -> Result<(), Failure> {
         let (handle, peer): (TransportHandle, _) = (self.transport.handle(), NodeId::new(peer)?);
         let mut events = handle.events();
         while !wanted(&handle.peer(peer).status()) {
-            // A call that begins is no event, and an event may come before the status.
+            // Poll as well: starting a call emits no event, and an event can precede the status
+            // change.
             drop(timeout(GLANCE, events.recv()).await);
         }
         Ok(())
     }
 }
 
-/// Between two looks at a status.
+/// Interval between status polls.
 const GLANCE: Duration = Duration::from_millis(2);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The promise is a second, and 100 trials of an optimized build keep it; the rest is for a
-    /// machine that runs all other tests at the same time. Simulations hold the second exactly.
+    /// The guarantee is one second, which the simulation tests check exactly. The extra time allows
+    /// for a machine that is running other tests concurrently.
     const BUSY: Duration = Duration::from_secs(1 + 2);
 
     #[tokio::test]
-    async fn a_link_ends_soon_after_its_right() {
+    async fn link_closes_soon_after_eviction() {
         let took = all_trials(3).await.expect("trials");
         assert_eq!(took.len(), Cause::ALL.len());
         for (cause, took) in took {

@@ -1,5 +1,5 @@
-//! A state machine that is nothing but its latest snapshot file, so that what is measured is the
-//! transport and not a store.
+//! A minimal state machine that only accepts snapshot files, so that benchmarks measure the
+//! transport rather than a store.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,7 +18,7 @@ struct State {
     membership: StoredMembershipOf<TypeConfig>,
 }
 
-/// The machine. Clones are the same one.
+/// The state machine. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct FileMachine {
     state: Arc<Mutex<State>>,
@@ -33,7 +33,7 @@ impl FileMachine {
         }
     }
 
-    /// Bytes of all snapshots that were installed.
+    /// Returns the total size of all installed snapshots, in bytes.
     pub(crate) fn installed(&self) -> u64 {
         *self.installed.borrow()
     }
@@ -102,7 +102,7 @@ impl RaftSnapshotBuilder<TypeConfig> for FileMachine {
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, File>, io::Error> {
         Err(io::Error::new(
             io::ErrorKind::Unsupported,
-            "this machine only receives snapshots",
+            "this state machine only receives snapshots",
         ))
     }
 }

@@ -1,4 +1,5 @@
-//! Measurements of Quicraft. Every figure in the documents names the subcommand that shows it.
+//! Benchmarks for Quicraft. Every figure in the documentation names the subcommand that reproduces
+//! it.
 
 mod add_node;
 mod all;
@@ -26,7 +27,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use quicraft_examples::kv::process::{self, NodeArgs};
 
-/// Measures Quicraft.
+/// Benchmarks for Quicraft.
 #[derive(Debug, Parser)]
 #[command(name = "quicraft-bench", version, about)]
 struct Arguments {
@@ -36,54 +37,54 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Measurement {
-    /// All comparisons, one after the other, and their figures in one file.
+    /// Run all comparisons in sequence and save their results in one file.
     All(all::Options),
-    /// Plots and the tables of docs/performance.md, from the figures of `all`.
+    /// Generate the plots and tables of docs/performance.md from the results of `all`.
     Plot(pages::Options),
-    /// What it takes to take a node into 1,000 idle groups, beside one group alone.
+    /// Measure adding a node to 1,000 idle groups, compared with a single group.
     AddNode(add_node::Options),
-    /// Writes per second of three nodes over a function call, Quicraft and gRPC.
+    /// Compare three-node write throughput over function calls, Quicraft and gRPC.
     Cluster(cluster::Options),
-    /// `kv` beside etcd, if that is installed: writes and reads a second, memory, disk, restart.
+    /// Compare `kv` with etcd, if installed: throughput, memory, disk usage and restart time.
     Etcd(etcd::Options),
-    /// A node of `kv`; started by `etcd`.
+    /// Run one `kv` node. Used internally by `etcd`.
     #[command(hide = true)]
     Node(Box<NodeArgs>),
-    /// How long a link lives on when its peer was removed, suspended or revoked, or has expired.
+    /// Measure how long a link survives its peer's removal, suspension, revocation or expiry.
     Eviction(eviction::Options),
-    /// Small calls beside gRPC, TLS over TCP and bare quinn: calls a second, latency, CPU.
+    /// Compare small calls with gRPC, TLS over TCP and bare quinn: throughput, latency and CPU.
     Rpc(rpc::Options),
-    /// One snapshot beside gRPC, TLS over TCP and bare quinn: bytes a second and CPU.
+    /// Compare a snapshot transfer with gRPC, TLS over TCP and bare quinn: throughput and CPU.
     Bulk(bulk::Options),
-    /// How late heartbeats are beside a snapshot and beside large batches; and gRPC's.
+    /// Compare heartbeat latency with gRPC during a snapshot and during large append batches.
     Mixed(mixed::Options),
-    /// Heartbeats of 1 to 10,000 groups beside gRPC: CPU, datagrams, memory of an idle group.
+    /// Compare heartbeats of 1 to 10,000 groups with gRPC: CPU, datagrams and idle memory.
     Heartbeats(heartbeats::Options),
-    /// What full meshes of 3 to 33 nodes cost: links, tasks, memory of an idle link, time.
+    /// Measure full meshes of 3 to 33 nodes: links, tasks, memory per link and time to connect.
     Scale(scale::Options),
-    /// One mesh of `scale`; started by it.
+    /// Run one mesh. Used internally by `scale`.
     #[command(hide = true)]
     ScaleMesh(scale::MeshOptions),
-    /// The resident memory of sender and receiver while a snapshot travels between two processes.
+    /// Measure sender and receiver memory while a snapshot is sent between two processes.
     SnapshotMemory(snapshot_memory::Options),
-    /// One of the two processes of `snapshot-memory`; started by it.
+    /// Run the sender or receiver. Used internally by `snapshot-memory`.
     #[command(hide = true)]
     SnapshotMemoryNode(snapshot_memory::NodeOptions),
-    /// What a snapshot sends through three cuts of its link, and whether it survives its receiver.
+    /// Measure the bytes resent when a snapshot is interrupted by disconnects or a receiver crash.
     SnapshotResume(snapshot_resume::Options),
-    /// One of the two processes of `snapshot-resume`; started by it.
+    /// Run the sender or receiver. Used internally by `snapshot-resume`.
     #[command(hide = true)]
     SnapshotResumeNode(snapshot_resume::NodeOptions),
-    /// Commits of three nodes 20 to 200 ms apart, with losses, in virtual time.
+    /// Measure commit latency with 20 to 200 ms round trips and packet loss, in virtual time.
     Wan(wan::Options),
-    /// What 5,000 handshakes that nobody finishes cost a node, and whether a real peer gets in.
+    /// Measure the cost of 5,000 unfinished handshakes, and whether a real peer can still connect.
     HandshakeFlood(handshake_flood::Options),
-    /// The node of `handshake-flood`; started by it.
+    /// Run the flooded node. Used internally by `handshake-flood`.
     #[command(hide = true)]
     HandshakeFloodNode(handshake_flood::NodeOptions),
 }
 
-/// Threads that run the tasks of all peers of a comparison, on whatever machine.
+/// Number of worker threads for comparisons. It is the same on every machine.
 const WORKERS: usize = 2;
 
 fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
@@ -150,11 +151,11 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_measurements_are_understood() {
+    fn documented_commands_parse() {
         let mut understood = 0;
         for document in documents() {
             let text = fs::read_to_string(&document).unwrap();
-            // As a user types it, and as the tables name what they were made by.
+            // Match both the `cargo run` form and the command lines in the generated tables.
             let text = text.replace("-p quicraft-bench -- ", "`quicraft-bench ");
             for rest in text.split("`quicraft-bench ").skip(1) {
                 let options = rest.split(['`', '\n']).next().unwrap();

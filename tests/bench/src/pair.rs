@@ -1,5 +1,5 @@
-//! Two processes of this binary, a sender and a receiver of one snapshot, and the parent that talks
-//! to both in lines. It must not know what is measured.
+//! Support for benchmarks with a snapshot sender and receiver in two child processes. The parent
+//! controls both with lines of text on their standard input and output.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ use crate::file_machine::FileMachine;
 pub(crate) type Failure = Box<dyn Error>;
 
 const GROUP: GroupId = GroupId::new(1);
-/// The sender has the smaller id.
+/// The sender has the lower ID.
 pub(crate) const SENDER: u64 = 1;
 pub(crate) const RECEIVER: u64 = 2;
 pub(crate) const LIMIT: Duration = Duration::from_secs(300);
@@ -38,7 +38,7 @@ pub(crate) const MIB: u64 = 1024 * 1024;
 
 // --- The parent -----------------------------------------------------------------------------------
 
-/// A folder with the credentials of both, and a snapshot.
+/// A temporary directory with both nodes' credentials and a snapshot.
 pub(crate) struct Home {
     folder: tempfile::TempDir,
     pub(crate) snapshot: PathBuf,
@@ -64,7 +64,7 @@ impl Home {
 async fn make_snapshot(path: &PathBuf, mib: u64) -> Result<(), Failure> {
     let mut file = File::create(path).await?;
     for number in 0..mib {
-        // Bytes that differ from one MiB to the next, so that a swap would be noticed.
+        // Use a different byte for each MiB so that reordering would be detected.
         let byte = u8::try_from(number % 251)?;
         file.write_all(&vec![byte; usize::try_from(MIB)?]).await?;
     }
@@ -72,7 +72,7 @@ async fn make_snapshot(path: &PathBuf, mib: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A child process that talks in lines.
+/// A child process controlled with lines of text.
 pub(crate) struct Node {
     child: Child,
     stdin: ChildStdin,
@@ -104,13 +104,13 @@ impl Node {
 
     pub(crate) async fn hear(&mut self) -> Result<String, Failure> {
         let line = timeout(LIMIT, self.lines.next_line()).await??;
-        line.ok_or_else(|| "a process ended early".into())
+        line.ok_or_else(|| "a child process exited early".into())
     }
 
     pub(crate) async fn expect(&mut self, word: &str) -> Result<(), Failure> {
         match self.hear().await? {
             heard if heard == word => Ok(()),
-            heard => Err(format!("{word} was expected, not {heard}").into()),
+            heard => Err(format!("expected {word}, got {heard}").into()),
         }
     }
 
@@ -118,7 +118,7 @@ impl Node {
         Ok(serde_json::from_str(&self.hear().await?)?)
     }
 
-    /// Ends it as a crash does, and waits until it is gone.
+    /// Kills the process, simulating a crash, and waits for it to exit.
     pub(crate) async fn kill(&mut self) -> Result<(), Failure> {
         Ok(self.child.kill().await?)
     }
@@ -126,7 +126,7 @@ impl Node {
 
 // --- A node ---------------------------------------------------------------------------------------
 
-/// Lines of the parent.
+/// A child's reader for lines from the parent.
 pub(crate) struct Parent(Lines<BufReader<Stdin>>);
 
 impl Parent {
@@ -136,17 +136,17 @@ impl Parent {
 
     pub(crate) async fn hear(&mut self) -> Result<String, Failure> {
         let line = timeout(LIMIT, self.0.next_line()).await??;
-        line.ok_or_else(|| "the parent is gone".into())
+        line.ok_or_else(|| "the parent process has exited".into())
     }
 }
 
-/// Tells the parent.
+/// Sends a report to the parent as one line of JSON.
 pub(crate) fn report(report: &impl Serialize) -> Result<(), Failure> {
     println!("{}", serde_json::to_string(report)?);
     Ok(())
 }
 
-/// The credentials of a node, from its files.
+/// Loads a node's credentials from the directory `folder`.
 pub(crate) fn credentials(id: u64, folder: &Path) -> Result<Arc<CredentialStore>, Failure> {
     let named = |name: &str| folder.join(name);
     let files = CredentialFiles::new(
@@ -158,14 +158,14 @@ pub(crate) fn credentials(id: u64, folder: &Path) -> Result<Arc<CredentialStore>
     Ok(CredentialStore::new(credentials))
 }
 
-/// Starts the transport of a node, which knows nobody.
+/// Starts a node's transport with an empty roster.
 pub(crate) fn start(id: u64, folder: &Path, bind: SocketAddr) -> Result<Transport, Failure> {
     let builder = Transport::builder(credentials(id, folder)?);
     Ok(builder.bind(bind).roster(Roster::closed()).start()?)
 }
 
-/// Starts the transport of a node, tells the parent its address, and waits for a link to the other,
-/// whose address the parent knows.
+/// Starts a node's transport, exchanges addresses with the other node through the parent, and waits
+/// for the link.
 pub(crate) async fn meet(
     id: u64,
     folder: &Path,
@@ -183,22 +183,22 @@ pub(crate) async fn meet(
     Ok(transport)
 }
 
-/// The other of the two.
+/// Returns the ID of the other node.
 pub(crate) fn other(id: u64) -> Result<NodeId, Failure> {
     Ok(NodeId::new(SENDER + RECEIVER - id)?)
 }
 
-/// Waits until there is a link.
+/// Waits until the link to `peer` is up.
 pub(crate) async fn linked(transport: &Transport, peer: NodeId) -> Result<(), Failure> {
     let mut events = transport.events();
     while transport.peer(peer).status().state != LinkState::Up {
-        // One that was lost is no reason to stop.
+        // Missed events are harmless because the loop rechecks the status.
         drop(timeout(LIMIT, events.recv()).await?);
     }
     Ok(())
 }
 
-/// The sender's network.
+/// Creates the sender's snapshot client.
 pub(crate) async fn network(
     transport: &Transport,
     folder: &Path,
@@ -210,12 +210,12 @@ pub(crate) async fn network(
         .await
 }
 
-/// What openraft would say with a snapshot.
+/// Returns the RPC options that openraft would pass with a snapshot.
 pub(crate) fn option() -> RPCOption {
     RPCOption::new(Duration::from_secs(60))
 }
 
-/// A snapshot of a log of 1,000 entries.
+/// Opens a file as the snapshot of a log with 1,000 entries.
 pub(crate) async fn open(path: &Path) -> Result<SnapshotOf<TypeConfig, File>, Failure> {
     let last_log_id = Some(openraft::testing::log_id::<TypeConfig>(1, SENDER, 1000));
     let meta = SnapshotMeta {
@@ -226,7 +226,7 @@ pub(crate) async fn open(path: &Path) -> Result<SnapshotOf<TypeConfig, File>, Fa
     Ok(openraft::storage::Snapshot { meta, snapshot })
 }
 
-/// The receiver's group.
+/// The receiver's Raft group.
 pub(crate) struct Receiver {
     raft: Raft<TypeConfig, FileMachine>,
     machine: FileMachine,
@@ -234,8 +234,8 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    /// Receives into a folder, which is made if it is not there, and goes on with what a crash left in
-    /// it.
+    /// Starts receiving snapshots into the directory `folder`, creating it if necessary. A partial
+    /// snapshot left by a crash is resumed.
     pub(crate) async fn start(transport: &Transport, folder: &Path) -> Result<Self, Failure> {
         std::fs::create_dir_all(folder)?;
         let snapshots = || FileSnapshots::new(folder);
@@ -251,7 +251,7 @@ impl Receiver {
         })
     }
 
-    /// Stops, and says how many bytes were installed.
+    /// Stops the group and returns the number of bytes installed.
     pub(crate) async fn stop(self) -> Result<u64, Failure> {
         drop(self.serving);
         self.raft.shutdown().await?;

@@ -1,6 +1,7 @@
-//! How much memory a snapshot costs: two processes, a file here, a file there.
+//! Measures the memory used to send a snapshot from file to file between two processes.
 //!
-//! Each process resets the kernel's count of its peak before the transfer and reads it behind it.
+//! Each process resets the kernel's peak memory counter before the transfer and reads it
+//! afterwards.
 
 use std::path::{Path, PathBuf};
 
@@ -12,33 +13,33 @@ use tokio::time::Instant;
 use crate::memory;
 use crate::pair::{self, Failure, Home, MIB, Node, Parent, RECEIVER, Receiver, SENDER};
 
-/// What is measured.
+/// Options of the `snapshot-memory` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Size of the snapshot, MiB.
+    /// Size of the snapshot in MiB.
     #[arg(long, default_value_t = 256)]
     mib: u64,
-    /// The most that a process may grow, MiB; more is a failure.
+    /// Fail if either process grows by more than this many MiB.
     #[arg(long, default_value_t = 64)]
     growth_mib: u64,
-    /// Print one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-/// One of the two processes.
+/// Options of the sender or receiver process.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeOptions {
     #[arg(long)]
     id: u64,
     #[arg(long)]
     folder: PathBuf,
-    /// The snapshot to send; the receiver has none.
+    /// The snapshot to send. Omitted for the receiver.
     #[arg(long)]
     snapshot: Option<PathBuf>,
 }
 
-/// What a process says of itself.
+/// The measurements reported by one process.
 #[derive(Debug, Serialize, Deserialize)]
 struct Report {
     before: u64,
@@ -47,7 +48,7 @@ struct Report {
     seconds: f64,
 }
 
-/// Starts both processes, lets them transfer, and compares their peaks with the bound.
+/// Starts both processes, runs the transfer, and checks their peak memory against the limit.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let home = Home::new(options.mib).await?;
     let folder = home.path().to_string_lossy();
@@ -69,7 +70,11 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     receiver.say("report").await?;
     let received: Report = receiver.report().await?;
     if received.bytes != options.mib * MIB {
-        return Err(format!("{} bytes were installed", received.bytes).into());
+        return Err(format!(
+            "wrong snapshot size: {} bytes were installed",
+            received.bytes
+        )
+        .into());
     }
     let growth = |report: &Report| report.peak.saturating_sub(report.before) as f64 / MIB as f64;
     println!("snapshot of {} MiB in {:.2} s", options.mib, sent.seconds);
@@ -91,12 +96,12 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     }
     let most = growth(&sent).max(growth(&received));
     if most > options.growth_mib as f64 {
-        return Err(format!("grew by {most:.1} MiB, the bound is {}", options.growth_mib).into());
+        return Err(format!("grew by {most:.1} MiB, limit {} MiB", options.growth_mib).into());
     }
     Ok(())
 }
 
-/// Runs one node: says its address, hears the peer's, and sends or receives.
+/// Runs one node, which exchanges addresses through the parent and then sends or receives.
 pub(crate) async fn run_node(options: NodeOptions) -> Result<(), Failure> {
     let NodeOptions {
         id,

@@ -1,13 +1,13 @@
-//! What a snapshot costs on a bad day: three cuts of its link, and a receiver that is killed.
+//! Measures the cost of resuming a snapshot after disconnects and after a receiver crash.
 //!
-//! The sender cuts its own link when a quarter, a half and three quarters of the snapshot have left,
-//! and counts what leaves on the Snapshot lane, over all links. In a second run the parent kills the
-//! receiver half way and starts it again on its address, and in a third one it does so between three
-//! cuts. The bound is the same for all: the receiver goes on with what it has stored.
+//! In the first run, the sender closes its link after a quarter, a half and three quarters of the
+//! snapshot. In the second, the parent kills the receiver halfway and restarts it on the same
+//! address. The third run combines the kill with three disconnects. The sender counts the bytes
+//! sent on the Snapshot lane over all links. The same limit applies to every run, because the
+//! receiver resumes from the data it has stored.
 //!
-//! Each end is a process and reads its own memory from the kernel: what it had with an idle link, and
-//! its peak from there to the end. A file that is read or written is in the page cache, which is not
-//! the process's.
+//! Each end is a separate process that reports its memory with an idle link and its peak
+//! afterwards. File contents are in the page cache, which does not count towards the process.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,25 +22,25 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::memory;
 use crate::pair::{self, Failure, Home, LIMIT, MIB, Node, Parent, RECEIVER, Receiver, SENDER};
 
-/// What is measured.
+/// Options of the `snapshot-resume` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Size of the snapshot, MiB. Up to 4 MiB are on their way at each cut and are sent again, so four
-    /// cuts of 256 MiB can cost more than the bound.
+    /// Size of the snapshot in MiB. Up to 4 MiB are in flight and resent at each interruption, so
+    /// four interruptions of a 256 MiB snapshot can exceed the limit.
     #[arg(long, default_value_t = 1024)]
     mib: u64,
-    /// The most bytes that may leave for each byte of the snapshot; more is a failure.
+    /// Fail if more than this many bytes are sent per byte of the snapshot.
     #[arg(long, default_value_t = 1.05)]
     ratio: f64,
-    /// The most that a process may grow through the cuts, MiB; more is a failure.
+    /// Fail if either process grows by more than this many MiB.
     #[arg(long, default_value_t = 64)]
     growth_mib: u64,
-    /// Print one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-/// One of the two processes.
+/// Options of the sender or receiver process.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeOptions {
     #[arg(long)]
@@ -49,25 +49,25 @@ pub(crate) struct NodeOptions {
     folder: PathBuf,
     #[arg(long, default_value = "127.0.0.1:0")]
     bind: SocketAddr,
-    /// The snapshot to send; the receiver has none.
+    /// The snapshot to send. Omitted for the receiver.
     #[arg(long)]
     snapshot: Option<PathBuf>,
-    /// What the sender does, one after the other, each time that as much of the snapshot has left.
+    /// Interruptions for the sender to trigger in order, evenly spaced through the snapshot.
     #[arg(long, value_enum, value_delimiter = ',')]
     troubles: Vec<Trouble>,
 }
 
-/// What happens to a transfer.
+/// An interruption of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Trouble {
-    /// The sender cuts its link.
+    /// The sender closes its link.
     Cut,
-    /// The sender tells the parent, which kills the receiver and starts it again.
+    /// The sender notifies the parent, which kills and restarts the receiver.
     Kill,
 }
 
 impl Trouble {
-    /// As the command line has it.
+    /// Returns the name used on the command line.
     const fn name(self) -> &'static str {
         match self {
             Self::Cut => "cut",
@@ -76,7 +76,7 @@ impl Trouble {
     }
 }
 
-/// What happens in a run with a name: one trouble half way, three at the quarters, and so on.
+/// A run's name and its interruptions, which are evenly spaced through the snapshot.
 type Plan = (&'static str, &'static [Trouble]);
 
 const CUTS: Plan = ("three cuts", &[Trouble::Cut, Trouble::Cut, Trouble::Cut]);
@@ -86,11 +86,11 @@ const BOTH: Plan = (
     &[Trouble::Cut, Trouble::Kill, Trouble::Cut, Trouble::Cut],
 );
 
-/// What the sender says.
+/// The sender's report.
 #[derive(Debug, Serialize, Deserialize)]
 struct Report {
     sent_bytes: u64,
-    /// Troubles that were made.
+    /// Number of interruptions triggered.
     troubles: u64,
     resumes: u64,
     tries: u64,
@@ -98,14 +98,14 @@ struct Report {
     memory: Memory,
 }
 
-/// What the receiver says.
+/// The receiver's report.
 #[derive(Debug, Serialize, Deserialize)]
 struct Received {
     bytes: u64,
     memory: Memory,
 }
 
-/// What a process had while its link was idle, and at its peak since, bytes.
+/// A process's resident memory with an idle link and at its later peak, in bytes.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Memory {
     idle: u64,
@@ -113,7 +113,7 @@ struct Memory {
 }
 
 impl Memory {
-    /// Of a process that is idle now.
+    /// Resets the peak and records the current memory as the idle baseline.
     fn idle() -> Result<Self, Failure> {
         memory::reset_peak()?;
         let idle = memory::resident()?;
@@ -132,8 +132,8 @@ impl Memory {
 
 // --- The parent -----------------------------------------------------------------------------------
 
-/// Lets a snapshot through three cuts, through a restart, and through both, and compares what was
-/// sent and what it took with the bounds.
+/// Sends a snapshot with three disconnects, with a receiver restart, and with both. Checks the
+/// bytes sent and the memory used against the limits.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let bytes = options.mib * MIB;
     let cut = one_run(options.mib, CUTS).await?;
@@ -155,22 +155,26 @@ fn check(options: &Options, (name, troubles): Plan, run: &Run) -> Result<(), Fai
     let (sent, received) = run;
     let troubles = troubles.len() as u64;
     if (sent.troubles, sent.resumes) != (troubles, troubles) || received.bytes != bytes {
-        return Err(format!("{name}: {} bytes came: {sent:?}", received.bytes).into());
+        return Err(format!(
+            "{name}: unexpected result: {} bytes received, {sent:?}",
+            received.bytes
+        )
+        .into());
     }
     let (ratio, bound) = (ratio(sent, bytes), options.ratio);
     if ratio > bound {
-        return Err(format!("{name}: {ratio:.3}, the bound is {bound}").into());
+        return Err(format!("{name}: sent {ratio:.3} times the size, limit {bound}").into());
     }
     let most = [sent.memory, received.memory].map(Memory::growth_mib);
     let most = most[0].max(most[1]);
     if most > options.growth_mib as f64 {
         let bound = options.growth_mib;
-        return Err(format!("{name}: grew by {most:.1} MiB, the bound is {bound}").into());
+        return Err(format!("{name}: grew by {most:.1} MiB, limit {bound} MiB").into());
     }
     Ok(())
 }
 
-/// What both ends say of one run.
+/// The reports of both ends for one run.
 type Run = (Report, Received);
 
 fn ratio(report: &Report, bytes: u64) -> f64 {
@@ -183,7 +187,7 @@ fn mb_per_second(report: &Report, bytes: u64) -> f64 {
 
 fn print(options: &Options, runs: [(Plan, &Run); 3]) {
     let bytes = options.mib * MIB;
-    println!("snapshot of {} MiB, from a file into a file", options.mib);
+    println!("snapshot of {} MiB, from file to file", options.mib);
     println!(
         "{:>18} {:>9} {:>7} {:>8} {:>6} {:>8} {:>6} {:>15} {:>17}",
         "",
@@ -232,7 +236,7 @@ fn report(bytes: u64, cut: &Run, restarted: &Run, both: &Run) -> serde_json::Val
     })
 }
 
-/// One snapshot: what its sender says, and what its receiver says that lived to the end.
+/// Transfers one snapshot, and returns the reports of the sender and the final receiver process.
 async fn one_run(mib: u64, (_, troubles): Plan) -> Result<Run, Failure> {
     let home = Home::new(mib).await?;
     let folder = home.path().to_string_lossy();
@@ -258,7 +262,7 @@ async fn one_run(mib: u64, (_, troubles): Plan) -> Result<Run, Failure> {
         receiver = start(RECEIVER, &["--bind", &addresses.1])?;
         let same = receiver.hear().await?;
         if same != addresses.1 {
-            return Err(format!("the receiver is at {same} now").into());
+            return Err(format!("the receiver restarted at a different address: {same}").into());
         }
         receiver.say(&addresses.0).await?;
         receiver.expect("ready").await?;
@@ -271,7 +275,7 @@ async fn one_run(mib: u64, (_, troubles): Plan) -> Result<Run, Failure> {
 
 // --- A node ---------------------------------------------------------------------------------------
 
-/// Runs one node: says its address, hears the peer's, and sends or receives.
+/// Runs one node, which exchanges addresses through the parent and then sends or receives.
 pub(crate) async fn run_node(options: NodeOptions) -> Result<(), Failure> {
     let mut parent = Parent::new();
     let NodeOptions {
@@ -317,9 +321,9 @@ async fn send(
             let sent = network.full_snapshot(vote, data, never, pair::option());
             match sent.await {
                 Ok(_) => return Ok::<_, Failure>(()),
-                Err(error) => eprintln!("try {tries}: {error}"),
+                Err(error) => eprintln!("attempt {tries}: {error}"),
             }
-            // As openraft does, after a peer that cannot be reached.
+            // Back off, as openraft does when a peer is unreachable.
             sleep(Duration::from_millis(50)).await;
             pair::linked(transport, peer).await?;
         }
@@ -331,7 +335,8 @@ async fn send(
             match trouble {
                 Trouble::Cut => cut_link(transport, peer).await?,
                 Trouble::Kill => {
-                    // The link may be back between two looks at its state; the event stays.
+                    // Wait for the event, because the link could go down and come back between two
+                    // polls.
                     let mut events = transport.events();
                     println!("kill");
                     while !matches!(events.recv().await?, Event::LinkUp { .. }) {}

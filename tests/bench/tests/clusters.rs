@@ -1,5 +1,5 @@
-//! The measurements of whole clusters in small: each ends, and tells every figure that the documents
-//! name.
+//! Smoke tests of the cluster benchmarks: each must finish and report every figure that the
+//! documentation uses.
 
 use std::process::Command;
 
@@ -24,7 +24,7 @@ fn figure(report: &Value, path: &str) -> f64 {
     figure
 }
 
-/// A run this short says nothing about speed, so any figure above 0 will do.
+/// Asserts that a figure is positive. The run is too short to check its value.
 fn assert_figure(report: &Value, path: &str) {
     assert!(figure(report, path) > 0.0, "{path} in {report}");
 }
@@ -55,9 +55,9 @@ fn clusters_are_compared() {
     assert_figure(&report, "/least_vs_tonic");
 }
 
-/// Time is virtual here, so the figures are what they are anywhere.
+/// This benchmark uses virtual time, so its results are the same on every machine.
 #[test]
-fn commits_cost_a_round_trip_however_far_the_nodes_are() {
+fn wan_commit_takes_about_one_round_trip() {
     let report = report(&[
         "wan",
         "--seconds",

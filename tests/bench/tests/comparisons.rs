@@ -1,4 +1,5 @@
-//! Each comparison in small: it ends, and tells every figure that the documents name.
+//! Smoke tests of the comparisons: each must finish and report every figure that the documentation
+//! uses.
 
 use std::process::Command;
 
@@ -14,7 +15,7 @@ fn report(arguments: &[&str]) -> serde_json::Value {
     serde_json::from_str(report).expect("one JSON object")
 }
 
-/// A run this short says nothing about speed, so any figure above 0 will do.
+/// Asserts that a figure is positive. The run is too short to check its value.
 fn assert_figure(report: &serde_json::Value, path: &str) {
     let figure = report.pointer(path).and_then(serde_json::Value::as_f64);
     let figure = figure.unwrap_or_else(|| panic!("no {path} in {report}"));
@@ -71,7 +72,7 @@ fn snapshots_are_compared() {
 }
 
 #[test]
-fn heartbeats_beside_loads_are_compared() {
+fn heartbeats_under_load_are_compared() {
     let report = report(&["mixed", "--seconds", "0.05", "--rounds", "1"]);
     for key in [
         "/idle_p99_ms",

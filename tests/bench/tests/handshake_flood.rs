@@ -1,18 +1,17 @@
-//! The flood of handshakes in a process of its own, with its bounds: memory, bytes answered, and the
-//! time in which a real peer gets in.
+//! Runs the handshake flood in a separate process and checks its limits on memory, bytes sent, and
+//! the time that a legitimate peer needs to connect.
 
 use std::process::Command;
 
-/// From one source, whose clients go silent at once or after a Retry. It takes 11 s, most of which are
-/// waits until the last handshake is given up. Measured, on a busy machine: 2.9 and 4.5 MiB, 0.11 and
-/// 0.17 bytes for each, and 20 to 230 ms. Ten sources, which take every place that strangers have,
-/// make a node grow by 5.0 to 6.7 MiB.
+/// Floods from one source, with clients that go silent either immediately or after a Retry. The
+/// test takes 11 s, mostly waiting for the last handshakes to time out.
 #[test]
-fn a_flood_costs_less_than_its_bounds() {
+fn flood_stays_within_its_limits() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quicraft-bench"));
     command.args(["handshake-flood", "--json"]);
     command.args(["--flood", "one-source", "--flood", "validated"]);
-    // On a machine that is busy with other tests a second is no bound; in the simulation it is one.
+    // A machine running other tests cannot guarantee one second. The simulation tests check that
+    // limit.
     command.args(["--peer-ms", "10000"]);
     let output = command.output().expect("the program starts");
     let said = String::from_utf8_lossy(&output.stdout);
@@ -25,7 +24,7 @@ fn a_flood_costs_less_than_its_bounds() {
     assert_eq!(floods.len(), 2);
     for flood in floods {
         assert_eq!(flood["handshakes"], 5_000);
-        // A flood that does not arrive would cost nothing.
+        // Check that the flood arrived, since otherwise it would trivially cost nothing.
         let sent = flood["bytes_out"].as_u64().expect("a number");
         assert!(sent > 300_000, "{flood}");
     }

@@ -1,4 +1,4 @@
-//! What measurements have said, in one file.
+//! Stores the results of all benchmarks in one JSON file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,33 +12,35 @@ use crate::pair::Failure;
 
 const FILE: &str = "figures.json";
 
-/// What one measurement has said.
+/// The output of one benchmark.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Measurement {
     pub(crate) name: String,
-    /// As it can be repeated.
+    /// The command that reproduces the benchmark.
     pub(crate) command: String,
     pub(crate) seconds: f64,
-    /// Its text for people, line by line.
+    /// The lines of human-readable output.
     pub(crate) said: Vec<String>,
-    /// Its last line.
+    /// The JSON object from the last line of output.
     pub(crate) figures: Value,
 }
 
 impl Measurement {
+    /// Splits a benchmark's output into its human-readable lines and the final JSON line.
+    ///
     /// # Errors
     ///
-    /// The last line is not one JSON object.
+    /// Fails if the last line is not a JSON object.
     pub(crate) fn new(
         name: &str,
         command: &str,
         took: Duration,
         mut said: Vec<String>,
     ) -> Result<Self, Failure> {
-        let last = said.pop().ok_or("it said nothing")?;
+        let last = said.pop().ok_or("the benchmark printed nothing")?;
         let figures: Value = serde_json::from_str(&last)?;
         if !figures.is_object() {
-            return Err(format!("its last line is no object: {last}").into());
+            return Err(format!("the last line is not a JSON object: {last}").into());
         }
         Ok(Self {
             name: name.to_owned(),
@@ -49,13 +51,13 @@ impl Measurement {
         })
     }
 
-    /// A figure of the last line, if it is there.
+    /// Returns the number at the JSON pointer `path`, if there is one.
     pub(crate) fn figure(&self, path: &str) -> Option<f64> {
         self.figures.pointer(path).and_then(Value::as_f64)
     }
 }
 
-/// All measurements, on one machine.
+/// The results of all benchmarks on one machine.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Collected {
     pub(crate) machine: Machine,
@@ -63,7 +65,7 @@ pub(crate) struct Collected {
 }
 
 impl Collected {
-    /// What stands in a folder.
+    /// Reads the results from the directory `folder`.
     pub(crate) fn read(folder: &Path) -> Result<Self, Failure> {
         let file = folder.join(FILE);
         let text = fs::read_to_string(&file)
@@ -71,7 +73,8 @@ impl Collected {
         Ok(serde_json::from_str(&text)?)
     }
 
-    /// The same, or nothing yet.
+    /// Reads the results from the directory `folder`, or returns empty results if the file is
+    /// missing.
     pub(crate) fn read_or_new(folder: &Path) -> Result<Self, Failure> {
         if folder.join(FILE).exists() {
             Self::read(folder)
@@ -89,7 +92,7 @@ impl Collected {
         Ok(())
     }
 
-    /// Takes one in the place of an earlier one of its name.
+    /// Adds a result, replacing any earlier one with the same name.
     pub(crate) fn put(&mut self, measurement: Measurement) {
         self.measurements
             .retain(|earlier| earlier.name != measurement.name);
@@ -102,7 +105,7 @@ impl Collected {
             .find(|measurement| measurement.name == name)
     }
 
-    /// Where the file is, for people.
+    /// Returns the path of the results file.
     pub(crate) fn place(folder: &Path) -> PathBuf {
         folder.join(FILE)
     }
@@ -118,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_is_the_figures() {
+    fn last_line_is_parsed_as_the_figures() {
         let one = measurement(&["| a table |", "{\"a\": {\"b\": 7.5}}"]).unwrap();
         assert_eq!(one.said, ["| a table |"]);
         assert_eq!(one.figure("/a/b"), Some(7.5));
@@ -129,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_run_takes_the_place_of_the_last_one_and_leaves_the_others() {
+    fn new_run_replaces_only_the_result_with_the_same_name() {
         let folder = tempfile::tempdir().unwrap();
         let mut collected = Collected::read_or_new(folder.path()).unwrap();
         collected.put(measurement(&["{\"a\": 1}"]).unwrap());

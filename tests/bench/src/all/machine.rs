@@ -1,4 +1,4 @@
-//! On what it was measured.
+//! Describes the machine on which the benchmarks ran.
 
 use std::fmt;
 use std::fs;
@@ -7,7 +7,7 @@ use std::thread::available_parallelism;
 
 use serde::{Deserialize, Serialize};
 
-/// What figures depend on. What cannot be found is told as such.
+/// The hardware and software that affect the results. Unavailable text fields are set to "unknown".
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Machine {
     cores: usize,
@@ -16,7 +16,7 @@ pub(crate) struct Machine {
     kernel: String,
     rustc: String,
     commit: String,
-    /// Of the last minute before the start: what else ran here.
+    /// The one-minute load average before the start, which reveals other activity on the machine.
     load: String,
 }
 
@@ -28,14 +28,14 @@ impl Machine {
             let number = total.split_whitespace().next()?;
             number.parse::<f64>().ok()
         });
-        let or_unknown = |told: Option<String>| told.unwrap_or_else(|| UNKNOWN.to_owned());
+        let or_unknown = |value: Option<String>| value.unwrap_or_else(|| UNKNOWN.to_owned());
         Self {
             cores: available_parallelism().map_or(0, usize::from),
             processor: or_unknown(field("/proc/cpuinfo", "model name")),
             memory_gib: kib.unwrap_or_default() / 1024.0 / 1024.0,
             kernel: or_unknown(line("/proc/sys/kernel/osrelease")),
-            rustc: or_unknown(said("rustc", &["--version"])),
-            commit: or_unknown(said("git", &["rev-parse", "--short", "HEAD"])),
+            rustc: or_unknown(output_of("rustc", &["--version"])),
+            commit: or_unknown(output_of("git", &["rev-parse", "--short", "HEAD"])),
             load: or_unknown(line("/proc/loadavg").map(|line| first_word(&line))),
         }
     }
@@ -55,12 +55,12 @@ impl fmt::Display for Machine {
         write!(
             f,
             "{cores} cores ({processor}), {memory_gib:.0} GiB, Linux {kernel}, {rustc}, commit {commit}; \
-             load before the start {load}"
+             load average at start {load}"
         )
     }
 }
 
-/// The value of the first line of a name in a file such as `/proc/meminfo`.
+/// Returns the value of the first line with key `name` in a file such as `/proc/meminfo`.
 fn field(file: &str, name: &str) -> Option<String> {
     let text = fs::read_to_string(file).ok()?;
     value_of(&text, name)
@@ -81,7 +81,7 @@ fn first_word(line: &str) -> String {
     line.split_whitespace().next().unwrap_or(UNKNOWN).to_owned()
 }
 
-fn said(program: &str, arguments: &[&str]) -> Option<String> {
+fn output_of(program: &str, arguments: &[&str]) -> Option<String> {
     let output = Command::new(program).args(arguments).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     output.status.success().then(|| text.trim().to_owned())
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_is_found_by_its_whole_name() {
+    fn field_name_must_match_exactly() {
         let text = "processor\t: 0\nmodel name\t: A: Core\nmodel\t\t: 7\n";
         assert_eq!(value_of(text, "model name").as_deref(), Some("A: Core"));
         assert_eq!(value_of(text, "model").as_deref(), Some("7"));
@@ -100,8 +100,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_said() {
-        assert_eq!(said("a-program-that-is-not-there", &[]), None);
+    fn missing_information_is_tolerated() {
+        assert_eq!(output_of("a-program-that-is-not-there", &[]), None);
         assert!(Machine::here().to_string().contains(" cores ("));
     }
 }

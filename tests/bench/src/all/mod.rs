@@ -1,7 +1,7 @@
-//! All comparisons, one after the other, and what they said in one file, from which tables and plots
-//! are made (`pages`). It must not know what a measurement measures.
+//! Runs all comparisons in sequence and stores their results in one file, from which `pages`
+//! generates tables and plots.
 //!
-//! Each runs in a process of its own, as by hand, so that none finds another's memory or connections.
+//! Each benchmark runs in its own process, so that none inherits another's memory or connections.
 
 mod collected;
 mod machine;
@@ -19,47 +19,46 @@ use crate::pair::Failure;
 pub(crate) use collected::{Collected, Measurement};
 pub(crate) use machine::Machine;
 
-/// The measurements with their options, about 12 minutes in all on two idle cores. The options stand
-/// here and are not left to defaults, so that the whole keeps its time: rounds times the seconds of a
-/// round, which the reasons name.
+/// The benchmarks and their options, which take about 12 minutes on two idle cores. The options are
+/// explicit so that changing a default does not change the total time.
 const PLAN: [(&str, &[&str]); 8] = [
-    // 24 s a round.
+    // 24 s per round.
     ("rpc", &["--seconds", "1", "--rounds", "5"]),
-    // 8 GiB a round, 20 to 25 s.
+    // 8 GiB per round, 20 to 25 s.
     ("bulk", &["--mib", "1024", "--rounds", "3"]),
     // Two snapshots, 30 s.
     ("snapshot-resume", &["--mib", "1024"]),
-    // 29 s a round.
+    // 29 s per round.
     ("mixed", &["--seconds", "4", "--rounds", "3"]),
-    // 29 s a round.
+    // 29 s per round.
     ("heartbeats", &["--seconds", "2", "--rounds", "3"]),
-    // 42 s a round, and 10 s in which clusters start and end.
+    // 42 s per round, plus 10 s to start and stop the clusters.
     ("cluster", &["--seconds", "1", "--rounds", "3"]),
-    // In virtual time; 46 s of processor time a round, on both cores at once.
+    // Runs in virtual time. 46 s of CPU time per round, spread over both cores.
     ("wan", &["--seconds", "15", "--rounds", "3"]),
-    // 8 s a round.
+    // 8 s per round.
     ("scale", &["--rounds", "3"]),
 ];
 
-/// One that takes longer than this has stopped.
+/// Timeout after which a benchmark is assumed to have hung.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// What is measured.
+/// Options of the `all` subcommand.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Where `figures.json` is written. What it says of other measurements stays.
+    /// Directory for `figures.json`. Existing results of other benchmarks are kept.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
-    /// Only these measurements.
+    /// Run only these benchmarks.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
 }
 
-/// Runs all, and fails at the end if one has failed.
+/// Runs all selected benchmarks, and returns an error at the end if any failed.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let known = |name: &String| PLAN.iter().any(|(planned, _)| planned == name);
     if let Some(unknown) = options.only.iter().find(|name| !known(name)) {
-        return Err(format!("{unknown} is none of the measurements").into());
+        return Err(format!("unknown benchmark: {unknown}").into());
     }
     let wanted =
         |name: &str| options.only.is_empty() || options.only.iter().any(|only| only == name);
@@ -70,7 +69,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         match measure(name, arguments).await {
             Ok((measurement, status)) => {
                 collected.put(measurement);
-                // After each, so that a failure later on costs nothing that is there.
+                // Save after each benchmark so that a later failure loses nothing.
                 collected.write(&options.out)?;
                 if !status.success() {
                     failed.push(format!("{name}: {status}"));
@@ -80,7 +79,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         }
     }
     println!(
-        "took {:.0} s; {}",
+        "took {:.0} s; results are in {}",
         started.elapsed().as_secs_f64(),
         Collected::place(&options.out).display()
     );
@@ -91,8 +90,8 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     }
 }
 
-/// Runs one, and shows what it says while it says it. One that misses its own bound fails behind its
-/// figures, which count all the same.
+/// Runs one benchmark and echoes its output. A benchmark that misses its own limit exits with an
+/// error after printing its results, which are still recorded.
 async fn measure(name: &str, arguments: &[&str]) -> Result<(Measurement, ExitStatus), Failure> {
     let command = format!("quicraft-bench {name} {} --json", arguments.join(" "));
     println!("\n$ {command}");

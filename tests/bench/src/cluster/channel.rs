@@ -1,5 +1,5 @@
-//! The ceiling: a network without a network. A request of one node is given to the Raft of the other
-//! by a function call; nothing is encoded, copied or queued on the way.
+//! The upper bound: a network made of function calls. Requests go directly to the target's Raft,
+//! with no encoding, copying or queueing.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use quicraft_tests::raft::{ChannelFactory, ChannelNetwork, InMemory};
 use super::network::{GroupRaft, NODES, Network};
 use crate::pair::Failure;
 
-/// All nodes of each group that can be called.
+/// The in-process network of each group.
 #[derive(Default)]
 pub(crate) struct Channels(BTreeMap<u64, ChannelNetwork<InMemory>>);
 
@@ -35,7 +35,7 @@ impl Network for Channels {
     }
 
     async fn stop(self) -> Result<(), Failure> {
-        // The Rafts hold their networks through their clients: without this, they hold each other.
+        // Break the reference cycle between the Rafts and their networks.
         for network in self.0.values() {
             for node in NODES {
                 network.detach(node);

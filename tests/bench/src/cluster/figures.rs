@@ -1,4 +1,4 @@
-//! From runs to medians, ratios, a table and JSON. Pure.
+//! Aggregates the runs into medians and ratios, and formats them as a table and as JSON.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::managed;
 use crate::pair::Failure;
 use crate::report::{Spread, Table, ratio};
 
-/// The ratios that are told: the beginning of their keys, whose writes, and over those of whom.
+/// The reported ratios, as JSON key prefix, numerator network and denominator network.
 const RATIOS: [(&str, &str, &str); 3] = [
     ("writes", "quicraft", GRPC),
     ("writes", "quicraft", "channel"),
@@ -17,18 +17,19 @@ const RATIOS: [(&str, &str, &str); 3] = [
 ];
 const GRPC: &str = "tonic";
 
-/// The clients from which a place counts for the least ratio. With fewer, nothing but the latency is measured.
+/// The minimum number of clients for a scenario to count towards the lowest ratio. Fewer clients
+/// measure only latency.
 const BUSY_CLIENTS: usize = 64;
 
-/// What was measured at once: this many groups and clients over a network.
+/// A scenario: a number of groups and clients on one network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct Scenario {
     pub(crate) groups: u64,
     pub(crate) clients: usize,
     pub(crate) network: &'static str,
 }
 
-/// All rounds of one place.
+/// The results of all rounds of one scenario.
 #[derive(Debug, Default)]
 struct Rounds {
     writes_per_second: Spread,
@@ -37,37 +38,43 @@ struct Rounds {
     cpu_us_per_write: Spread,
 }
 
-/// The rounds of all places.
+/// The results of all scenarios.
 #[derive(Debug, Default)]
-pub(crate) struct Figures(BTreeMap<Place, Rounds>);
+pub(crate) struct Figures(BTreeMap<Scenario, Rounds>);
 
 impl Figures {
-    pub(crate) fn add(&mut self, place: Place, taken: &Taken) -> Result<(), Failure> {
-        let rounds = self.0.entry(place).or_default();
+    pub(crate) fn add(&mut self, scenario: Scenario, taken: &Taken) -> Result<(), Failure> {
+        let rounds = self.0.entry(scenario).or_default();
         rounds.writes_per_second.add(taken.writes_per_second)?;
         rounds.p50_ms.add(taken.p50_ms)?;
         rounds.p99_ms.add(taken.p99_ms)?;
         rounds.cpu_us_per_write.add(taken.cpu_us_per_write)
     }
 
-    /// Writes per second at a place over those of another network there, if both were measured.
-    fn over(&self, place: Place, network: &'static str) -> Result<Option<f64>, Failure> {
-        let places = (self.0.get(&place), self.0.get(&Place { network, ..place }));
-        let (Some(ours), Some(theirs)) = places else {
+    /// Returns a scenario's write rate divided by its rate on `network`, if both were measured.
+    fn over(&self, scenario: Scenario, network: &'static str) -> Result<Option<f64>, Failure> {
+        let scenarios = (
+            self.0.get(&scenario),
+            self.0.get(&Scenario {
+                network,
+                ..scenario
+            }),
+        );
+        let (Some(ours), Some(theirs)) = scenarios else {
             return Ok(None);
         };
         ratio(&ours.writes_per_second, &theirs.writes_per_second).map(Some)
     }
 
-    /// By key, and the least that Quicraft has over gRPC with many clients.
+    /// Returns the ratios by JSON key, including Quicraft's lowest ratio to gRPC with many clients.
     fn ratios(&self) -> Result<BTreeMap<String, f64>, Failure> {
         let (mut ratios, mut least) = (BTreeMap::new(), f64::INFINITY);
         for (what, whose, over) in RATIOS {
-            for &place in self.0.keys().filter(|place| place.network == whose) {
-                let Some(ratio) = self.over(place, over)? else {
+            for &scenario in self.0.keys().filter(|scenario| scenario.network == whose) {
+                let Some(ratio) = self.over(scenario, over)? else {
                     continue;
                 };
-                let (clients, groups) = (place.clients, place.groups);
+                let (clients, groups) = (scenario.clients, scenario.groups);
                 ratios.insert(format!("{what}_{clients}_{groups}_vs_{over}"), ratio);
                 if (what, over) == ("writes", GRPC) && clients >= BUSY_CLIENTS {
                     least = least.min(ratio);
@@ -80,17 +87,17 @@ impl Figures {
         Ok(ratios)
     }
 
-    /// One JSON object: every ratio as a key of its own, and the medians by network,
-    /// clients and groups.
+    /// Returns a JSON object with one key per ratio, and the medians nested by network, clients and
+    /// groups.
     pub(crate) fn json(&self) -> Result<Value, Failure> {
         let mut object = Map::new();
         for (key, ratio) in self.ratios()? {
             object.insert(key, json!(ratio));
         }
         let mut medians = json!({});
-        for (place, rounds) in &self.0 {
-            let (groups, clients) = (place.groups.to_string(), place.clients.to_string());
-            medians[place.network][clients][groups] = json!({
+        for (scenario, rounds) in &self.0 {
+            let (groups, clients) = (scenario.groups.to_string(), scenario.clients.to_string());
+            medians[scenario.network][clients][groups] = json!({
                 "writes_per_second": rounds.writes_per_second.median(),
                 "p50_ms": rounds.p50_ms.median(),
                 "p99_ms": rounds.p99_ms.median(),
@@ -101,7 +108,7 @@ impl Figures {
         Ok(Value::Object(object))
     }
 
-    /// The same for people.
+    /// Returns the results as a human-readable table.
     pub(crate) fn table(&self) -> Result<Table, Failure> {
         let mut table = Table::new([
             "network",
@@ -113,12 +120,12 @@ impl Figures {
             "CPU us a write",
             "over gRPC",
         ]);
-        for (place, rounds) in &self.0 {
-            let over = (place.network != GRPC).then(|| self.over(*place, GRPC));
+        for (scenario, rounds) in &self.0 {
+            let over = (scenario.network != GRPC).then(|| self.over(*scenario, GRPC));
             table.row([
-                place.network.to_owned(),
-                place.groups.to_string(),
-                place.clients.to_string(),
+                scenario.network.to_owned(),
+                scenario.groups.to_string(),
+                scenario.clients.to_string(),
                 format!("{:.0}", rounds.writes_per_second),
                 format!("{:.2}", rounds.p50_ms),
                 format!("{:.2}", rounds.p99_ms),
@@ -145,8 +152,8 @@ mod tests {
         }
     }
 
-    const fn place(network: &'static str) -> Place {
-        Place {
+    const fn scenario(network: &'static str) -> Scenario {
+        Scenario {
             groups: 64,
             clients: 1_024,
             network,
@@ -154,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_of_medians() {
+    fn ratios_use_medians() {
         let mut figures = Figures::default();
         for writes in [10.0, 300.0, 20.0] {
-            figures.add(place("quicraft"), &taken(writes)).unwrap();
+            figures.add(scenario("quicraft"), &taken(writes)).unwrap();
         }
-        figures.add(place("tonic"), &taken(5.0)).unwrap();
-        figures.add(place("channel"), &taken(40.0)).unwrap();
-        figures.add(place("propose"), &taken(35.0)).unwrap();
+        figures.add(scenario("tonic"), &taken(5.0)).unwrap();
+        figures.add(scenario("channel"), &taken(40.0)).unwrap();
+        figures.add(scenario("propose"), &taken(35.0)).unwrap();
         let json = figures.json().unwrap();
         assert_eq!(json["writes_1024_64_vs_tonic"], 4.0);
         assert_eq!(json["writes_1024_64_vs_channel"], 0.5);
@@ -176,28 +183,31 @@ mod tests {
     }
 
     #[test]
-    fn the_least_ratio_is_that_of_many_clients() {
+    fn lowest_ratio_ignores_scenarios_with_few_clients() {
         let mut figures = Figures::default();
         for (clients, writes) in [(1, 1.0), (64, 30.0), (1_024, 20.0)] {
             for (network, writes) in [("quicraft", writes), ("tonic", 10.0)] {
-                let place = place(network);
-                let place = Place { clients, ..place };
-                figures.add(place, &taken(writes)).unwrap();
+                let scenario = scenario(network);
+                let scenario = Scenario {
+                    clients,
+                    ..scenario
+                };
+                figures.add(scenario, &taken(writes)).unwrap();
             }
         }
         assert_eq!(figures.json().unwrap()["least_vs_tonic"], 2.0);
     }
 
     #[test]
-    fn a_place_without_another_has_no_ratio() {
+    fn single_network_has_no_ratio() {
         let mut figures = Figures::default();
-        figures.add(place("tonic"), &taken(5.0)).unwrap();
+        figures.add(scenario("tonic"), &taken(5.0)).unwrap();
         assert_eq!(figures.json().unwrap().as_object().map(Map::len), Some(1));
     }
 
     #[test]
-    fn a_round_without_writes_is_no_round() {
-        let added = Figures::default().add(place("quicraft"), &taken(0.0));
+    fn round_without_writes_is_rejected() {
+        let added = Figures::default().add(scenario("quicraft"), &taken(0.0));
         assert!(added.is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! Clients that write to the leaders of groups in this process, each again as soon as its write is
-//! committed. It must not know what carries the messages.
+//! Closed-loop clients that write to group leaders in this process. Each starts its next write as
+//! soon as the previous one commits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -16,23 +16,23 @@ use crate::pair::Failure;
 use crate::peers::PeerFailure;
 use crate::report::{Latencies, processor_time};
 
-/// Nothing is measured for this long, until all clients write and windows have grown.
+/// The unmeasured time in which all clients start and the windows grow.
 const WARM_UP: Duration = Duration::from_millis(300);
-/// How long a write may take.
+/// Timeout for one write.
 pub(crate) const LIMIT: Duration = Duration::from_secs(30);
 
-/// The bytes of commands are from 64 to 256.
+/// Commands are 64 to 256 bytes long.
 const SIZE_MIN: usize = 64;
 const SIZES: usize = 193;
-/// What commands are cut from.
+/// The buffer that commands are sliced from.
 static COMMAND: [u8; SIZE_MIN + SIZES - 1] = [7; SIZE_MIN + SIZES - 1];
 
-/// The leader of a group, as its clients have it.
+/// A client's handle to the leader of a group.
 pub(crate) trait Leader: Clone + Send + Sync + 'static {
-    /// Writes, and waits until it is committed and applied.
+    /// Writes a command and waits until it is committed and applied.
     fn write(&self, command: Command) -> impl Future<Output = Result<(), PeerFailure>> + Send;
 
-    /// Its Raft.
+    /// Returns the leader's Raft.
     fn raft(&self) -> &GroupRaft;
 }
 
@@ -47,13 +47,13 @@ impl Leader for GroupRaft {
     }
 }
 
-/// What one run gave.
+/// The results of one run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Taken {
     pub(crate) writes_per_second: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
-    /// Processor time of the whole process, user and system.
+    /// User and system CPU time of the whole process per write, in microseconds.
     pub(crate) cpu_us_per_write: f64,
 }
 
@@ -61,7 +61,7 @@ const WARMING: u8 = 0;
 const MEASURING: u8 = 1;
 const OVER: u8 = 2;
 
-/// Writes with this many clients, spread over the groups, for a time.
+/// Runs `clients` clients, spread across the groups, and measures them for `measured`.
 pub(crate) async fn write(
     leaders: &[impl Leader],
     clients: usize,
@@ -89,7 +89,7 @@ pub(crate) async fn write(
     for leader in leaders {
         let metrics = leader.raft().metrics();
         if metrics.borrow_watched().current_leader != Some(*leader.raft().node_id()) {
-            return Err("a leader moved, and the election would be measured".into());
+            return Err("the leader changed during the run, which invalidates the result".into());
         }
     }
     Ok(taken(&times, took, cpu))
@@ -105,7 +105,7 @@ fn taken(times: &Latencies, took: Duration, cpu: Duration) -> Taken {
     }
 }
 
-/// The times of the writes that ended while it was measured.
+/// Runs one client, and returns the latencies of the writes that completed during the measurement.
 async fn write_on(
     leader: impl Leader,
     client: usize,
@@ -124,9 +124,9 @@ async fn write_on(
     Ok(times)
 }
 
-/// A command whose size differs from write to write and from client to client.
+/// Returns a command whose size varies by write and by client.
 fn command(client: usize, number: usize) -> Bytes {
-    // 37 has no divisor in common with the number of sizes, so all come up.
+    // 37 is coprime with the number of sizes, so every size occurs.
     let size = SIZE_MIN + (client + number * 37) % SIZES;
     Bytes::from_static(&COMMAND[..size])
 }
@@ -136,14 +136,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_of_every_size() {
+    fn commands_cover_every_size() {
         let mut sizes: Vec<usize> = (0..SIZES).map(|number| command(3, number).len()).collect();
         sizes.sort_unstable();
         assert_eq!(sizes, (64..=256).collect::<Vec<_>>());
     }
 
     #[test]
-    fn what_was_taken_is_per_second_and_per_write() {
+    fn results_are_normalized_per_second_and_per_write() {
         let mut times = Latencies::new().unwrap();
         for _ in 0..100 {
             times.add(Duration::from_millis(7));

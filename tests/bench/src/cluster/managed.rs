@@ -1,5 +1,5 @@
-//! Quicraft with a manager on top: clients propose to the group, and writes that wait for each other commit
-//! together.
+//! Quicraft with the manager: clients propose to the group, which batches concurrent writes into
+//! one commit.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -20,10 +20,10 @@ use super::quicraft::{introduce, meshed, start};
 use crate::pair::Failure;
 use crate::peers::PeerFailure;
 
-/// The name of this way in tables and in JSON.
+/// The name of this variant in tables and JSON.
 pub(crate) const NAME: &str = "propose";
 
-/// A group on the node that leads it.
+/// A group's handle on the node that leads it.
 pub(crate) type Led = Group<TypeConfig, Machine<InMemory>>;
 
 impl Leader for Led {
@@ -38,7 +38,8 @@ impl Leader for Led {
     }
 }
 
-/// Groups of three voters each, on a manager for each node; the leaders are spread over the nodes.
+/// A cluster of three-voter groups with one manager per node. The leaders are spread across the
+/// nodes.
 pub(crate) struct Managed {
     transports: BTreeMap<u64, Transport>,
     managers: Vec<RaftManager>,
@@ -46,12 +47,12 @@ pub(crate) struct Managed {
 }
 
 impl Managed {
-    /// Starts it, and waits until each group has a leader that may write.
+    /// Starts the cluster and waits until each group has a leader that accepts writes.
     pub(crate) async fn start(groups: u64) -> Result<Self, Failure> {
         let transports = start(&NODES, |_| Ipv4Addr::LOCALHOST)?;
         introduce(&transports)?;
         let mut config = RaftManagerConfig::default();
-        // They all stop, so nobody can take what the last one leads.
+        // All nodes stop, so there is no point in waiting to transfer leadership.
         config.drain_timeout = Duration::ZERO;
         let managers = transports
             .values()
@@ -86,7 +87,7 @@ impl Managed {
     }
 }
 
-/// The part of a group on one node.
+/// Starts a group on one node.
 async fn open(manager: &RaftManager, group: u64) -> Result<Led, Failure> {
     let spec = GroupSpec::new(
         GroupName::parse(&format!("bench/{group}"))?,

@@ -1,9 +1,9 @@
-//! Writes per second of three openraft nodes in one process, by what carries their messages.
+//! Compares the write throughput of three in-process openraft nodes over different networks.
 //!
-//! Log and state machine are in memory and the same for all networks, and clients write to the leaders
-//! without a network between, so what differs is the network between the nodes: a function call (the
-//! ceiling), Quicraft, and gRPC. With a manager on top of Quicraft, clients propose to the group instead of
-//! its Raft. Each round starts every cluster anew, one after the other.
+//! The log and state machine are in memory, and clients call the leaders directly. Only the network
+//! between the nodes differs: function calls (the upper bound), Quicraft or gRPC. A further variant
+//! uses Quicraft's manager, and its clients propose to the group rather than to its Raft. Each
+//! round starts a new cluster for each network in turn.
 
 mod channel;
 mod figures;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use self::channel::Channels;
-use self::figures::{Figures, Place};
+use self::figures::{Figures, Scenario};
 use self::grpc::Grpc;
 use self::load::Leader;
 use self::managed::Managed;
@@ -26,38 +26,38 @@ use self::network::{Cluster, Network};
 use self::quicraft::Quicraft;
 use crate::pair::Failure;
 
-/// What is measured.
+/// Options of the `cluster` benchmark.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Clients, each with one write at a time.
+    /// Numbers of clients, each with one write in flight.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 1_024, 4_096])]
     clients: Vec<usize>,
-    /// Groups, over which the clients are spread.
+    /// Numbers of groups to spread the clients across.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
     groups: Vec<u64>,
-    /// What carries the messages.
+    /// Networks to measure.
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = Kind::ALL)]
     networks: Vec<Kind>,
-    /// How often everything is measured.
+    /// Number of rounds to measure.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// How long each place is measured, seconds.
+    /// Seconds to measure each scenario.
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
-    /// Prints one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Kind {
-    /// A function call.
+    /// Direct function calls.
     Channel,
-    /// Quicraft, on real sockets.
+    /// Quicraft on real sockets.
     Quicraft,
-    /// Quicraft with a manager on top, which lets writes commit together.
+    /// Quicraft with the manager, which batches concurrent writes.
     Propose,
-    /// gRPC, on real sockets.
+    /// gRPC on real sockets.
     Tonic,
 }
 
@@ -68,13 +68,15 @@ impl Kind {
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let none = options.clients.contains(&0) || options.groups.contains(&0);
     if none || !(0.05..=60.0).contains(&options.seconds) {
-        return Err("at least one client and group, and 0.05 to 60 seconds".into());
+        return Err(
+            "--clients and --groups must be at least 1, and --seconds from 0.05 to 60".into(),
+        );
     }
     let mut figures = Figures::default();
     for round in 0..options.rounds {
         for &groups in &options.groups {
             let mut networks = options.networks.clone();
-            // Nobody always comes first.
+            // Rotate the order so that no network always runs first.
             let first = round as usize % networks.len().max(1);
             networks.rotate_left(first);
             for network in networks {
@@ -99,7 +101,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A cluster of Rafts alone.
+/// Measures a cluster of plain Raft instances, without the manager.
 async fn raw<N: Network>(
     groups: u64,
     options: &Options,
@@ -110,7 +112,7 @@ async fn raw<N: Network>(
     cluster.stop().await
 }
 
-/// One cluster, with each number of clients.
+/// Measures one cluster with each number of clients.
 async fn measure(
     network: &'static str,
     leaders: &[impl Leader],
@@ -121,12 +123,12 @@ async fn measure(
         let time = Duration::from_secs_f64(options.seconds);
         let taken = load::write(leaders, clients, time).await;
         let taken = taken.map_err(|error| format!("{network}, {clients} clients: {error}"))?;
-        let place = Place {
+        let scenario = Scenario {
             groups: leaders.len() as u64,
             clients,
             network,
         };
-        figures.add(place, &taken)?;
+        figures.add(scenario, &taken)?;
     }
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! What a network has to do for a cluster, and the cluster on it: nodes and groups in one process.
-//! It must not know what is measured.
+//! The interface of a network under test, and an in-process cluster that runs on it.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -11,47 +10,47 @@ use quicraft_tests::raft::{InMemory, Machine, MemLog, RaftNode, TypeConfig};
 
 use crate::pair::Failure;
 
-/// A snapshot's data, of which no run here sends any.
+/// The snapshot data type. These benchmarks never send a snapshot.
 pub(crate) type Data = std::io::Cursor<Vec<u8>>;
 
-/// The Raft of a group on a node.
+/// The Raft instance of one group on one node.
 pub(crate) type GroupRaft = Raft<TypeConfig, Machine<InMemory>>;
 
-/// The nodes of a cluster.
+/// The node IDs of a cluster.
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
 
-/// How long a cluster may take to be there, and to end.
+/// Timeout for starting or stopping a cluster.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// What carries the messages of all groups between nodes of this process.
+/// A network that carries the messages of all groups between the nodes in this process.
 pub(crate) trait Network: Sized + Send {
-    /// Makes the clients of one group on one node.
+    /// Creates the network clients of one group on one node.
     type Factory: RaftNetworkFactory<
             TypeConfig,
             Network: openraft::network::NetSnapshot<TypeConfig, SnapshotData = Data>,
         >;
 
-    /// Its name in tables and in JSON.
+    /// The network's name in tables and JSON.
     const NAME: &'static str;
 
-    /// Starts its end on each of these nodes.
+    /// Starts an endpoint for each node.
     fn start(nodes: &[u64]) -> impl Future<Output = Result<Self, Failure>>;
 
-    /// What the Raft of `group` on `node` calls others with.
+    /// Returns the network factory for `group` on `node`.
     fn factory(&mut self, node: u64, group: u64) -> Result<Self::Factory, Failure>;
 
-    /// From now on others reach the Raft of `group` on `node`.
+    /// Makes the Raft of `group` on `node` reachable from the other nodes.
     fn serve(&mut self, node: u64, group: u64, raft: GroupRaft) -> Result<(), Failure>;
 
-    /// Waits until each node can call each other one.
+    /// Waits until every node can reach every other node.
     fn ready(&self) -> impl Future<Output = Result<(), Failure>>;
 
-    /// Ends it. All Rafts have been shut down.
+    /// Stops the network. All Raft instances have already been shut down.
     fn stop(self) -> impl Future<Output = Result<(), Failure>>;
 }
 
-/// Heartbeats as hosts with many groups set them, and elections that a machine with too much to do
-/// does not start.
+/// Returns a config with a heartbeat interval typical for many groups, and election timeouts long
+/// enough for an overloaded machine.
 pub(crate) fn raft_config() -> Config {
     Config {
         heartbeat_interval: 500,
@@ -61,7 +60,7 @@ pub(crate) fn raft_config() -> Config {
     }
 }
 
-/// Groups of three voters each; the leaders are spread over the nodes.
+/// A cluster of three-voter groups. The leaders are spread across the nodes.
 pub(crate) struct Cluster<N> {
     network: N,
     nodes: Vec<RaftNode<InMemory>>,
@@ -70,7 +69,7 @@ pub(crate) struct Cluster<N> {
 }
 
 impl<N: Network> Cluster<N> {
-    /// Starts it, and waits until each group has a leader that may write.
+    /// Starts the cluster and waits until each group has a leader that accepts writes.
     pub(crate) async fn start(groups: u64) -> Result<Self, Failure> {
         let mut network = N::start(&NODES).await?;
         let mut nodes = Vec::new();
@@ -104,7 +103,7 @@ impl<N: Network> Cluster<N> {
     }
 }
 
-/// Founds a group on a node, which leads it then.
+/// Bootstraps a group on this node and waits until the node leads it.
 pub(crate) async fn lead(raft: &GroupRaft) -> Result<(), Failure> {
     let members: BTreeMap<u64, BasicNode> =
         NODES.iter().map(|&id| (id, BasicNode::default())).collect();

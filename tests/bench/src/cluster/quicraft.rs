@@ -1,4 +1,4 @@
-//! Quicraft as a host uses it: a transport for each node, on a real socket, with mutual TLS.
+//! Quicraft as an application uses it: one transport per node, on a real socket with mutual TLS.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use quicraft_transport::{GroupId, Registration, Roster, RosterEntry, Transport, 
 use super::network::{GroupRaft, Network, raft_config};
 use crate::pair::{Failure, linked};
 
-/// How long a transport may take to end.
+/// Timeout for shutting down a transport.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// The transports of all nodes.
@@ -22,7 +22,7 @@ pub(crate) struct Quicraft {
     serving: Vec<Registration>,
 }
 
-/// Transports that know nobody yet, each on a port of its own address.
+/// Starts a transport with an empty roster for each node, on a free port of the node's address.
 pub(crate) fn start(
     nodes: &[u64],
     address: impl Fn(u64) -> Ipv4Addr,
@@ -43,7 +43,7 @@ pub(crate) fn start(
     Ok(transports)
 }
 
-/// Tells each transport of all others.
+/// Adds every node to the roster of every other node.
 pub(crate) fn introduce(transports: &BTreeMap<u64, Transport>) -> Result<(), Failure> {
     for (own, transport) in transports {
         for (&other, peer) in transports.iter().filter(|(other, _)| *other != own) {
@@ -55,7 +55,7 @@ pub(crate) fn introduce(transports: &BTreeMap<u64, Transport>) -> Result<(), Fai
     Ok(())
 }
 
-/// Waits until each has a link to all others.
+/// Waits until every node has a link to every other node.
 pub(crate) async fn meshed(transports: &BTreeMap<u64, Transport>) -> Result<(), Failure> {
     for (own, transport) in transports {
         for &other in transports.keys().filter(|other| *other != own) {

@@ -1,4 +1,5 @@
-//! HTTP/2 without TLS, the same for both stores: what a client costs is not what is compared.
+//! A plaintext HTTP/2 client. Both stores use it, so client overhead does not affect the
+//! comparison.
 
 use bytes::{Bytes, BytesMut};
 use h2::client::SendRequest;
@@ -8,17 +9,17 @@ use tonic::codegen::http::{HeaderMap, Request, StatusCode, request};
 
 use crate::peers::{CALL_LIMIT, PeerFailure};
 
-/// Requests that one connection carries at once; servers allow 200 and more.
+/// Maximum concurrent requests per connection. The servers allow at least 200.
 const STREAMS: usize = 128;
 
-/// The connections to one node. A clone uses the same.
+/// The connections to one node. Clones share them.
 #[derive(Clone)]
 pub(super) struct Http2 {
     url: String,
     connections: Vec<SendRequest<Bytes>>,
 }
 
-/// What a node said.
+/// An HTTP response.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) status: StatusCode,
@@ -27,15 +28,15 @@ pub(super) struct Answer {
 }
 
 impl Http2 {
-    /// Connects to `http://host:port`, for so many requests at once.
+    /// Connects to `http://host:port` with enough connections for `requests` concurrent requests.
     pub(super) async fn connect(url: &str, requests: usize) -> Result<Self, PeerFailure> {
-        let address = url.strip_prefix("http://").ok_or("no URL of HTTP")?;
+        let address = url.strip_prefix("http://").ok_or("not an http:// URL")?;
         let mut connections = Vec::new();
         for _ in 0..requests.div_ceil(STREAMS).max(1) {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             let (sender, connection) = h2::client::handshake(stream).await?;
-            // It ends with the last sender; whoever asks is told of its failure.
+            // The task ends when the last sender is dropped. Connection errors reach the callers.
             drop(tokio::spawn(connection));
             connections.push(sender);
         }
@@ -45,13 +46,13 @@ impl Http2 {
         })
     }
 
-    /// A request for this path.
+    /// Returns a request builder for `path`.
     pub(super) fn request(&self, method: &str, path: &str) -> request::Builder {
         let uri = format!("{}{path}", self.url);
         Request::builder().method(method).uri(uri)
     }
 
-    /// Sends a request with a body over the connection that `number` falls to.
+    /// Sends a request over the connection selected by `number`.
     pub(super) async fn ask(
         &self,
         number: u64,

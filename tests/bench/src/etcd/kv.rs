@@ -1,4 +1,4 @@
-//! Three nodes of `kv`, each a process of this very program.
+//! A three-node `kv` cluster whose nodes are child processes of this executable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::load::Store;
 use crate::pair::Failure;
 use crate::peers::PeerFailure;
 
-/// The nodes. Dropping it ends them.
+/// The running nodes. Dropping this kills them.
 pub(super) struct KvCluster {
     nodes: Nodes,
     clients: Arc<Clients>,
@@ -44,7 +44,8 @@ impl KvCluster {
         }
     }
 
-    /// Clients with so many requests at once. A write goes to the leader, a read to each node in turn.
+    /// Creates a client for `requests` concurrent requests. Writes go to the leader, and reads
+    /// rotate through the nodes.
     pub(super) async fn client(&self, requests: usize) -> Result<KvClient, PeerFailure> {
         let (mut nodes, mut leaders) = (Vec::new(), BTreeMap::new());
         for (place, url) in self.nodes.urls().iter().enumerate() {
@@ -61,7 +62,8 @@ impl KvCluster {
         })
     }
 
-    /// What it takes; all nodes are killed for it, and started again.
+    /// Measures memory and disk usage, then kills and restarts all nodes to measure the restart
+    /// time.
     pub(super) async fn footprint(&mut self) -> Result<Footprint, Failure> {
         let pids = (0..self.nodes.len()).filter_map(|node| self.nodes.pid(node));
         let memory_mib = memory_mib(pids)?;
@@ -88,7 +90,7 @@ impl KvCluster {
 #[derive(Clone)]
 pub(super) struct KvClient {
     nodes: Arc<[Http2]>,
-    /// By their groups.
+    /// The connection to each group's leader, keyed by group ID.
     leaders: Arc<BTreeMap<u64, Http2>>,
     workload: Workload,
 }
@@ -116,7 +118,7 @@ impl Store for KvClient {
     async fn write(&self, number: u64) -> Result<(), PeerFailure> {
         let key = self.workload.key(number);
         let leader = self.leaders.get(&self.workload.group(&key));
-        let leader = leader.ok_or("its group has no leader")?;
+        let leader = leader.ok_or("the key's group has no leader")?;
         let value = self.workload.value(number).into();
         self.ask(leader, "PUT", number, &key, value).await
     }

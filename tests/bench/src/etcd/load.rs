@@ -1,4 +1,4 @@
-//! Clients that each wait for their answer before they ask again.
+//! Closed-loop clients that wait for each response before sending the next request.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use crate::pair::Failure;
 use crate::peers::PeerFailure;
 use crate::report::Latencies;
 
-/// Clients that store what is there before anything is measured.
+/// Number of clients that load the initial keys.
 pub(super) const STORING: usize = 256;
 
-/// A store as one client sees it.
+/// A client's handle to a key-value store.
 pub(super) trait Store: Clone + Send + Sync + 'static {
-    /// Writes the value of this number, and waits until it is committed.
+    /// Performs write `number` and waits until it is committed.
     fn write(&self, number: u64) -> impl Future<Output = Result<(), PeerFailure>> + Send;
-    /// Reads what was written last under the key of this number, linearizably.
+    /// Performs a linearizable read of the key of write `number`.
     fn read(&self, number: u64) -> impl Future<Output = Result<(), PeerFailure>> + Send;
 }
 
-/// What clients do.
+/// The kind of request that the clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Asked {
     Writes,
@@ -39,12 +39,12 @@ impl Asked {
     }
 }
 
-/// How long, and which keys are there.
+/// The duration of a measurement and the keys that it uses.
 #[derive(Debug)]
 pub(super) struct Plan {
     warm_up: Duration,
     measured: Duration,
-    /// At least 1.
+    /// Number of stored keys, at least 1.
     stored: u64,
 }
 
@@ -58,7 +58,7 @@ impl Plan {
     }
 }
 
-/// What a measurement found.
+/// The results of one measurement.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) per_second: f64,
@@ -91,7 +91,7 @@ pub(super) async fn store_first(store: &impl Store, number: u64) -> Result<(), F
     Ok(())
 }
 
-/// Lets `clients` ask for as long as the plan says. One request that fails, fails all.
+/// Runs `clients` clients for the planned time. Any failed request fails the measurement.
 pub(super) async fn window(
     store: impl Store,
     asked: Asked,
@@ -126,7 +126,8 @@ pub(super) async fn window(
     })
 }
 
-/// The latencies of what one client asked, and had an answer to while it was measured.
+/// Runs one client, and returns the latencies of the requests that completed during the
+/// measurement.
 async fn ask(
     store: impl Store,
     asked: Asked,

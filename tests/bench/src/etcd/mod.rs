@@ -1,7 +1,8 @@
-//! `kv`, the key-value store of the examples, beside etcd: what a client sees who waits for each answer.
+//! Compares the example key-value store `kv` with etcd, as seen by closed-loop clients.
 //!
-//! Both are three processes on loopback with mutual TLS between them and none to the clients, which are in this
-//! process. Rounds take turns, so that a machine that is busy for a while is unfair to nobody.
+//! Each store runs as three processes on loopback, with mutual TLS between nodes and plaintext to
+//! the clients, which run in this process. The order alternates between rounds so that background
+//! load does not favour either store.
 
 mod footprint;
 mod http2;
@@ -22,36 +23,36 @@ use kv::KvCluster;
 use load::{Asked, Plan, STORING, Window, store_first, window};
 use server::EtcdCluster;
 
-/// What is measured.
+/// Options of the `etcd` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Clients at once, each with one request.
+    /// Numbers of concurrent clients, each with one request in flight.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
     clients: Vec<usize>,
-    /// Bytes of a value.
+    /// Size of each value in bytes.
     #[arg(long, default_value_t = 128)]
     value_bytes: usize,
-    /// Groups over which `kv` spreads its keys; etcd has one.
+    /// Number of groups that `kv` shards its keys across. etcd always has one.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     groups: u64,
-    /// Keys that are stored before anything is measured.
+    /// Number of keys to store before measuring.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     stored: u64,
-    /// How often each figure is taken.
+    /// Number of rounds to measure.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Seconds of each measurement, behind a fifth of it to warm up.
+    /// Seconds per measurement, after a warm-up one fifth as long.
     #[arg(long, default_value_t = 4.0)]
     seconds: f64,
-    /// The program, as it is installed.
+    /// Name or path of the etcd executable.
     #[arg(long, default_value = "etcd")]
     etcd: String,
-    /// Print one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-/// Who is asked.
+/// The store under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Who {
     Kv,
@@ -67,7 +68,7 @@ impl Who {
     }
 }
 
-/// The figures of one at one number of clients, over all rounds.
+/// The results of one store with one number of clients, over all rounds.
 #[derive(Debug, Default)]
 struct Figures {
     per_second: Spread,
@@ -88,7 +89,7 @@ type All = BTreeMap<(Asked, usize, Who), Figures>;
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     if !server::is_installed(&options.etcd).await {
         println!(
-            "{} is not installed, so nothing is compared; Debian has it as etcd-server",
+            "{} is not installed, skipping the comparison; on Debian, install etcd-server",
             options.etcd
         );
         return Ok(());
@@ -135,7 +136,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         (Who::Etcd, etcd.footprint().await?),
     ];
     println!(
-        "values of {} B, {} keys before, {} groups of kv; {} rounds of {} s; median (lowest..highest)",
+        "{} B values, {} preloaded keys, {} kv groups; {} rounds of {} s; median (lowest..highest)",
         options.value_bytes, options.stored, options.groups, options.rounds, options.seconds
     );
     println!("{}", table(&all));
@@ -180,7 +181,8 @@ fn footprint_table(footprints: &[(Who, Footprint)]) -> Table {
     table
 }
 
-/// Keys as `writes_64_vs_etcd`, which is how many of `kv` there are for one of etcd, and all medians.
+/// Builds the JSON report: all medians, and ratios such as `writes_64_vs_etcd` (`kv`'s rate divided
+/// by etcd's).
 fn report(all: &All, footprints: &[(Who, Footprint)]) -> Result<Value, Failure> {
     let mut report = Map::new();
     let mut medians: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
@@ -214,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_keys_say_how_many_writes_there_are_for_one_of_etcd() {
+    fn report_gives_the_write_rate_relative_to_etcd() {
         let mut all = All::new();
         for (who, per_second) in [(Who::Kv, 900.0), (Who::Etcd, 600.0)] {
             let figures = all.entry((Asked::Writes, 64, who)).or_default();

@@ -1,4 +1,5 @@
-//! Three nodes of etcd, and its client: gRPC to each node in turn, with bodies that are written by hand.
+//! A three-node etcd cluster, and a gRPC client with hand-encoded messages that rotates through the
+//! nodes.
 
 use std::fs;
 use std::path::Path;
@@ -26,11 +27,11 @@ use crate::peers::PeerFailure;
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
-/// How long the nodes may take to find each other.
+/// Timeout for the cluster to form.
 const START: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(20);
 
-/// Whether the program can be started.
+/// Returns whether `program` can be run.
 pub(super) async fn is_installed(program: &str) -> bool {
     let mut command = Command::new(program);
     command
@@ -40,13 +41,13 @@ pub(super) async fn is_installed(program: &str) -> bool {
     command.status().await.is_ok_and(|status| status.success())
 }
 
-/// Where a node is.
+/// The peer and client ports of a node.
 struct Member {
     peers: u16,
     clients: u16,
 }
 
-/// The nodes. Dropping it kills them.
+/// The running nodes. Dropping this kills them.
 pub(super) struct EtcdCluster {
     program: String,
     folder: tempfile::TempDir,
@@ -108,13 +109,13 @@ impl EtcdCluster {
         Ok(())
     }
 
-    /// Waits for the first write that is taken.
+    /// Waits until the cluster accepts a write.
     async fn written(&mut self) -> Result<(), Failure> {
         let started = Instant::now();
         loop {
             for child in &mut self.children {
                 if let Some(status) = child.try_wait()? {
-                    return Err(format!("a node of etcd has ended: {status}").into());
+                    return Err(format!("an etcd node exited: {status}").into());
                 }
             }
             let written = async { self.client(1).await?.write(0).await };
@@ -122,14 +123,14 @@ impl EtcdCluster {
                 Ok(()) => return Ok(()),
                 Err(error) if started.elapsed() > START => {
                     let log = fs::read_to_string(self.folder.path().join("log-1"))?;
-                    return Err(format!("etcd takes no write: {error}; its log:\n{log}").into());
+                    return Err(format!("etcd accepts no writes: {error}; its log:\n{log}").into());
                 }
-                Err(_) => sleep(LOOK).await,
+                Err(_) => sleep(POLL).await,
             }
         }
     }
 
-    /// Clients with so many requests at once.
+    /// Creates a client for `requests` concurrent requests.
     pub(super) async fn client(&self, requests: usize) -> Result<EtcdClient, PeerFailure> {
         let mut nodes = Vec::new();
         for member in &self.members {
@@ -142,7 +143,8 @@ impl EtcdCluster {
         })
     }
 
-    /// What it takes; all nodes are killed for it, and started again.
+    /// Measures memory and disk usage, then kills and restarts all nodes to measure the restart
+    /// time.
     pub(super) async fn footprint(&mut self) -> Result<Footprint, Failure> {
         let memory_mib = memory_mib(self.children.iter().filter_map(Child::id))?;
         let disk_mib = disk_mib(self.folder.path())?;
@@ -160,7 +162,7 @@ impl EtcdCluster {
     }
 }
 
-/// One authority, and one certificate for all nodes: they are told apart by their addresses.
+/// Writes a CA and one certificate shared by all nodes, which etcd distinguishes by address.
 fn write_certificates(folder: &Path) -> Result<(), Failure> {
     let authority_key = KeyPair::generate()?;
     let mut authority = CertificateParams::new(Vec::new())?;
@@ -197,7 +199,7 @@ impl EtcdClient {
         let request = request.header(CONTENT_TYPE, "application/grpc");
         let request = request.header(TE, "trailers").body(())?;
         let mut body = BytesMut::with_capacity(5 + message.len());
-        // It is not compressed.
+        // The gRPC compression flag: not compressed.
         body.put_u8(0);
         body.put_u32(u32::try_from(message.len())?);
         body.put_slice(message);
@@ -223,20 +225,20 @@ impl Store for EtcdClient {
     async fn read(&self, number: u64) -> Result<(), PeerFailure> {
         let key = self.workload.key(number);
         let found = self.call(number, RANGE, &message([key.as_bytes()])).await?;
-        // An answer without the key is a header alone.
+        // If the key is missing, the response contains only a header.
         if found.windows(key.len()).any(|part| part == key.as_bytes()) {
             Ok(())
         } else {
-            Err(format!("{key} is gone").into())
+            Err(format!("{key} was not found").into())
         }
     }
 }
 
-/// A message of protobuf whose fields are bytes, numbered from 1.
+/// Encodes a protobuf message of `bytes` fields, numbered from 1.
 fn message<'a>(fields: impl IntoIterator<Item = &'a [u8]>) -> Bytes {
     let mut message = BytesMut::new();
     for (number, field) in (1_u8..).zip(fields) {
-        // 2 says that a length follows.
+        // Wire type 2 is length-delimited.
         message.put_u8(number << 3 | 2);
         let mut length = field.len();
         while length >= 0x80 {
@@ -254,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_as_protobuf_writes_it() {
+    fn message_matches_the_protobuf_encoding() {
         assert_eq!(
             message([b"ab".as_slice(), b""]),
             b"\x0a\x02ab\x12\x00".as_slice()

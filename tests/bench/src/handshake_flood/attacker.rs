@@ -1,4 +1,4 @@
-//! A host that begins handshakes and never finishes one, on the kernel's sockets.
+//! A simulated attacker that starts handshakes over real sockets and never finishes them.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -9,7 +9,7 @@ use quicraft_tests::half_open::HalfOpen;
 
 use crate::pair::Failure;
 
-/// One host at one port or many.
+/// One source address with one or more ports.
 pub(super) struct Attacker {
     sockets: Vec<UdpSocket>,
     target: SocketAddr,
@@ -31,7 +31,7 @@ impl Attacker {
         let mut sockets = Vec::with_capacity(ports);
         for number in 0..ports {
             let socket = UdpSocket::bind((host, 0)).map_err(|error| {
-                format!("port {number} of {host}: {error}; raise the limit of open files")
+                format!("cannot bind socket {number} on {host}: {error}; raise the open file limit")
             })?;
             socket.set_nonblocking(true)?;
             sockets.push(socket);
@@ -47,7 +47,7 @@ impl Attacker {
         })
     }
 
-    /// Begins handshakes until there were so many, from one port after the other.
+    /// Starts handshakes until `count` have been started in total, rotating through the ports.
     pub(super) fn begin(&mut self, count: usize) -> io::Result<()> {
         while self.begun < count {
             let packet = if self.validated {
@@ -61,7 +61,7 @@ impl Attacker {
         Ok(())
     }
 
-    /// Reads what has come, and answers the Retries in it.
+    /// Reads the incoming datagrams and responds to any Retry packets.
     pub(super) fn listen(&mut self) -> io::Result<()> {
         let mut buffer = [0; 2_048];
         for number in 0..self.sockets.len() {

@@ -1,5 +1,6 @@
-//! What a node pays for handshakes that nobody finishes: memory, bytes, and the time in which a real
-//! peer gets in meanwhile. The node is a process of its own; this one is the attackers and the peer.
+//! Measures the cost of a flood of unfinished handshakes: memory, bytes sent, and the time that a
+//! legitimate peer needs to connect. The target node is a child process, and this process plays the
+//! attackers and the peer.
 
 mod attacker;
 
@@ -16,71 +17,71 @@ use self::attacker::Attacker;
 use crate::memory;
 use crate::pair::{self, Failure, Home, MIB, Node, Parent, RECEIVER, SENDER};
 
-/// The real peer; it has the smaller id, so it dials.
+/// The legitimate peer. It has the lower ID, so it dials.
 const PEER: u64 = SENDER;
 const VICTIM: u64 = RECEIVER;
-/// Within this time the last handshakes are given up and forgotten: 3 s for TLS and half a second in
-/// which quinn remembers them.
+/// Time for the last handshakes to be abandoned and forgotten: the 3 s TLS timeout, plus half a
+/// second during which quinn keeps their state.
 const GIVEN_UP: Duration = Duration::from_secs(4);
-/// The flood is sent in as many steps, a millisecond apart at least.
+/// Number of bursts in which the flood is sent, at least a millisecond apart.
 const STEPS: usize = 1_000;
 
-/// A way to flood a node.
+/// A kind of flood.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum Flood {
-    /// All from one address, whose clients go silent at once.
+    /// One address, with clients that go silent after their first packet.
     OneSource,
-    /// Each from a port of its own.
+    /// A different port for each handshake.
     Ports,
-    /// All from one address, whose clients answer a Retry and go silent then.
+    /// One address, with clients that respond to a Retry and then go silent.
     Validated,
-    /// The same from ten hosts.
+    /// Like `validated`, but from ten addresses.
     TenHosts,
 }
 
-/// What is measured.
+/// Options of the `handshake-flood` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Handshakes that are begun.
+    /// Number of handshakes to start.
     #[arg(long, default_value_t = 5_000)]
     handshakes: usize,
-    /// The ways to measure; all unless some are named.
+    /// Kinds of flood to measure (default: all).
     #[arg(long, value_enum)]
     flood: Vec<Flood>,
-    /// Seconds over which the handshakes are begun. Longer than the time for TLS, places come free
-    /// and are taken again.
+    /// Seconds over which the handshakes are started. If this exceeds the TLS timeout, handshake
+    /// slots are freed and reused.
     #[arg(long, default_value_t = 1)]
     seconds: u32,
-    /// The most that the node may grow, MiB; as much or more is a failure.
+    /// Fail if the node's memory grows by this many MiB.
     #[arg(long, default_value_t = 8)]
     growth_mib: u64,
-    /// The most bytes that it may answer for each that it got; as much or more is a failure.
+    /// Fail if the node sends this many bytes per byte received.
     #[arg(long, default_value_t = 3.0)]
     answered: f64,
-    /// The longest that the peer may take, milliseconds; more is a failure.
+    /// Fail if the legitimate peer needs more than this many milliseconds to connect.
     #[arg(long, default_value_t = 1_000)]
     peer_ms: u64,
-    /// Print one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-/// The node that is flooded.
+/// Options of the child process that runs the flooded node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeOptions {
     #[arg(long)]
     folder: PathBuf,
 }
 
-/// What the node says of itself.
+/// The node's resident memory before the flood and at its peak, in bytes.
 #[derive(Debug, Serialize, Deserialize)]
 struct Memory {
     before: u64,
     peak: u64,
 }
 
-/// What one way cost.
+/// The cost of one kind of flood.
 #[derive(Debug, Serialize)]
 struct Cost {
     flood: Flood,
@@ -96,20 +97,20 @@ impl Cost {
         self.bytes_out as f64 / self.bytes_in as f64
     }
 
-    /// Which bound it breaks.
+    /// Describes the first limit that was exceeded, if any.
     fn broken(&self, options: &Options) -> Option<String> {
         let longest = options.peer_ms as f64 / 1_000.0;
         if self.growth_mib >= options.growth_mib as f64 {
             return Some(format!("the node grew by {:.1} MiB", self.growth_mib));
         }
         if self.ratio() >= options.answered {
-            return Some(format!("{:.2} bytes were sent for each", self.ratio()));
+            return Some(format!("amplification factor {:.2}", self.ratio()));
         }
         (self.peer_seconds > longest).then(|| format!("the peer took {:.2} s", self.peer_seconds))
     }
 }
 
-/// Floods a node in each way, and compares what that cost with the bounds.
+/// Runs each kind of flood and checks its cost against the limits.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let home = Home::new(0).await?;
     let floods = match &options.flood[..] {
@@ -120,8 +121,8 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     for &flood in floods {
         let cost = measure(flood, &options, home.path()).await?;
         println!(
-            "{flood:?}: {} handshakes; the node grew by {:.1} MiB, got {} bytes and sent {} ({:.2} for \
-             each); the peer was in after {:.3} s",
+            "{flood:?}: {} handshakes; the node grew by {:.1} MiB, received {} bytes and sent {} \
+             (amplification {:.2}); the peer connected after {:.3} s",
             cost.handshakes,
             cost.growth_mib,
             cost.bytes_in,
@@ -157,7 +158,7 @@ async fn measure(flood: Flood, options: &Options, folder: &Path) -> Result<Cost,
         }
         for attacker in &mut attackers {
             attacker.begin(each * number / STEPS)?;
-            // Thousands of sockets hold what they get until the end.
+            // With thousands of sockets, leave the datagrams buffered until the end.
             if flood != Flood::Ports {
                 attacker.listen()?;
             }
@@ -188,7 +189,7 @@ async fn measure(flood: Flood, options: &Options, folder: &Path) -> Result<Cost,
     })
 }
 
-/// On other addresses than the peer's.
+/// Creates the attackers, on loopback addresses other than the peer's.
 fn attackers(
     flood: Flood,
     handshakes: usize,
@@ -209,29 +210,29 @@ fn attackers(
     (0..hosts).map(attacker).collect()
 }
 
-/// Starts the peer, and returns how many seconds it took until it had its link.
+/// Starts the legitimate peer and returns the seconds until its link was up.
 async fn enter(folder: PathBuf, victim: SocketAddr) -> Result<f64, String> {
-    let told = |error: Failure| error.to_string();
+    let describe = |error: Failure| error.to_string();
     let start = Instant::now();
     let bind = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let transport = pair::start(PEER, &folder, bind).map_err(told)?;
-    let node = pair::other(PEER).map_err(told)?;
+    let transport = pair::start(PEER, &folder, bind).map_err(describe)?;
+    let node = pair::other(PEER).map_err(describe)?;
     let entry = RosterEntry::new(node, vec![PeerAddress::from(victim)]);
     let inserted = transport.roster().insert(entry);
     inserted.map_err(|error| error.to_string())?;
     let linked = timeout(Duration::from_secs(30), async {
-        pair::linked(&transport, node).await.map_err(told)
+        pair::linked(&transport, node).await.map_err(describe)
     });
-    linked.await.map_err(|_| "the peer never got in")??;
+    linked.await.map_err(|_| "the peer never connected")??;
     Ok(start.elapsed().as_secs_f64())
 }
 
-/// Runs the node: says its address, and what the flood has cost.
+/// Runs the flooded node, which prints its address and later its memory usage.
 pub(crate) async fn run_node(options: NodeOptions) -> Result<(), Failure> {
     let mut parent = Parent::new();
     let bind = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let transport = pair::start(VICTIM, &options.folder, bind)?;
-    // It knows the peer's host, and does not dial it.
+    // The node knows the peer's IP address but does not dial it.
     let peer = RosterEntry::new(pair::other(VICTIM)?, vec!["127.0.0.1:9".parse()?]);
     transport.roster().insert(peer.by_need())?;
     println!("{}", transport.local_addr().ok_or("no address")?);

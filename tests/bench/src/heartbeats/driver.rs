@@ -1,5 +1,5 @@
-//! Groups at their pace: a task for each, as openraft has one for each follower of a group, with a
-//! phase of its own.
+//! Drives heartbeats with one task per group, as openraft does for each follower. The tasks are
+//! staggered in time.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -15,34 +15,35 @@ use crate::pair::Failure;
 use crate::peers::PeerFailure;
 use crate::report::processor_time;
 
-/// A heartbeat of each group this often, or as often as the answers come.
+/// The heartbeat interval of each group. Slow responses reduce the rate.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
-/// Ten thousand first answers of gRPC take under a second, and ten times that without optimization.
+/// Timeout for the first response to every group. Ten thousand gRPC responses take under a second,
+/// or ten times that in a debug build.
 const WARM_UP_LIMIT: Duration = Duration::from_secs(120);
 
-/// Whatever has heartbeats.
+/// A sender of heartbeats.
 pub(super) trait Beats: Send + 'static {
-    /// One heartbeat and its answer.
+    /// Sends one heartbeat and waits for the response.
     fn beat(&mut self) -> impl Future<Output = Result<(), PeerFailure>> + Send;
 }
 
 /// The tasks of all groups.
 type Groups = JoinSet<Result<Infallible, PeerFailure>>;
 
-/// What was measured.
+/// The results of one measurement.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
     pub(super) heartbeats_per_second: f64,
     pub(super) cpu_us_per_heartbeat: f64,
-    /// Milliseconds of processor time in a second, both ends together.
+    /// Milliseconds of CPU time per second, for both ends together.
     pub(super) cpu_ms_per_second: f64,
-    /// What `count` has counted, in a second.
+    /// The increase of `count` per second.
     pub(super) counted_per_second: f64,
 }
 
-/// Lets all groups beat until each was answered once, and then for a while, and measures that while.
-/// `count` counts something that only grows.
+/// Sends heartbeats for all groups and, once each has had a response, measures for `measured`.
+/// `count` reads an additional monotonic counter.
 pub(super) async fn drive<B: Beats>(
     groups: Vec<B>,
     measured: Duration,
@@ -84,18 +85,19 @@ pub(super) async fn drive<B: Beats>(
     })
 }
 
-/// Waits until each group was answered once: what begins together says nothing about a steady pace.
+/// Waits until every group has had a response, because the initial burst does not reflect the
+/// steady state.
 async fn warm_up(tasks: &mut Groups, warm: &Semaphore, groups: u32) -> Result<(), Failure> {
     tokio::select! {
         all = timeout(WARM_UP_LIMIT, warm.acquire_many(groups)) => {
-            all.map_err(|_| format!("no answer to every group within {WARM_UP_LIMIT:?}"))??.forget();
+            all.map_err(|_| format!("some groups got no response in {WARM_UP_LIMIT:?}"))??.forget();
             Ok(())
         }
         Some(ended) = tasks.join_next() => Err(failure(ended)),
     }
 }
 
-/// A group goes on for ever unless it fails.
+/// Converts the result of a group's task to an error. The task ends only by failing.
 fn failure(ended: Result<Result<Infallible, PeerFailure>, JoinError>) -> Failure {
     match ended {
         Ok(Ok(never)) => match never {},
@@ -111,7 +113,7 @@ async fn keep_beating<B: Beats>(
     warm: Arc<Semaphore>,
 ) -> Result<Infallible, PeerFailure> {
     let mut ticks = interval_at(start, INTERVAL);
-    // openraft makes no heartbeat up for one that was late.
+    // Like openraft, do not catch up on missed heartbeats.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks.tick().await;
     group.beat().await?;

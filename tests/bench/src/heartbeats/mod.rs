@@ -1,8 +1,8 @@
-//! What heartbeats of many groups to one peer cost, beside gRPC with a call for each: processor time,
-//! datagrams, and the memory of an idle group.
+//! Measures the CPU time, datagrams and idle memory of many groups sending heartbeats to one peer,
+//! compared with one gRPC call per heartbeat.
 //!
-//! The groups beat at their own pace, so a peer that cannot keep it is asked less often. That is why
-//! processor time is compared for each heartbeat that was answered.
+//! A transport that cannot keep up sends fewer heartbeats, so CPU time is compared per completed
+//! heartbeat.
 
 mod driver;
 mod own;
@@ -23,38 +23,38 @@ use crate::peers::tonic::{Tonic, TonicCaller};
 use crate::peers::{Caller, PeerFailure};
 use crate::report::{Spread, Table, ratio};
 
-/// What is measured.
+/// Options of the `heartbeats` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Numbers of groups.
+    /// Numbers of groups to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 100, 1_000, 10_000])]
     groups: Vec<usize>,
-    /// Who is measured.
+    /// Transports to measure.
     #[arg(long, value_delimiter = ',', default_values_t = Who::ALL, value_enum)]
     peers: Vec<Who>,
-    /// Quicraft's window, milliseconds; its default unless it is given.
+    /// Quicraft's heartbeat batching window in milliseconds (default: the transport's default).
     #[arg(long)]
     window_ms: Option<f64>,
-    /// How often each figure is taken.
+    /// Number of rounds to measure.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Seconds of each measurement, behind a fifth of it to warm up.
+    /// Seconds per measurement, after a warm-up one fifth as long.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Print one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-/// Whose heartbeats they are.
+/// The transport under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 enum Who {
-    /// Ours.
+    /// Quicraft.
     Quicraft,
-    /// A unary call for each, all on one channel.
+    /// One unary gRPC call per heartbeat, all on one channel.
     Tonic,
-    /// Nobody's: what the tasks and timers of the measurement cost by themselves. It is part of what
-    /// is told of the others.
+    /// No transport. This measures the overhead of the benchmark's tasks and timers, which the
+    /// other results include.
     Driver,
 }
 
@@ -76,10 +76,10 @@ impl std::fmt::Display for Who {
     }
 }
 
-/// As many bytes as one of ours has in a frame, with its group.
+/// The gRPC payload, which is the size of a Quicraft heartbeat including its group ID.
 const HEARTBEAT: Bytes = Bytes::from_static(&[3; 10]);
 
-/// A group over gRPC.
+/// A group that sends its heartbeats over gRPC.
 struct OverTonic(TonicCaller);
 
 impl Beats for OverTonic {
@@ -102,13 +102,13 @@ impl Beats for Nobody {
     }
 }
 
-/// Over all rounds.
+/// The results over all rounds.
 #[derive(Debug, Default)]
 struct Figures {
     heartbeats_per_second: Spread,
     cpu_us_per_heartbeat: Spread,
     cpu_ms_per_second: Spread,
-    /// Of Quicraft alone.
+    /// Measured only for Quicraft.
     datagrams_per_second: Spread,
 }
 
@@ -136,14 +136,14 @@ impl Figures {
 
 type All = BTreeMap<(usize, Who), Figures>;
 
-/// The memory of a group that does nothing but heartbeats, bytes.
+/// The memory of an idle group on the leader (`asks`) and on the follower (`answers`), in bytes.
 #[derive(Clone, Copy, Debug)]
 struct IdleGroup {
     asks: f64,
     answers: f64,
 }
 
-/// Drives every number of groups in every round, and compares.
+/// Measures each number of groups in each round, and prints the comparison.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let measured = Duration::try_from_secs_f64(options.seconds)?;
     let window = options.window_ms.map(|ms| ms / 1_000.0);
@@ -167,13 +167,13 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         }
     }
     println!(
-        "a heartbeat of each group each {INTERVAL:?} to one peer; {} rounds of {} s; median \
+        "one heartbeat per group every {INTERVAL:?} to one peer; {} rounds of {} s; median \
          (lowest..highest)",
         options.rounds, options.seconds
     );
     println!("{}", table(&all));
     println!(
-        "an idle group, of {most}: {:.0} bytes at the node that leads, {:.0} at the one that follows",
+        "memory per idle group ({most} groups): {:.0} bytes on the leader, {:.0} on the follower",
         idle.asks, idle.answers
     );
     if options.json {
@@ -182,8 +182,8 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What each of so many groups adds to the memory of this process. The heap is young, so little of
-/// what was freed is used again.
+/// Measures the memory that each of `groups` idle groups adds to this process. The heap is still
+/// fresh, so little freed memory is reused.
 async fn idle_group(quicraft: &mut Groups, groups: usize) -> Result<IdleGroup, Failure> {
     let before = memory::resident()?;
     quicraft.serve(groups)?;

@@ -1,8 +1,8 @@
-//! Quicraft with many groups: the network that openraft is given at one end, and at the other a
-//! service for each group that answers as one with nothing to do.
+//! Quicraft heartbeats for many groups: openraft's network clients at one end, and a stub follower
+//! for each group at the other.
 //!
-//! There is no Raft core in it: ten thousand of them would be all that is measured. All before the
-//! core is what hosts run.
+//! There are no Raft cores, because ten thousand of them would dominate the measurement. Everything
+//! up to the core is the code that applications run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,16 +31,17 @@ openraft::declare_raft_types!(Group: D = u64, R = u64);
 
 type Network = RaftNetwork<Group, MemorySnapshots>;
 
-/// No heartbeat may take this long, however busy the machine is.
+/// Timeout for one heartbeat, generous enough for a busy machine.
 const HEARTBEAT_LIMIT: Duration = Duration::from_secs(10);
 
-/// What a log has that has been written to for a while.
+/// A log index typical of a group that has been in use for a while.
 const INDEX: u64 = 100_000;
 
-/// *Matched*, as PROTOCOL.md has it (R16).
+/// The *Matched* response defined in PROTOCOL.md (R16).
 const MATCHED: Bytes = Bytes::from_static(&[1]);
 
-/// A follower that has the log. Not at once: a Raft core answers from a task of its own.
+/// An up-to-date follower. It yields before responding because a Raft core responds from its own
+/// task.
 struct Follower;
 
 impl Service for Follower {
@@ -52,7 +53,7 @@ impl Service for Follower {
     }
 }
 
-/// Two nodes; the second serves groups.
+/// Two connected nodes, the second of which serves the groups.
 pub(super) struct Groups {
     asks: Transport,
     answers: Transport,
@@ -83,7 +84,7 @@ impl Groups {
         })
     }
 
-    /// Serves groups from 0 on, until there are so many.
+    /// Registers followers until groups `0..groups` are served.
     pub(super) fn serve(&mut self, groups: usize) -> Result<(), Failure> {
         for group in self.serving.len()..groups {
             let group = GroupId::new(group as u64);
@@ -93,7 +94,7 @@ impl Groups {
         Ok(())
     }
 
-    /// What openraft makes for one follower of a group that it leads: a client to replicate with,
+    /// Creates the two clients that an openraft leader has for each follower: one for replication
     /// and one for heartbeats.
     pub(super) async fn leader(&self, group: usize) -> Leader {
         let group = GroupId::new(group as u64);
@@ -105,21 +106,21 @@ impl Groups {
         }
     }
 
-    /// Datagrams that the node that asks has sent and received.
+    /// Returns the number of datagrams that the leader's node has sent and received.
     pub(super) fn datagrams(&self) -> Result<u64, Failure> {
         let status = self.asks.peer(NodeId::new(ANSWERS)?).status();
         Ok(status.sent_datagrams + status.received_datagrams)
     }
 }
 
-/// One follower of a group, as its leader has it.
+/// A leader's clients for one follower of a group.
 pub(super) struct Leader {
     _replication: Network,
     heartbeats: Network,
 }
 
 impl Leader {
-    /// One heartbeat and its answer, as openraft's worker does it.
+    /// Sends one heartbeat and waits for the response, as openraft's heartbeat worker does.
     pub(super) async fn beat(&mut self) -> Result<(), PeerFailure> {
         let leader = LeaderId::new(3, ASKS).to_committed();
         let log_id = LogIdOf::<Group>::new(leader, INDEX);
@@ -132,10 +133,10 @@ impl Leader {
         let input = Box::pin(futures_util::stream::once(std::future::ready(request)));
         let option = RPCOption::new(HEARTBEAT_LIMIT);
         let mut answers = self.heartbeats.stream_append(input, option).await?;
-        let answer = answers.next().await.ok_or("no answer")??;
+        let answer = answers.next().await.ok_or("no response")??;
         match answer {
             Ok(matched) if matched == Some(log_id) => Ok(()),
-            other => Err(format!("answered with {other:?}").into()),
+            other => Err(format!("unexpected response: {other:?}").into()),
         }
     }
 }

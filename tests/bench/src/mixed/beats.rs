@@ -1,4 +1,4 @@
-//! Heartbeats and votes at their pace, whatever becomes of those before.
+//! Sends heartbeats and votes at a fixed rate, without waiting for earlier responses.
 
 use std::time::{Duration, Instant};
 
@@ -10,20 +10,20 @@ use crate::pair::Failure;
 use crate::peers::{CALL_LIMIT, Caller, PeerFailure, REPLY};
 use crate::report::Latencies;
 
-/// What a leader says to a follower of one group that has nothing new.
+/// The payload of a heartbeat for one idle group.
 const HEARTBEAT: Bytes = Bytes::from_static(&[3; 64]);
 
-/// A vote names a candidate and the end of its log.
+/// The payload of a vote request, which carries a candidate and its last log ID.
 const VOTE: Bytes = Bytes::from_static(&[4; 96]);
 
-/// Fifty groups with a heartbeat each 100 ms.
+/// Simulates fifty groups with a 100 ms heartbeat interval.
 const INTERVAL: Duration = Duration::from_millis(2);
 
-/// One vote to so many heartbeats.
+/// One in this many calls is a vote.
 const VOTES_EVERY: u32 = 10;
 
-/// Calls for `warm_up + measured` and keeps the latencies of those that began behind the warm-up. One
-/// that is late does not hold back those behind it; one that fails fails all.
+/// Makes calls for `warm_up + measured`, and returns the latencies of those started after the
+/// warm-up. A slow call does not delay later ones. Any failed call fails the measurement.
 pub(crate) async fn beat<C: Caller>(
     caller: &C,
     warm_up: Duration,
@@ -32,7 +32,7 @@ pub(crate) async fn beat<C: Caller>(
     let mut latencies = Latencies::new()?;
     let mut calls = JoinSet::new();
     let mut ticks = interval(INTERVAL);
-    // A burst after a pause would measure itself.
+    // A catch-up burst after a pause would inflate the latencies.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (started, mut number) = (Instant::now(), 0_u32);
     while started.elapsed() < warm_up + measured {
@@ -53,12 +53,12 @@ pub(crate) async fn beat<C: Caller>(
         add(&mut latencies, ended?)?;
     }
     if latencies.count() == 0 {
-        return Err("no call began in time".into());
+        return Err("no call started during the measurement".into());
     }
     Ok(latencies)
 }
 
-/// The latency of one call, if it counts.
+/// Makes one call, and returns its latency if `counts` is true.
 async fn call<C: Caller>(
     mut caller: C,
     body: Bytes,
@@ -68,7 +68,7 @@ async fn call<C: Caller>(
     let reply = caller.call(body).await?;
     let latency = called.elapsed();
     if reply != REPLY {
-        return Err("a reply with other bytes".into());
+        return Err("the reply has unexpected contents".into());
     }
     Ok(counts.then_some(latency))
 }

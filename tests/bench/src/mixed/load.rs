@@ -1,4 +1,4 @@
-//! What runs beside the heartbeats, at full rate, until it is told to stop.
+//! The background load, which runs at full rate alongside the heartbeats until it is stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,16 +12,16 @@ use crate::peers::own::OwnCaller;
 use crate::peers::tonic::TonicCaller;
 use crate::peers::{Caller, PeerFailure};
 
-/// A snapshot of this size follows the other, so that the load ends soon after it is told to.
+/// The size of each back-to-back snapshot, in MiB. It is small so that the load stops promptly.
 const SNAPSHOT_MIB: u64 = 64;
 
-/// Bytes of a message of tonic's snapshots: the size that delays others least.
+/// The message size for tonic's snapshots. This size delays other calls least.
 const TONIC_MESSAGE_BYTES: usize = 64 * 1024;
 
-/// Bytes of an append batch, the largest frame.
+/// The size of an append batch in MiB, which is the maximum frame size.
 const BATCH_MIB: usize = 8;
 
-/// Beside what the heartbeats run.
+/// The kind of background load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Load {
     Idle,
@@ -32,7 +32,7 @@ pub(crate) enum Load {
 impl Load {
     pub(crate) const ALL: [Self; 3] = [Self::Idle, Self::Snapshot, Self::Append];
 
-    /// The name in keys and in the table.
+    /// Returns the name used in JSON keys and in the table.
     pub(crate) const fn key(self) -> &'static str {
         match self {
             Self::Idle => "idle",
@@ -42,12 +42,12 @@ impl Load {
     }
 }
 
-/// Who carries both, heartbeats and loads.
+/// A transport that carries both the heartbeats and the background load.
 pub(crate) trait Carrier: Caller {
-    /// Carries one snapshot of so many MiB.
+    /// Sends one snapshot of `mib` MiB.
     fn snapshot(&self, mib: u64) -> impl Future<Output = Result<(), PeerFailure>> + Send;
 
-    /// Carries batches until it is told to stop. Returns the bytes.
+    /// Sends batches until `stop` is set, and returns the number of bytes delivered.
     fn append(
         &self,
         batch: Bytes,
@@ -79,7 +79,7 @@ impl Carrier for TonicCaller {
     }
 }
 
-/// Runs a load until it is told to stop, and says how many megabytes a second it carried.
+/// Runs a load until `stop` is set, and returns its throughput in MB/s.
 pub(crate) async fn carry<C: Carrier>(
     carrier: C,
     load: Load,
@@ -90,7 +90,7 @@ pub(crate) async fn carry<C: Carrier>(
     match load {
         Load::Idle => {}
         Load::Snapshot => {
-            // One at least, so that there is a rate.
+            // Send at least one snapshot so that the rate is defined.
             loop {
                 carrier.snapshot(SNAPSHOT_MIB).await?;
                 bytes += SNAPSHOT_MIB * MIB;

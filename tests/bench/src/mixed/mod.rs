@@ -1,5 +1,5 @@
-//! How late heartbeats and votes are while a snapshot, and then large append batches, run at full rate
-//! on the same connection: Quicraft's lanes beside tonic's one channel.
+//! Measures heartbeat and vote latency while a snapshot or large append batches saturate the same
+//! connection. Compares Quicraft's lanes with a single tonic channel.
 
 mod beats;
 mod load;
@@ -23,38 +23,38 @@ use crate::report::{Latencies, Spread, Table};
 use beats::beat;
 use load::{Carrier, Load, carry};
 
-/// What is measured.
+/// Options of the `mixed` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// How often each figure is taken.
+    /// Number of rounds to measure.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Seconds of each measurement, behind a fifth of it to warm up.
+    /// Seconds per measurement, after a warm-up one fifth as long.
     #[arg(long, default_value_t = 4.0)]
     seconds: f64,
-    /// The largest datagram of Quicraft's path, bytes.
+    /// Maximum size of Quicraft's datagrams in bytes.
     #[arg(long, default_value_t = TransportConfig::default().datagram_bytes_max)]
     datagram_bytes_max: u16,
-    /// Print one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
 const PEERS: [PeerName; 2] = [PeerName::Quicraft, PeerName::Tonic];
 
-/// The figures of a peer under a load, over all rounds.
+/// The results of one transport under one load, over all rounds.
 #[derive(Debug, Default)]
 struct Figures {
     p50_ms: Spread,
     p99_ms: Spread,
     p999_ms: Spread,
-    /// Of the load; none while idle.
+    /// The throughput of the background load. Empty when idle.
     mb_per_second: Spread,
 }
 
 type All = BTreeMap<(PeerName, Load), Figures>;
 
-/// Beats under every load in every round, and compares.
+/// Measures each load in each round, and prints the comparison.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let measured = Duration::try_from_secs_f64(options.seconds)?;
     let nodes = Nodes::issue()?;
@@ -81,7 +81,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         }
     }
     println!(
-        "a heartbeat each 2 ms and a vote each 20 ms beside a load; {} rounds of {} s; median \
+        "a heartbeat every 2 ms and a vote every 20 ms under load; {} rounds of {} s; median \
          (lowest..highest)",
         options.rounds, options.seconds
     );
@@ -92,7 +92,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Beats while a load runs from before the first to behind the last of them.
+/// Measures heartbeats while a load runs throughout. Returns their latencies and the load's MB/s.
 async fn under<C: Carrier>(
     carrier: C,
     load: Load,
@@ -103,7 +103,7 @@ async fn under<C: Carrier>(
     let carrying = tokio::spawn(carrying);
     let latencies = beat(&carrier, measured / 5, measured).await;
     if load != Load::Idle && carrying.is_finished() {
-        // It tells why.
+        // Return the load's own error if it has one.
         carrying.await?.map_err(|error| -> Failure { error })?;
         return Err("the load ended before the heartbeats".into());
     }
@@ -156,7 +156,7 @@ fn table(all: &All) -> Table {
     table
 }
 
-/// Quicraft's keys have no prefix.
+/// Builds the JSON report. Quicraft's keys have no prefix.
 fn report(all: &All) -> Value {
     let mut report = Map::new();
     let mut medians: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();

@@ -1,37 +1,38 @@
-//! Groups of bars as SVG, written by hand: a plot here is some rectangles, lines and words, and a
-//! style sheet that follows a light or a dark page, which drawing libraries do not write.
+//! Renders grouped bar charts as SVG. The charts are simple and need a style sheet for light and
+//! dark pages, which plotting libraries do not generate.
 
 use std::fmt::{self, Write};
 
 use super::scale::{Run, Scale};
 
-/// A plot. Every figure has its unit in `title` or `unit`.
+/// A bar chart. The unit of its values is given in `title` or `unit`.
 #[derive(Clone, Debug)]
 pub(crate) struct Bars {
     pub(crate) title: &'static str,
-    /// What the vertical axis counts.
+    /// The label of the vertical axis.
     pub(crate) unit: &'static str,
     pub(crate) run: Run,
-    /// What the groups of bars are.
+    /// The label of the horizontal axis.
     pub(crate) groups_are: &'static str,
     pub(crate) groups: Vec<String>,
-    /// A name, and a value for each group, where there is one.
+    /// Each series' name and its value for each group, if measured.
     pub(crate) series: Vec<(String, Vec<Option<f64>>)>,
-    /// What shows it again.
+    /// The command that reproduces the results.
     pub(crate) command: String,
 }
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 400.0;
-/// The field of the bars.
+/// The edges of the plot area.
 const LEFT: f64 = 76.0;
 const RIGHT: f64 = WIDTH - 16.0;
 const TOP: f64 = 72.0;
 const BOTTOM: f64 = HEIGHT - 72.0;
-/// The share of its place that a group of bars fills.
+/// The fraction of its available width that a group of bars fills.
 const FILLED: f64 = 0.82;
 
-/// Colours of series are seen on white and on black; the rest changes with the page.
+/// The style sheet. Series colours are legible on white and black, and the rest follows the colour
+/// scheme.
 const STYLE: &str = "\
 .page{fill:#ffffff}text{fill:#1f2328;font:13px system-ui,sans-serif}.title{font-size:16px;font-weight:600}\
 .small{font-size:10.5px}.grid{stroke:#d0d7de}.foot{stroke:#59636e}\
@@ -41,12 +42,12 @@ const STYLE: &str = "\
 const COLOURS: usize = 5;
 
 impl Bars {
-    /// The plot, or `None` where there is nothing to show.
+    /// Renders the chart, or returns `None` if it has no values.
     pub(crate) fn svg(&self) -> Option<String> {
         let values = self.series.iter().flat_map(|(_, values)| values).flatten();
         let scale = Scale::of(self.run, values.copied())?;
         let mut svg = String::new();
-        // Writing into a string does not fail.
+        // Writing to a string cannot fail.
         self.write(&mut svg, &scale).ok()?;
         Some(svg)
     }
@@ -142,7 +143,7 @@ impl Bars {
                 x + 1.0,
                 width - 2.0
             )?;
-            // Beyond the end of the bar, on the side to which it goes.
+            // Put the label just past the end of the bar, whether it points up or down.
             let beyond = if end <= foot { end - 4.0 } else { end + 12.0 };
             let (middle, value) = (x + width / 2.0, figure(value));
             writeln!(
@@ -159,12 +160,12 @@ impl Bars {
     }
 }
 
-/// From a place on the axis to one on the page.
+/// Converts a position on the axis (0 to 1) to a y coordinate.
 fn height(place: f64) -> f64 {
     BOTTOM - place * (BOTTOM - TOP)
 }
 
-/// Three digits, and thousands as such.
+/// Formats a value compactly, with a `k` suffix from 10,000 upwards.
 fn figure(value: f64) -> String {
     let (value, thousands) = if value >= 10_000.0 {
         (value / 1_000.0, "k")
@@ -211,9 +212,9 @@ mod tests {
     }
 
     #[test]
-    fn every_value_is_a_bar_with_its_figure() {
+    fn every_value_has_a_labelled_bar() {
         let svg = bars().svg().unwrap();
-        // Three bars, two marks of the legend, and the page.
+        // Three bars, two legend swatches and the background.
         assert_eq!(svg.matches("<rect").count(), 6);
         for shown in [
             ">2.5<",

@@ -1,5 +1,5 @@
-//! The parts of a document between `<!-- figures: NAME -->` and `<!-- end -->`, written anew. What
-//! stands outside of them is people's.
+//! Regenerates the sections of a document between `<!-- figures: NAME -->` and `<!-- end -->`. Text
+//! outside these markers is left unchanged.
 
 use super::targets;
 use crate::all::{Collected, Measurement};
@@ -9,19 +9,19 @@ const BEGIN: &str = "<!-- figures: ";
 const BEGUN: &str = " -->";
 const END: &str = "<!-- end -->";
 
-/// The text with every part that can be made from what was collected. A part whose measurement is
-/// missing stays as it is.
+/// Returns `text` with each marked section regenerated. A section without results is left
+/// unchanged.
 ///
 /// # Errors
 ///
-/// A part that does not end.
+/// Fails if a section has no end marker.
 pub(crate) fn filled(text: &str, collected: &Collected) -> Result<String, Failure> {
     let mut pieces = text.split(BEGIN);
     let mut filled = pieces.next().unwrap_or_default().to_owned();
     for piece in pieces {
         let broken = || {
             format!(
-                "a part does not end: {BEGIN}{}",
+                "unterminated section: {BEGIN}{}",
                 piece.lines().next().unwrap_or("")
             )
         };
@@ -42,7 +42,7 @@ fn part(name: &str, collected: &Collected) -> Option<String> {
     }
 }
 
-/// The command, how long it took, and what it said.
+/// Formats a benchmark's command, duration and output as Markdown.
 fn section(measurement: &Measurement) -> String {
     let Measurement {
         command,
@@ -51,14 +51,15 @@ fn section(measurement: &Measurement) -> String {
         ..
     } = measurement;
     let mut section = format!("`{command}` ({seconds:.0} s)\n");
-    // Of two congestion controllers the page shows the default. Ratios of calls are in its plots.
+    // Omit the BBR rows, since the page shows the default controller, and the call ratios, which
+    // are plotted.
     let said: Vec<_> = said
         .iter()
         .take_while(|line| !line.starts_with("Quicraft's medians"))
         .filter(|line| !line.starts_with("| bbr"))
         .map(String::as_str)
         .collect();
-    // Runs of table lines and of other lines.
+    // Split the output into runs of table lines and runs of other lines.
     let is_table = |line: &str| line.starts_with('|');
     for run in said.chunk_by(|one, other| is_table(one) == is_table(other)) {
         let text = run.join("\n");
@@ -66,7 +67,7 @@ fn section(measurement: &Measurement) -> String {
         if is_table(text) {
             section += &format!("\n{}\n", cells(text));
         } else if text.lines().any(|line| line.starts_with(' ')) {
-            // Columns that are no table keep their places.
+            // Preserve the alignment of columns that are not a Markdown table.
             section += &format!("\n```text\n{text}\n```\n");
         } else if !text.is_empty() {
             section += &format!("\n{}\n", text.replace(" (lowest..highest)", ""));
@@ -75,8 +76,7 @@ fn section(measurement: &Measurement) -> String {
     section
 }
 
-/// A table without the blanks that make it straight on a screen. Behind the first column are figures,
-/// which stand at the right.
+/// Removes a table's padding and right-aligns all columns after the first, which hold numbers.
 fn cells(table: &str) -> String {
     let line = |line: &str| {
         let cells = line.trim().trim_matches('|').split('|').map(str::trim);
@@ -90,7 +90,7 @@ fn cells(table: &str) -> String {
     table.lines().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// A figure without the lowest and the highest round behind it, which the command prints.
+/// Strips the `(lowest..highest)` range from a cell, leaving the median.
 fn median(cell: &str) -> &str {
     let spread = cell
         .split_once(" (")
@@ -98,7 +98,8 @@ fn median(cell: &str) -> &str {
     spread.map_or(cell, |(median, _)| median)
 }
 
-/// A figure that is missing is one dash.
+/// Returns whether a cell is part of the header separator. A single dash is a missing value
+/// instead.
 fn is_rule(cell: &str) -> bool {
     cell.len() > 2 && cell.chars().all(|c| c == '-' || c == ':')
 }
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_written_anew_and_the_rest_stays() {
+    fn only_marked_sections_are_regenerated() {
         let collected = collected(&[
             "words",
             "| a  |   b |",
@@ -137,12 +138,12 @@ mod tests {
         assert_eq!(
             filled(&once, &collected).unwrap(),
             once,
-            "a second time changes nothing"
+            "regenerating is idempotent"
         );
     }
 
     #[test]
-    fn a_part_without_an_end_is_an_error() {
+    fn unterminated_section_is_an_error() {
         assert!(filled("<!-- figures: rpc -->", &collected(&[])).is_err());
         assert!(filled("<!-- figures: rpc", &collected(&[])).is_err());
     }

@@ -1,5 +1,5 @@
-//! The pages that are made from collected figures: plots, and the tables of the document, so that
-//! nobody types a figure. It must not measure.
+//! Generates the plots and tables of the performance page from saved results, so that no figure is
+//! typed by hand.
 
 mod bars;
 mod document;
@@ -13,18 +13,18 @@ use std::path::PathBuf;
 use crate::all::Collected;
 use crate::pair::Failure;
 
-/// From what, and to where.
+/// Options of the `plot` subcommand.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// The folder with `figures.json`, which `all` writes.
+    /// Directory containing the `figures.json` written by `all`.
     #[arg(default_value = "target/bench")]
     figures: PathBuf,
-    /// The folder with `performance.md`, beside which `performance/` gets the plots.
+    /// Directory containing `performance.md`. Plots go in its `performance/` subdirectory.
     #[arg(long, default_value = "docs")]
     docs: PathBuf,
 }
 
-/// Writes the plots, and the tables between their marks.
+/// Writes the plots and regenerates the marked tables.
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let collected = Collected::read(&options.figures)?;
     let folder = options.docs.join("performance");
@@ -48,7 +48,7 @@ mod tests {
     use crate::all::Measurement;
 
     #[test]
-    fn plots_and_tables_are_made_from_what_was_collected() {
+    fn plots_and_tables_are_generated_from_saved_results() {
         let folder = tempfile::tempdir().unwrap();
         let mut collected = Collected::default();
         let figures = r#"{"calls_1_vs_tonic": 2.5, "calls_256_vs_tonic": 13.0}"#;
@@ -75,7 +75,7 @@ mod tests {
             plot.contains(">13<") && plot.contains("quicraft-bench rpc"),
             "{plot}"
         );
-        // There is no plot of what was not measured.
+        // A benchmark without results gets no plot.
         assert!(!folder.path().join("performance/bulk.svg").exists());
         let text = fs::read_to_string(&page).unwrap();
         assert!(text.contains("| at least 12 | 13.00 | yes |"), "{text}");

@@ -1,4 +1,4 @@
-//! Which figures are drawn. The names of keys are those of the measurements' last lines.
+//! Defines the plots. The keys refer to each benchmark's JSON output.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use super::bars::Bars;
 use super::scale::Run;
 use crate::all::{Collected, Measurement};
 
-/// Every plot for which there are figures, with the name of its file.
+/// Returns the file name and SVG of every plot that has results.
 pub(crate) fn all(collected: &Collected) -> Vec<(&'static str, String)> {
     let of = |name: &str| collected.of(name);
     let plots = [
@@ -34,7 +34,7 @@ pub(crate) fn all(collected: &Collected) -> Vec<(&'static str, String)> {
 
 const IN_FLIGHT: [&str; 5] = ["1", "16", "64", "256", "1024"];
 
-/// Keys and names of peers.
+/// The JSON key and display name of each transport.
 const PEERS: [(&str, &str); 4] = [
     ("quicraft", "Quicraft"),
     ("tonic", "tonic gRPC"),
@@ -42,7 +42,7 @@ const PEERS: [(&str, &str); 4] = [
     ("bare", "bare quinn"),
 ];
 
-/// A series: a value for each group, by the pointer to it.
+/// Builds a series by looking up each group's value at the JSON pointer that `pointer` returns.
 fn series<const N: usize>(
     from: &Measurement,
     name: &str,
@@ -60,14 +60,14 @@ fn names<const N: usize>(groups: [&str; N]) -> Vec<String> {
 fn calls(rpc: &Measurement) -> Bars {
     let others = PEERS.iter().filter(|(key, _)| *key != "quicraft");
     Bars {
-        title: "Small calls a second: Quicraft over each peer (higher is better)",
+        title: "Small calls per second: Quicraft relative to others (higher is better)",
         unit: "ratio of medians",
         run: Run::Ratio,
-        groups_are: "calls in flight, 256 B out and 64 B back",
+        groups_are: "calls in flight, 256 B request, 64 B response",
         groups: names(IN_FLIGHT),
         series: others
             .map(|(key, name)| {
-                let named = format!("over {name}");
+                let named = format!("vs {name}");
                 series(rpc, &named, IN_FLIGHT, |calls| {
                     format!("/calls_{calls}_vs_{key}")
                 })
@@ -79,10 +79,10 @@ fn calls(rpc: &Measurement) -> Bars {
 
 fn cpu_of_calls(rpc: &Measurement) -> Bars {
     Bars {
-        title: "Processor time of a small call, both ends (lower is better)",
-        unit: "us a call, log",
+        title: "CPU time per small call, both ends (lower is better)",
+        unit: "us per call, log scale",
         run: Run::Log,
-        groups_are: "calls in flight, 256 B out and 64 B back",
+        groups_are: "calls in flight, 256 B request, 64 B response",
         groups: names(IN_FLIGHT),
         series: PEERS
             .iter()
@@ -99,11 +99,11 @@ fn bulk(bulk: &Measurement) -> Bars {
     const WAYS: [&str; 2] = ["default", "jumbo"];
     let peers = [
         ("bare", "bare quinn"),
-        ("tonic", "tonic gRPC at its best"),
+        ("tonic", "tonic gRPC (best)"),
         ("tls", "TLS over TCP"),
     ];
     Bars {
-        title: "A snapshot's bytes a second: Quicraft over each peer (higher is better)",
+        title: "Snapshot throughput: Quicraft relative to others (higher is better)",
         unit: "ratio of medians",
         run: Run::Ratio,
         groups_are: "largest datagram of Quicraft and bare quinn",
@@ -111,7 +111,7 @@ fn bulk(bulk: &Measurement) -> Bars {
         series: peers
             .iter()
             .map(|(key, name)| {
-                let named = format!("over {name}");
+                let named = format!("vs {name}");
                 series(bulk, &named, WAYS, |way| format!("/{way}_vs_{key}"))
             })
             .collect(),
@@ -128,11 +128,11 @@ fn mixed(mixed: &Measurement) -> Bars {
         ("tonic", "p99_ms", "tonic p99"),
     ];
     Bars {
-        title: "Latency of heartbeats and votes beside a load (lower is better)",
-        unit: "ms, log",
+        title: "Heartbeat and vote latency under load (lower is better)",
+        unit: "ms, log scale",
         run: Run::Log,
-        groups_are: "what runs beside them on the same connection",
-        groups: ["nothing", "a snapshot", "8 MiB append batches"]
+        groups_are: "background load on the same connection",
+        groups: ["none", "snapshot", "8 MiB append batches"]
             .map(str::to_owned)
             .to_vec(),
         series: shown
@@ -152,11 +152,11 @@ fn heartbeats(heartbeats: &Measurement) -> Bars {
     let shown = [
         ("quicraft", "Quicraft"),
         ("tonic", "tonic gRPC"),
-        ("driver", "the driver alone"),
+        ("driver", "benchmark overhead"),
     ];
     Bars {
-        title: "Processor time of a heartbeat, both ends (lower is better)",
-        unit: "us a heartbeat, log",
+        title: "CPU time per heartbeat, both ends (lower is better)",
+        unit: "us per heartbeat, log scale",
         run: Run::Log,
         groups_are: "groups, each with a heartbeat every 100 ms to one peer",
         groups: names(NUMBERS),
@@ -172,16 +172,16 @@ fn heartbeats(heartbeats: &Measurement) -> Bars {
     }
 }
 
-/// A number of groups, and the title of its plot.
+/// A number of groups and the title of its plot.
 type Writes = (&'static str, &'static str);
 
 const ONE_GROUP: Writes = (
     "1",
-    "Writes a second of three nodes, one group (higher is better)",
+    "Writes per second, three nodes, one group (higher is better)",
 );
 const GROUPS: Writes = (
     "64",
-    "Writes a second of three nodes, 64 groups (higher is better)",
+    "Writes per second, three nodes, 64 groups (higher is better)",
 );
 
 fn writes(cluster: &Measurement, (groups, title): Writes) -> Bars {
@@ -194,7 +194,7 @@ fn writes(cluster: &Measurement, (groups, title): Writes) -> Bars {
     ];
     Bars {
         title,
-        unit: "writes a second, log",
+        unit: "writes/s, log scale",
         run: Run::Log,
         groups_are: "clients, each with one write at a time",
         groups: names(CLIENTS),
@@ -210,20 +210,20 @@ fn writes(cluster: &Measurement, (groups, title): Writes) -> Bars {
     }
 }
 
-/// A figure, and the title of its plot.
+/// A JSON key and the title of its plot.
 type Commits = (&'static str, &'static str);
 
 const P50: Commits = (
     "commit_p50_ms",
-    "Commit of one client across data centres, median (CUBIC)",
+    "Single-client commit latency across data centres, median (CUBIC)",
 );
 const P99: Commits = (
     "commit_p99_ms",
-    "Commit of one client across data centres, 99th percentile (CUBIC)",
+    "Single-client commit latency across data centres, 99th percentile (CUBIC)",
 );
 
 fn commits(wan: &Measurement, (figure, title): Commits) -> Bars {
-    // As the measurement names them: by number, not by text.
+    // Return the object's keys in numeric rather than lexical order.
     let sorted = |value: Option<&Value>| -> Vec<String> {
         let keys = value
             .and_then(Value::as_object)
@@ -241,11 +241,11 @@ fn commits(wan: &Measurement, (figure, title): Commits) -> Bars {
     let series = losses.iter().map(|loss| {
         let pointer = |trip: &String| format!("/medians/cubic/{trip}/{loss}/{figure}");
         let values = trips.iter().map(|trip| wan.figure(&pointer(trip)));
-        (format!("{loss} % lost"), values.collect())
+        (format!("{loss} % loss"), values.collect())
     });
     Bars {
         title,
-        unit: "ms, log",
+        unit: "ms, log scale",
         run: Run::Log,
         groups_are: "round trip, ms",
         series: series.collect(),

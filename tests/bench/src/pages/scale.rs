@@ -1,17 +1,17 @@
-//! Where a value stands on an axis, and which values an axis names. Pure.
+//! Maps values to positions on a chart axis, and chooses the axis ticks.
 
-/// How an axis runs.
+/// The kind of axis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Run {
-    /// From 0.
+    /// Linear, starting at 0.
     Linear,
-    /// In powers, from the tick below the smallest value.
+    /// Logarithmic, starting at the tick below the smallest value.
     Log,
-    /// In powers, and bars begin at 1, where both are the same.
+    /// Logarithmic, with bars starting at a ratio of 1.
     Ratio,
 }
 
-/// An axis of these values.
+/// An axis that covers a set of values.
 #[derive(Clone, Debug)]
 pub(crate) struct Scale {
     run: Run,
@@ -20,11 +20,12 @@ pub(crate) struct Scale {
     ticks: Vec<f64>,
 }
 
-/// More names than this do not fit beside each other.
+/// The maximum number of tick labels that fit on an axis.
 const TICKS_MAX: usize = 9;
 
 impl Scale {
-    /// `None` where there is nothing to show, or a logarithm of nothing.
+    /// Creates an axis for `values`. Returns `None` if they are empty or cannot be shown, such as
+    /// zero on a logarithmic axis.
     pub(crate) fn of(run: Run, values: impl Iterator<Item = f64> + Clone) -> Option<Self> {
         let high = values.clone().reduce(f64::max)?;
         let low = values.reduce(f64::min)?;
@@ -45,7 +46,7 @@ impl Scale {
         })
     }
 
-    /// From 0 at the lower end to 1 at the upper one.
+    /// Returns the position of `value`, from 0 at the bottom of the axis to 1 at the top.
     pub(crate) fn place(&self, value: f64) -> f64 {
         let place = match self.run {
             Run::Linear => value / self.high,
@@ -54,7 +55,7 @@ impl Scale {
         place.clamp(0.0, 1.0)
     }
 
-    /// Where bars begin.
+    /// Returns the position at which bars start.
     pub(crate) fn foot(&self) -> f64 {
         match self.run {
             Run::Linear | Run::Log => 0.0,
@@ -62,7 +63,7 @@ impl Scale {
         }
     }
 
-    /// What the axis names: only the powers of ten where all would be too many.
+    /// Returns the ticks to label. A crowded logarithmic axis labels only the powers of ten.
     pub(crate) fn ticks(&self) -> impl Iterator<Item = f64> {
         let many = self.run != Run::Linear && self.ticks.len() > TICKS_MAX;
         let named = move |tick: &f64| !many || (tick.log10() - tick.log10().round()).abs() < 1e-9;
@@ -70,12 +71,13 @@ impl Scale {
     }
 }
 
-/// 1, 2 and 5 times the power of ten with this exponent.
+/// Returns 1, 2 and 5 times ten to the power of `exponent`.
 fn lattice(exponent: i32) -> [f64; 3] {
     [1.0, 2.0, 5.0].map(|digit: f64| digit * 10_f64.powi(exponent))
 }
 
-/// From 0 in at most ten equal steps of 1, 2 or 5 times a power of ten to above the value.
+/// Returns ticks from 0 to at least `high`, in at most ten equal steps of 1, 2 or 5 times a power
+/// of ten.
 fn linear(high: f64) -> Vec<f64> {
     let step = (-6..12)
         .flat_map(lattice)
@@ -90,7 +92,7 @@ fn linear(high: f64) -> Vec<f64> {
     ticks
 }
 
-/// The lattice from the last at or below the lowest value to the first above the highest.
+/// Returns the 1-2-5 ticks from the last one at or below `low` to the first one above `high`.
 fn powers(low: f64, high: f64) -> Vec<f64> {
     let all: Vec<f64> = (-6..12).flat_map(lattice).collect();
     let first = all.iter().rposition(|tick| *tick <= low).unwrap_or(0);
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_are_round_and_hold_all_values() {
+    fn ticks_are_round_and_cover_all_values() {
         assert_eq!(
             ticks(Run::Linear, &[3.0, 11.0]),
             [0.0, 2.0, 4.0, 6.0, 8.0, 10.0, 12.0]
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_has_no_scale() {
+    fn empty_or_unplottable_values_have_no_scale() {
         assert!(Scale::of(Run::Linear, std::iter::empty()).is_none());
         assert!(Scale::of(Run::Log, [0.0, 1.0].into_iter()).is_none());
     }

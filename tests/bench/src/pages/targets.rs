@@ -1,4 +1,4 @@
-//! The targets of this project's speed, each beside what was measured.
+//! The project's performance targets, compared with the measured results.
 
 use crate::all::Collected;
 use crate::report::Table;
@@ -9,7 +9,8 @@ enum Bound {
     AtMost(f64),
 }
 
-/// A figure of a measurement, less another one where that is not empty.
+/// A bound on one result of a benchmark. If `less` is not empty, the result at that key is
+/// subtracted first.
 #[derive(Clone, Copy, Debug)]
 struct Target {
     what: &'static str,
@@ -41,105 +42,105 @@ use Bound::{AtLeast, AtMost};
 
 const TARGETS: [Target; 21] = [
     target(
-        "256 calls in flight: calls/s over tonic",
+        "256 calls in flight: calls/s relative to tonic",
         ("rpc", "/calls_256_vs_tonic"),
         AtLeast(12.0),
     ),
     target(
-        "the same over bare quinn with the same frames",
+        "256 calls in flight: calls/s relative to bare quinn",
         ("rpc", "/calls_256_vs_bare"),
         AtLeast(0.8),
     ),
     target(
-        "1 call in flight: p50 over tonic",
+        "1 call in flight: p50 relative to tonic",
         ("rpc", "/p50_1_vs_tonic"),
         AtMost(0.6),
     ),
     target(
-        "the same over bare quinn",
+        "1 call in flight: p50 relative to bare quinn",
         ("rpc", "/p50_1_vs_bare"),
         AtMost(1.15),
     ),
     target(
-        "256 calls in flight: CPU a call over tonic",
+        "256 calls in flight: CPU per call relative to tonic",
         ("rpc", "/cpu_256_vs_tonic"),
         AtMost(0.1),
     ),
     target(
-        "a snapshot, ordinary datagrams: bytes/s over bare quinn",
+        "snapshot, ordinary datagrams: bytes/s relative to bare quinn",
         ("bulk", "/default_vs_bare"),
         AtLeast(0.95),
     ),
     target(
-        "a snapshot, jumbo path: bytes/s over tonic",
+        "snapshot, jumbo path: bytes/s relative to tonic",
         ("bulk", "/jumbo_vs_tonic"),
         AtLeast(1.3),
     ),
     target(
-        "the same over TLS over TCP",
+        "snapshot, jumbo path: bytes/s relative to TLS over TCP",
         ("bulk", "/jumbo_vs_tls"),
         AtLeast(1.3),
     ),
     beyond_idle(
-        "heartbeats beside a snapshot: p99 beyond the idle one, ms",
+        "heartbeats during a snapshot: p99 increase over idle, ms",
         "/snapshot_p99_ms",
     ),
     beyond_idle(
-        "heartbeats beside 8 MiB batches: p99 beyond the idle one, ms",
+        "heartbeats during 8 MiB batches: p99 increase over idle, ms",
         "/append_p99_ms",
     ),
     target(
-        "10,000 groups: CPU a heartbeat over tonic",
+        "10,000 groups: CPU per heartbeat relative to tonic",
         ("heartbeats", "/cpu_10000_vs_tonic"),
         AtMost(0.1),
     ),
     target(
-        "1,000 groups: datagrams/s over those of 100",
+        "1,000 groups: datagrams/s relative to 100 groups",
         ("heartbeats", "/datagrams_1000_vs_100"),
         AtMost(2.0),
     ),
     target(
-        "an idle group: bytes on each side",
+        "idle group: bytes of memory on each side",
         ("heartbeats", "/bytes_per_idle_group"),
         AtMost(4_096.0),
     ),
     target(
-        "1,024 clients, 64 groups: writes/s over tonic",
+        "1,024 clients, 64 groups: writes/s relative to tonic",
         ("cluster", "/writes_1024_64_vs_tonic"),
         AtLeast(3.0),
     ),
     target(
-        "the same over a function call",
+        "1,024 clients, 64 groups: writes/s relative to function calls",
         ("cluster", "/writes_1024_64_vs_channel"),
         AtLeast(0.5),
     ),
     target(
-        "100 ms, one client: commit p50 beyond the round trip, ms",
+        "100 ms, one client: commit p50 minus the round trip, ms",
         ("wan", "/commit_p50_100ms_over_rtt_ms"),
         AtMost(10.0),
     ),
     target(
-        "100 ms, 1 % lost: p99 of groups that lost nothing over no loss",
+        "100 ms, 1 % loss: p99 of unaffected writes relative to no loss",
         ("wan", "/p99_groups_unlost_ratio"),
         AtMost(1.2),
     ),
     target(
-        "a snapshot with three cuts: bytes sent over its size",
+        "snapshot, three disconnects: bytes sent relative to its size",
         ("snapshot-resume", "/ratio"),
         AtMost(1.05),
     ),
     target(
-        "the same: cuts that it went on from",
+        "snapshot, three disconnects: successful resumes",
         ("snapshot-resume", "/resumes"),
         AtLeast(3.0),
     ),
     target(
-        "three cuts and a receiver that is killed: bytes sent over its size",
+        "snapshot, three disconnects and a receiver crash: bytes sent relative to its size",
         ("snapshot-resume", "/both_ratio"),
         AtMost(1.05),
     ),
     target(
-        "an idle link: bytes of both ends",
+        "idle link: bytes of memory at both ends",
         ("scale", "/bytes_per_idle_link"),
         AtMost(2.0 * 512.0 * 1024.0),
     ),
@@ -186,7 +187,7 @@ fn short(found: f64) -> String {
     }
 }
 
-/// All of them, as a table.
+/// Returns a table of all targets and whether each was met.
 pub(crate) fn table(collected: &Collected) -> Table {
     let mut table = Table::new(["figure", "command", "target", "measured", "reached"]);
     for target in TARGETS {
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_holds_at_itself_and_not_past_it() {
+    fn bounds_are_inclusive() {
         let least = target("a", ("rpc", "/a"), AtLeast(2.0));
         let most = target("a", ("rpc", "/a"), AtMost(2.0));
         let of = |figure: &str| collected("rpc", &format!("{{\"a\": {figure}}}"));
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_loads_add_is_judged_beyond_the_idle_latency() {
+    fn latency_under_load_is_measured_above_idle() {
         let mixed = collected("mixed", "{\"idle_p99_ms\": 1.0, \"snapshot_p99_ms\": 6.5}");
         let target = beyond_idle("a", "/snapshot_p99_ms");
         assert_eq!(target.found(&mixed), Some(5.5));

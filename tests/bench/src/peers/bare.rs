@@ -1,5 +1,5 @@
-//! The same frames as ours over quinn and nothing else, with the best settings that we know: the
-//! ceiling. No admission, no deadlines, no budgets, no counters.
+//! The upper bound: frames of Quicraft's size over plain quinn with the best known settings. It has
+//! no admission, deadlines, budgets or counters.
 
 use std::io::{self, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -25,7 +25,7 @@ use super::frames::Incoming;
 use super::{PeerFailure, REPLY, arrived};
 use crate::pair::Failure;
 
-/// As long as Quicraft's.
+/// The same header size as Quicraft.
 const HEADER: usize = 32;
 
 const READ_BYTES: usize = 64 * 1024;
@@ -34,10 +34,11 @@ const LINK_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const INITIAL_WINDOW_BYTES: u64 = 128 * 1024;
 
-/// What a UDP datagram can hold; a send with segmentation offload is one until it is cut.
+/// The maximum UDP payload. A send with segmentation offload counts as one datagram until it is
+/// split.
 const UDP_PAYLOAD_BYTES_MAX: usize = 65_507;
 
-/// A connection between the two nodes. Dropping it ends its tasks.
+/// A connection between the two nodes. Dropping it stops its tasks.
 pub(crate) struct Bare {
     caller: FramedCaller,
     connection: quinn::Connection,
@@ -73,7 +74,7 @@ impl Bare {
         let dialled = async { dialled.await.map_err(Failure::from) };
         let (connection, accepted) = tokio::try_join!(dialled, accepted)?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(async move { report("answers", serve(accepted).await) });
+        tasks.spawn(async move { report("server", serve(accepted).await) });
         let pending = Pending::default();
         let (caller, queue) = queue(&pending);
         let (to_server, from_server) = connection.open_bi().await?;
@@ -84,7 +85,7 @@ impl Bare {
                 ended = read(&ends, from_server) => ended,
             };
             ends.close();
-            report("asks", ended);
+            report("client", ended);
         });
         Ok(Self {
             caller,
@@ -99,7 +100,7 @@ impl Bare {
     }
 }
 
-/// What was fastest, of all that quinn lets one set.
+/// Returns the fastest known quinn settings.
 fn settings(datagram_bytes_max: u16) -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
@@ -139,7 +140,8 @@ fn endpoint(
         segments_max,
     };
     let (mut config, runtime) = (EndpointConfig::default(), Arc::new(TokioRuntime));
-    // A node takes 1,472 bytes unless it says more, and the other end looks for no larger size.
+    // An endpoint advertises 1,472 bytes by default, and its peer does not probe for larger
+    // datagrams.
     let taken = datagram_bytes_max.max(1_472);
     config.max_udp_payload_size(taken)?;
     let endpoint = Endpoint::new_with_abstract_socket(config, server, Arc::new(capped), runtime)?;
@@ -148,7 +150,7 @@ fn endpoint(
 
 fn report(who: &str, ended: Result<(), PeerFailure>) {
     if let Err(error) = ended {
-        eprintln!("bare quinn: the node that {who}: {error}");
+        eprintln!("bare quinn: {who}: {error}");
     }
 }
 
@@ -173,7 +175,7 @@ async fn read(pending: &Pending, mut stream: RecvStream) -> Result<(), PeerFailu
     }
 }
 
-/// The first stream carries calls, each later one bulk.
+/// Serves a connection. The first stream carries calls, and each later stream a bulk transfer.
 async fn serve(connection: quinn::Connection) -> Result<(), PeerFailure> {
     let (send, recv) = connection.accept_bi().await?;
     let mut tasks = JoinSet::new();
@@ -189,7 +191,7 @@ async fn serve(connection: quinn::Connection) -> Result<(), PeerFailure> {
     }
 }
 
-/// Answers in the task that reads.
+/// Serves calls, responding directly from the reading task.
 async fn serve_calls(mut send: SendStream, mut recv: RecvStream) -> Result<(), PeerFailure> {
     let mut incoming = Incoming::<HEADER>::default();
     let mut answers = BytesMut::new();
@@ -207,11 +209,11 @@ async fn serve_calls(mut send: SendStream, mut recv: RecvStream) -> Result<(), P
 
 // --- Bulk -----------------------------------------------------------------------------------------
 
-/// Chunks that one read takes at most.
+/// Maximum number of chunks per read.
 const READ_CHUNKS: usize = 64;
 
 impl Bare {
-    /// Sends `count` chunks on a stream of their own, and waits until the other end has all of them.
+    /// Sends `count` chunks on a new stream, and waits until the other end has received them all.
     pub(crate) async fn bulk(&self, chunk: Bytes, count: u64) -> Result<(), PeerFailure> {
         let (mut send, mut recv) = self.connection.open_bi().await?;
         for _ in 0..count {
@@ -222,7 +224,7 @@ impl Bare {
         arrived(chunk.len() as u64 * count, &told)
     }
 
-    /// The largest datagram that the path has taken so far.
+    /// Returns the path MTU discovered so far.
     pub(crate) fn datagram_bytes(&self) -> u16 {
         self.connection.stats().path.current_mtu
     }
@@ -243,8 +245,8 @@ async fn discard(mut send: SendStream, mut recv: RecvStream) -> Result<(), PeerF
 
 // --- The socket -----------------------------------------------------------------------------------
 
-/// A socket that never sends more at once than one UDP payload can hold: above that each large send
-/// fails, and quinn takes the path for one that drops large packets.
+/// A socket that limits each send to the maximum UDP payload. Larger sends would fail, and quinn
+/// would conclude that the path drops large packets.
 #[derive(Debug)]
 struct Capped {
     inner: Arc<dyn AsyncUdpSocket>,

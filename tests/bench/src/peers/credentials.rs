@@ -1,4 +1,4 @@
-//! The certificates of the two nodes, issued in memory, as each peer wants them.
+//! In-memory certificates for the two nodes, in the forms that each transport needs.
 
 use std::sync::Arc;
 
@@ -6,14 +6,14 @@ use quicraft_certs::{Authority, ClusterName, CredentialStore, IssuedNode, NodeId
 
 use crate::pair::Failure;
 
-/// The node that asks has the smaller id.
+/// The ID of the client node, which is the lower one.
 pub(crate) const ASKS: u64 = 1;
-/// The node that answers.
+/// The ID of the server node.
 pub(crate) const ANSWERS: u64 = 2;
 
 const CLUSTER: &str = "bench.example";
 
-/// An authority and its two nodes.
+/// A CA and the certificates of its two nodes.
 pub(crate) struct Nodes {
     pub(crate) authority: Authority,
     pub(crate) asks: IssuedNode,
@@ -32,12 +32,12 @@ impl Nodes {
         })
     }
 
-    /// The credentials of one of the two.
+    /// Returns the credential store for one of the two nodes.
     pub(crate) fn store(&self, node: &IssuedNode) -> Result<Arc<CredentialStore>, Failure> {
         Ok(CredentialStore::new(node.credentials(&self.authority)?))
     }
 
-    /// The DNS name in the certificate of the node that answers.
+    /// Returns the DNS name in the server node's certificate.
     pub(crate) fn server_name() -> String {
         format!("node-{ANSWERS}.{CLUSTER}")
     }

@@ -1,6 +1,5 @@
-//! The asking side of a connection that carries frames: many callers, one writer, one reader.
-//!
-//! It must not know what the connection is.
+//! The client side of a framed connection over any transport: many callers, one writer and one
+//! reader.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,20 +9,20 @@ use tokio::sync::{mpsc, oneshot};
 use super::frames::{Incoming, Kind, put_frame, put_header};
 use super::{Caller, PeerFailure, REQUEST};
 
-/// Frames that wait for the writer; more callers than are ever in flight.
+/// Capacity of the writer's queue. It exceeds the number of concurrent callers.
 const QUEUE_FRAMES_MAX: usize = 4_096;
 
-/// Bytes that one write gathers at most.
+/// Maximum number of bytes batched into one write.
 const WRITE_BYTES_MAX: usize = 256 * 1024;
 
-/// A frame on its way to the writer.
+/// A frame queued for the writer.
 #[derive(Debug)]
 enum Outgoing {
     Call { id: u64, body: Bytes },
     Bulk(Bytes),
 }
 
-/// Calls that wait for their replies, in slots that are used again; a call's id is its slot.
+/// The calls awaiting replies, in reusable slots. A call's ID is its slot index.
 #[derive(Debug, Default)]
 struct Waiting {
     slots: Vec<Option<oneshot::Sender<Bytes>>>,
@@ -31,7 +30,7 @@ struct Waiting {
     closed: bool,
 }
 
-/// Calls of one connection that wait. Clones are the same.
+/// The pending calls of one connection. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pending(Arc<Mutex<Waiting>>);
 
@@ -53,11 +52,11 @@ impl Pending {
             waiting.slots[slot] = Some(answer);
             Some(slot)
         });
-        let id = id.ok_or("the connection has ended")?;
+        let id = id.ok_or("the connection is closed")?;
         Ok((id as u64, answered))
     }
 
-    /// Gives every reply in what came in to its caller. A reply of nobody is an error.
+    /// Delivers each buffered reply to its caller. A reply with no pending call is an error.
     pub(crate) fn answer<const HEADER: usize>(
         &self,
         incoming: &mut Incoming<HEADER>,
@@ -70,20 +69,20 @@ impl Pending {
                 match (kind, answer) {
                     (Kind::Reply, Some(answer)) => {
                         waiting.free.push(slot);
-                        // A caller that is gone wants no answer.
+                        // The caller may have been dropped.
                         drop(answer.send(Bytes::copy_from_slice(body)));
                     }
                     _ => stray = true,
                 }
             })?;
             if stray {
-                return Err("a frame that answers nobody".into());
+                return Err("received a frame that matches no pending call".into());
             }
             Ok(())
         })
     }
 
-    /// Fails every call that waits, and all later ones.
+    /// Fails all pending and future calls.
     pub(crate) fn close(&self) {
         self.with(|waiting| {
             waiting.closed = true;
@@ -92,7 +91,7 @@ impl Pending {
     }
 }
 
-/// What callers hold.
+/// A handle for making calls on the connection.
 #[derive(Clone, Debug)]
 pub(crate) struct FramedCaller {
     queue: mpsc::Sender<Outgoing>,
@@ -109,31 +108,32 @@ impl Caller for FramedCaller {
 }
 
 impl FramedCaller {
-    /// Sends `count` chunks, each in memory of its own, and waits until the other end has all of them.
+    /// Sends `count` chunks, each copied into a new buffer, and waits until the other end has
+    /// received them all.
     pub(crate) async fn bulk(&mut self, chunk: &[u8], count: u64) -> Result<(), PeerFailure> {
         for _ in 0..count {
             let read = Bytes::copy_from_slice(chunk);
             self.queue.send(Outgoing::Bulk(read)).await?;
         }
-        // It is read behind them, on the same connection.
+        // This call follows the chunks on the same connection, so its reply confirms them.
         self.call(REQUEST).await?;
         Ok(())
     }
 }
 
-/// What the writer takes.
+/// The writer's end of the frame queue.
 #[derive(Debug)]
 pub(crate) struct Queue(mpsc::Receiver<Outgoing>);
 
-/// The two ends of the queue to the writer.
+/// Creates the frame queue and returns both ends.
 pub(crate) fn queue(pending: &Pending) -> (FramedCaller, Queue) {
     let (queue, taken) = mpsc::channel(QUEUE_FRAMES_MAX);
     let pending = pending.clone();
     (FramedCaller { queue, pending }, Queue(taken))
 }
 
-/// What leaves in one write: small frames joined, or the head of a large one and its bytes, which are
-/// not copied.
+/// The data for one write: small frames joined together, and optionally the uncopied body of a bulk
+/// frame.
 #[derive(Debug)]
 pub(crate) struct Batch {
     pub(crate) joined: BytesMut,
@@ -141,8 +141,8 @@ pub(crate) struct Batch {
 }
 
 impl Queue {
-    /// Waits for a frame, lets others join it, and takes all that are there. `None` when all callers
-    /// are gone.
+    /// Waits for a frame, yields so that other callers can add theirs, and returns them as one
+    /// batch. Returns `None` once all callers are dropped.
     pub(crate) async fn gather<const HEADER: usize>(&mut self) -> Option<Batch> {
         let first = self.0.recv().await?;
         let mut batch = Batch {
@@ -152,7 +152,7 @@ impl Queue {
         if !batch.add::<HEADER>(first) {
             return Some(batch);
         }
-        // So that callers that are ready now are in this write and not in one of their own.
+        // Yield so that callers that are already runnable can join this write.
         tokio::task::yield_now().await;
         while batch.joined.len() < WRITE_BYTES_MAX {
             let Ok(next) = self.0.try_recv() else { break };
@@ -165,7 +165,7 @@ impl Queue {
 }
 
 impl Batch {
-    /// Returns whether another one can follow.
+    /// Adds a frame and returns whether the batch can take another.
     fn add<const HEADER: usize>(&mut self, frame: Outgoing) -> bool {
         match frame {
             Outgoing::Call { id, body } => {
@@ -181,7 +181,7 @@ impl Batch {
     }
 }
 
-/// Appends the replies to all calls in what came in.
+/// Appends a reply to `into` for each buffered call.
 pub(crate) fn replies<const HEADER: usize>(
     incoming: &mut Incoming<HEADER>,
     reply: &[u8],
@@ -193,7 +193,7 @@ pub(crate) fn replies<const HEADER: usize>(
         Kind::Reply | Kind::Bulk => stray = true,
     })?;
     if stray {
-        return Err("a reply to nothing".into());
+        return Err("received a frame that is not a call".into());
     }
     Ok(())
 }

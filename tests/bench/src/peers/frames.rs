@@ -1,18 +1,19 @@
-//! Frames of the peers that have no format of their own: length, kind, id, body.
+//! A frame format (length, kind, ID, body) for the transports that have none of their own.
 //!
-//! Written apart from Quicraft's on purpose: a ceiling that shares our code would share its faults.
+//! It deliberately shares no code with Quicraft, so that the baseline cannot share Quicraft's
+//! flaws.
 
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::PeerFailure;
 
-/// What a header needs: a length, a kind with three bytes of padding, an id.
+/// The size of the header fields: length, kind with three bytes of padding, and ID.
 const FIELDS_BYTES: usize = 16;
 
-/// Bytes of a body; a longer one is a fault of this program.
+/// The maximum body size, in bytes. A longer body indicates a bug in this program.
 const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Call,
@@ -35,12 +36,12 @@ impl Kind {
             1 => Ok(Self::Call),
             2 => Ok(Self::Reply),
             3 => Ok(Self::Bulk),
-            _ => Err(format!("a frame of kind {byte}").into()),
+            _ => Err(format!("unknown frame kind {byte}").into()),
         }
     }
 }
 
-/// Appends a header of `HEADER` bytes, the last of which are padding.
+/// Appends a header, padded to `HEADER` bytes.
 pub(crate) fn put_header<const HEADER: usize>(
     kind: Kind,
     id: u64,
@@ -56,7 +57,7 @@ pub(crate) fn put_header<const HEADER: usize>(
     into.put_bytes(0, HEADER - FIELDS_BYTES);
 }
 
-/// Appends a whole frame.
+/// Appends a complete frame.
 pub(crate) fn put_frame<const HEADER: usize>(
     kind: Kind,
     id: u64,
@@ -68,17 +69,18 @@ pub(crate) fn put_frame<const HEADER: usize>(
     into.extend_from_slice(body);
 }
 
-/// Bytes as they come in, and the frames in them.
+/// A receive buffer that is parsed into frames.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming<const HEADER: usize> {
-    /// Read into its spare room.
+    /// The buffered bytes. Callers read into its spare capacity.
     pub(crate) buffer: BytesMut,
-    /// Bytes of a bulk frame that have not come yet.
+    /// Number of bytes of the current bulk frame that have not arrived yet.
     discarding: usize,
 }
 
 impl<const HEADER: usize> Incoming<HEADER> {
-    /// Hands every whole call and reply to `take`, in place; bulk is discarded as it comes.
+    /// Passes each complete call or reply to `take` without copying. Bulk data is discarded as it
+    /// arrives.
     pub(crate) fn each(
         &mut self,
         mut take: impl FnMut(Kind, u64, &[u8]),
@@ -96,7 +98,7 @@ impl<const HEADER: usize> Incoming<HEADER> {
             let kind = Kind::from_wire(u8::try_from(header.get_u32())?)?;
             let id = header.get_u64();
             if size > BODY_BYTES_MAX {
-                return Err(format!("a frame of {size} bytes").into());
+                return Err(format!("frame too large: {size} bytes").into());
             }
             if kind == Kind::Bulk {
                 self.discarding = size;
@@ -136,7 +138,10 @@ mod tests {
             incoming
                 .each(|kind, id, body| found.push((kind, id, body.to_vec())))
                 .unwrap();
-            assert!(incoming.buffer.len() < HEADER + 3, "bulk is not kept");
+            assert!(
+                incoming.buffer.len() < HEADER + 3,
+                "bulk data is not buffered"
+            );
         }
         let expected = [
             (Kind::Call, 1, b"one".to_vec()),
@@ -147,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_survive_any_cut() {
+    fn frames_parse_however_the_input_is_split() {
         for size in 1..100 {
             in_pieces_of::<16>(size);
             in_pieces_of::<32>(size);
@@ -156,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_an_error() {
+    fn invalid_or_oversized_frames_are_rejected() {
         let mut incoming = Incoming::<16>::default();
         incoming.buffer.put_bytes(0xff, 16);
         assert!(incoming.each(|_, _, _| {}).is_err());

@@ -1,7 +1,8 @@
-//! What is measured side by side: Quicraft, what a user would pick instead, and the ceiling.
+//! The transports under comparison: Quicraft, the alternatives that a user might choose, and an
+//! upper bound.
 //!
-//! Each is a pair of nodes in this process, on loopback, with mutual TLS 1.3 and the same
-//! certificates, made as fast as we know how. What is asked of them is not known here.
+//! Each is a pair of nodes in this process on loopback, with mutual TLS 1.3 and the same
+//! certificates. Each is tuned to be as fast as we know how to make it.
 
 pub(crate) mod bare;
 pub(crate) mod credentials;
@@ -18,34 +19,34 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// Why a call failed; it may cross tasks.
+/// A call error that can be sent between tasks.
 pub(crate) type PeerFailure = Box<dyn Error + Send + Sync>;
 
-/// The bytes that every call brings and every reply takes back.
+/// The payload of every request.
 pub(crate) const REQUEST: Bytes = Bytes::from_static(&[7; 256]);
-/// See [`REQUEST`].
+/// The payload of every reply.
 pub(crate) const REPLY: Bytes = Bytes::from_static(&[9; 64]);
 
-/// No call takes this long unless something hangs.
+/// Timeout for one call. It is reached only if something hangs.
 pub(crate) const CALL_LIMIT: Duration = Duration::from_secs(20);
 
-/// Whoever is measured.
+/// A transport under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum PeerName {
-    /// Ours.
+    /// Quicraft.
     Quicraft,
     /// gRPC over one channel.
     Tonic,
-    /// Frames over TLS over TCP, one connection.
+    /// Frames over a single TLS-over-TCP connection.
     Tls,
-    /// The same frames as ours over quinn: the ceiling.
+    /// Frames over plain quinn, as the upper bound.
     Bare,
 }
 
 impl PeerName {
     pub(crate) const ALL: [Self; 4] = [Self::Quicraft, Self::Tonic, Self::Tls, Self::Bare];
 
-    /// The name in keys.
+    /// Returns the name used in JSON keys.
     pub(crate) const fn key(self) -> &'static str {
         match self {
             Self::Quicraft => "quicraft",
@@ -67,22 +68,22 @@ impl fmt::Display for PeerName {
     }
 }
 
-/// One of many callers of a connection.
+/// One of the concurrent callers on a connection.
 pub(crate) trait Caller: Clone + Send + 'static {
-    /// The caller with this number, of those of one connection.
+    /// Returns the caller with the given index on the same connection.
     fn numbered(&self, _: usize) -> Self {
         self.clone()
     }
 
-    /// One call and its reply.
+    /// Makes one call and returns the reply.
     fn call(&mut self, request: Bytes) -> impl Future<Output = Result<Bytes, PeerFailure>> + Send;
 }
 
-/// Compares what the other end says that it has with what was sent.
-pub(crate) fn arrived(sent: u64, told: &[u8]) -> Result<(), PeerFailure> {
-    let told = u64::from_be_bytes(told.try_into()?);
-    if told != sent {
-        return Err(format!("{told} of {sent} bytes have arrived").into());
+/// Checks that the byte count reported by the receiver equals `sent`.
+pub(crate) fn arrived(sent: u64, reported: &[u8]) -> Result<(), PeerFailure> {
+    let reported = u64::from_be_bytes(reported.try_into()?);
+    if reported != sent {
+        return Err(format!("{reported} of {sent} bytes arrived").into());
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Quicraft itself: two transports and one link, through the public API alone.
+//! Quicraft under test: two transports and one link, using only the public API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,13 +22,13 @@ use super::{CALL_LIMIT, Caller, PeerFailure, REPLY, arrived};
 use crate::pair::{self, Failure};
 
 const GROUP: GroupId = GroupId::new(1);
-/// The group of every other caller: one alone may not have all calls of a link.
+/// The group used by every second caller, because one group may not use a link's entire call limit.
 const OTHER_GROUP: GroupId = GroupId::new(2);
 
-/// Bytes that a receiver takes at once.
+/// The receiver's read size, in bytes.
 const READ_BYTES: usize = 256 * 1024;
 
-/// Answers at once, and discards what it is sent.
+/// A service that responds immediately and discards the data it receives.
 struct Answers;
 
 impl Service for Answers {
@@ -65,7 +65,7 @@ impl Service for Answers {
     }
 }
 
-/// A link between the two nodes. Dropping it ends it.
+/// A link between the two nodes. Dropping this closes it.
 pub(crate) struct Quicraft {
     asks: Transport,
     _answers: Transport,
@@ -98,7 +98,7 @@ impl Quicraft {
         })
     }
 
-    /// Callers of a lane.
+    /// Returns a caller that uses `lane`.
     pub(crate) fn caller(&self, lane: CallLane) -> Result<OwnCaller, Failure> {
         let peer = self.asks.peer(NodeId::new(ANSWERS)?);
         let group = GROUP;
@@ -130,7 +130,7 @@ impl Caller for OwnCaller {
 }
 
 impl OwnCaller {
-    /// Sends `count` chunks as a raw snapshot, and waits until the other end has all of them.
+    /// Sends `count` chunks as a raw snapshot, and waits until the other end has received them all.
     pub(crate) async fn bulk(&self, chunk: Bytes, count: u64) -> Result<(), PeerFailure> {
         let request = Request::new(GROUP, 0, Bytes::new());
         let bytes = chunk.len() as u64 * count;
@@ -141,8 +141,8 @@ impl OwnCaller {
         arrived(bytes, &told.await?)
     }
 
-    /// Sends batches on one session of the Append lane until it is told to stop, and waits for all
-    /// answers. Returns the bytes.
+    /// Sends batches on one append stream until `stop` is set, then waits for all responses.
+    /// Returns the number of bytes acknowledged.
     pub(crate) async fn append(
         &self,
         batch: Bytes,
@@ -151,12 +151,12 @@ impl OwnCaller {
         let (mut sender, mut receiver) = self.peer.append_stream(GROUP, 0, CALL_LIMIT);
         let size = batch.len() as u64;
         let sending = async move {
-            // One at least, so that there is a rate.
+            // Send at least one batch so that the rate is defined.
             sender.send(batch.clone()).await?;
             while !stop.load(Ordering::Relaxed) {
                 sender.send(batch.clone()).await?;
             }
-            // Dropping the sender ends the session behind what is in flight.
+            // Dropping the sender ends the stream after the batches in flight.
             Ok::<_, PeerFailure>(())
         };
         let receiving = async {

@@ -1,4 +1,4 @@
-//! Frames over TLS over TCP on one connection: what an expert writes who wants no framework.
+//! Frames over a single TLS-over-TCP connection, as an expert would write it without a framework.
 
 use std::sync::Arc;
 
@@ -15,16 +15,17 @@ use super::frames::Incoming;
 use super::{PeerFailure, REPLY};
 use crate::pair::Failure;
 
-/// Length, kind and id, nothing else.
+/// The header holds only the length, kind and ID.
 const HEADER: usize = 16;
 
-/// Room for what one read may bring.
+/// The read buffer size, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 
-/// rustls reads 4 KiB at a time; without this each of them is a system call.
+/// A buffered TLS stream. rustls reads 4 KiB at a time, which would otherwise be one system call
+/// each.
 type Stream = TlsStream<BufReader<TcpStream>>;
 
-/// A connection between the two nodes. Dropping it ends its tasks.
+/// A connection between the two nodes. Dropping it stops its tasks.
 pub(crate) struct Tls {
     caller: FramedCaller,
     _tasks: JoinSet<()>,
@@ -58,9 +59,9 @@ impl Tls {
                 ended = read(&ends, from_server) => ended,
             };
             ends.close();
-            report("asks", ended);
+            report("client", ended);
         });
-        tasks.spawn(async move { report("answers", serve(TlsStream::from(accepted)).await) });
+        tasks.spawn(async move { report("server", serve(TlsStream::from(accepted)).await) });
         Ok(Self {
             caller,
             _tasks: tasks,
@@ -79,7 +80,7 @@ fn buffered(tcp: TcpStream) -> Result<BufReader<TcpStream>, Failure> {
 
 fn report(who: &str, ended: Result<(), PeerFailure>) {
     if let Err(error) = ended {
-        eprintln!("TLS over TCP: the node that {who}: {error}");
+        eprintln!("TLS over TCP: {who}: {error}");
     }
 }
 
@@ -105,7 +106,7 @@ async fn read(pending: &Pending, mut stream: ReadHalf<Stream>) -> Result<(), Pee
     }
 }
 
-/// Answers in the task that reads.
+/// Serves calls, responding directly from the reading task.
 async fn serve(mut stream: Stream) -> Result<(), PeerFailure> {
     let mut incoming = Incoming::<HEADER>::default();
     let mut answers = BytesMut::new();

@@ -1,5 +1,5 @@
-//! gRPC as a user of tonic would build it who measures: one channel, bodies that no code generator
-//! touches, no delay in TCP, windows and frames that bulk needs.
+//! gRPC as a performance-conscious tonic user would set it up: one channel, raw bodies without
+//! generated code, `TCP_NODELAY`, and windows and frames sized for bulk data.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -33,21 +33,22 @@ const TAKE: &str = "/quicraft.Bench/Take";
 
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
-/// Bytes of an HTTP/2 frame; the default of 16 KiB cuts a message of 1 MiB into 64.
+/// The maximum HTTP/2 frame size. The default of 16 KiB would split a 1 MiB message into 64 frames.
 const FRAME_BYTES_MAX: u32 = 1024 * 1024;
-/// Calls at once; the default is 200.
+/// Maximum number of concurrent calls. The default is 200.
 const STREAMS_MAX: u32 = 4_096;
 
-/// Bytes of a message; the default of 4 MiB refuses a large batch.
+/// The maximum message size. The default of 4 MiB would reject a large batch.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Bytes as they are. `reserve` is what a message takes, so that no buffer grows.
+/// A codec that passes bytes through unchanged. `reserve` is the message size, so buffers never
+/// grow.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Raw {
     reserve: usize,
 }
 
-/// Room for a small call and what frames it.
+/// A codec sized for a small call and its framing.
 pub(crate) const SMALL: Raw = Raw { reserve: 512 };
 
 impl Codec for Raw {
@@ -92,9 +93,9 @@ impl Decoder for Raw {
     }
 }
 
-/// What every node answers with.
+/// Returns the server builder for a node.
 pub(crate) fn server(authority: &Authority, node: &IssuedNode) -> Result<Server, Failure> {
-    // tonic asks the process for it; whoever was first has set the same one.
+    // tonic uses the process-wide provider. If one is already installed, it is this same one.
     drop(rustls::crypto::ring::default_provider().install_default());
     let tls = ServerTlsConfig::new()
         .identity(Identity::from_pem(node.certificate_pem(), node.key_pem()))
@@ -107,7 +108,8 @@ pub(crate) fn server(authority: &Authority, node: &IssuedNode) -> Result<Server,
         .max_concurrent_streams(STREAMS_MAX))
 }
 
-/// What a node asks another one through, which has this name in its certificate.
+/// Returns an endpoint for connecting to the node at `address`, whose certificate must contain
+/// `name`.
 pub(crate) fn endpoint(
     authority: &Authority,
     node: &IssuedNode,
@@ -126,7 +128,7 @@ pub(crate) fn endpoint(
         .max_frame_size(FRAME_BYTES_MAX))
 }
 
-// --- The node that answers ------------------------------------------------------------------------
+// --- The server -----------------------------------------------------------------------------------
 
 #[derive(Clone, Copy, Debug)]
 struct Answers;
@@ -156,7 +158,7 @@ impl ClientStreamingService<Bytes> for Answers {
     }
 }
 
-/// What a code generator would write.
+/// Hand-written routing in place of generated code.
 impl Service<http::Request<Body>> for Answers {
     type Response = http::Response<Body>;
     type Error = Infallible;
@@ -185,9 +187,9 @@ impl Service<http::Request<Body>> for Answers {
     }
 }
 
-// --- The node that asks ---------------------------------------------------------------------------
+// --- The client -----------------------------------------------------------------------------------
 
-/// A channel between the two nodes. Dropping it ends its tasks.
+/// A channel between the two nodes. Dropping it stops its tasks.
 pub(crate) struct Tonic {
     channel: Channel,
     _tasks: JoinSet<()>,
@@ -201,7 +203,7 @@ impl Tonic {
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             if let Err(error) = server.serve_with_incoming(Answers, incoming).await {
-                eprintln!("tonic: the node that answers: {error}");
+                eprintln!("tonic: server: {error}");
             }
         });
         let channel = endpoint(&nodes.authority, &nodes.asks, address, Nodes::server_name())?
@@ -231,8 +233,8 @@ impl Caller for TonicCaller {
 }
 
 impl TonicCaller {
-    /// Sends `count` messages in one call, each in memory of its own, and waits until the other end has
-    /// all of them.
+    /// Sends `count` messages in one call, each copied into a new buffer, and waits until the other
+    /// end has received them all.
     pub(crate) async fn bulk(&self, message: Bytes, count: u64) -> Result<(), PeerFailure> {
         let (sent, size) = (message.len() as u64 * count, message.len());
         let read = move || Bytes::copy_from_slice(&message);
@@ -240,7 +242,8 @@ impl TonicCaller {
         arrived(sent, &self.stream(size, messages).await?)
     }
 
-    /// Sends batches in one call until it is told to stop. Returns the bytes that the other end had.
+    /// Sends batches in one call until `stop` is set, and returns the number of bytes that the
+    /// other end received.
     pub(crate) async fn append(
         &self,
         batch: Bytes,
@@ -248,7 +251,7 @@ impl TonicCaller {
     ) -> Result<u64, PeerFailure> {
         let size = batch.len();
         let mut first = true;
-        // One at least, so that there is a rate.
+        // Send at least one batch so that the rate is defined.
         let goes_on =
             move |_: &Bytes| ready(std::mem::take(&mut first) || !stop.load(Ordering::Relaxed));
         let told = self.stream(size, stream::repeat(batch).take_while(goes_on));
@@ -260,7 +263,7 @@ impl TonicCaller {
         size: usize,
         messages: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<Bytes, PeerFailure> {
-        // Beside the message the five bytes that gRPC puts before it.
+        // Reserve space for the message and gRPC's five-byte prefix.
         let codec = Raw { reserve: size + 5 };
         let mut grpc = self.0.clone();
         grpc.ready().await?;

@@ -1,4 +1,4 @@
-//! How long calls took, and the share of them that took longer.
+//! A histogram of call latencies, with quantiles.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 
 use crate::pair::Failure;
 
-/// Up to a minute; three digits keep every value within a thousandth.
+/// The largest recordable latency, one minute. Three significant digits give 0.1% precision.
 const NANOS_MAX: u64 = 60_000_000_000;
 
 /// The latencies of one round.
@@ -18,18 +18,18 @@ impl Latencies {
         Ok(Self(Histogram::new_with_bounds(1, NANOS_MAX, 3)?))
     }
 
-    /// Takes one; what is longer than a minute counts as a minute.
+    /// Records a latency, capped at one minute.
     pub(crate) fn add(&mut self, latency: Duration) {
         let nanos = u64::try_from(latency.as_nanos()).unwrap_or(NANOS_MAX);
         self.0.saturating_record(nanos);
     }
 
-    /// How many there are.
+    /// Returns the number of recorded latencies.
     pub(crate) fn count(&self) -> u64 {
         self.0.len()
     }
 
-    /// What a share of all, from 0 to 1, did not exceed, in microseconds.
+    /// Returns the latency at quantile `share` (0 to 1), in microseconds.
     pub(crate) fn micros_at(&self, share: f64) -> f64 {
         self.0.value_at_quantile(share) as f64 / 1_000.0
     }
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_those_that_were_not_slower() {
+    fn quantiles_match_the_recorded_latencies() {
         let mut latencies = Latencies::new().unwrap();
         for micros in 1..=1_000 {
             latencies.add(Duration::from_micros(micros));

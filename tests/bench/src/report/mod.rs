@@ -1,5 +1,5 @@
-//! What measurements have in common when they are told: spreads, ratios, processor time, latencies,
-//! tables, and one JSON object as the last line. It must not know what was measured.
+//! Reporting helpers shared by the benchmarks: medians and ranges, ratios, CPU time, latencies and
+//! tables.
 
 mod latency;
 mod processor;

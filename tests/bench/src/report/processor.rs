@@ -1,4 +1,4 @@
-//! The processor time of this process, as the kernel counts it: both ends of what is measured.
+//! The CPU time of this process, which includes both ends of the connection under test.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use nix::sys::time::TimeVal;
 
 use crate::pair::Failure;
 
-/// Time that all threads of this process have run so far, in user space and in the kernel.
+/// Returns the total user and system CPU time of all threads of this process.
 pub(crate) fn processor_time() -> Result<Duration, Failure> {
     let usage = getrusage(UsageWho::RUSAGE_SELF)?;
     Ok(duration(usage.user_time())? + duration(usage.system_time())?)
@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_takes_processor_time() {
+    fn cpu_time_increases_with_work() {
         let before = processor_time().unwrap();
         let mut sum = 0_u64;
         while processor_time().unwrap() - before < Duration::from_millis(5) {

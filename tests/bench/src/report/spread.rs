@@ -1,30 +1,31 @@
-//! The same figure of several rounds: its median, and how far the rounds lie apart.
+//! Summarizes one metric over several rounds by its median and range.
 
 use std::fmt;
 
 use crate::pair::Failure;
 
-/// A figure of each round, all of them finite and above 0.
+/// One value per round. All values are finite and positive.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spread(Vec<f64>);
 
 impl Spread {
-    /// Takes the figure of one more round.
+    /// Adds the value from another round.
     ///
     /// # Errors
     ///
-    /// One that is not finite and above 0: something did not run, and must not count as a figure.
+    /// Fails if the value is not finite and positive, which means that the round did not run
+    /// properly.
     pub(crate) fn add(&mut self, figure: f64) -> Result<(), Failure> {
         if !figure.is_finite() || figure <= 0.0 {
-            return Err(format!("a round yielded {figure}, which is no figure").into());
+            return Err(format!("a round yielded {figure}, expected a positive number").into());
         }
         self.0.push(figure);
-        // Finite ones have an order.
+        // Keep the values sorted for `median` and `range`.
         self.0.sort_by(f64::total_cmp);
         Ok(())
     }
 
-    /// The middle one, or what lies half way between the two in the middle; `None` of nothing.
+    /// Returns the median, averaging the middle two of an even count, or `None` if empty.
     pub(crate) fn median(&self) -> Option<f64> {
         let middle = self.0.len() / 2;
         let upper = *self.0.get(middle)?;
@@ -34,14 +35,14 @@ impl Spread {
         Some(f64::midpoint(self.0[middle - 1], upper))
     }
 
-    /// The lowest and the highest.
+    /// Returns the lowest and highest values.
     fn range(&self) -> Option<(f64, f64)> {
         Some((*self.0.first()?, *self.0.last()?))
     }
 }
 
 impl fmt::Display for Spread {
-    /// The median with its range, with as many decimals as the formatter asks for.
+    /// Formats the median and range with the formatter's precision.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (Some(median), Some((low, high))) = (self.median(), self.range()) else {
             return f.write_str("-");
@@ -54,13 +55,13 @@ impl fmt::Display for Spread {
     }
 }
 
-/// The median of `ours` for each one of `theirs`.
+/// Returns the median of `ours` divided by the median of `theirs`.
 ///
 /// # Errors
 ///
-/// One of them has no figure.
+/// Fails if either is empty.
 pub(crate) fn ratio(ours: &Spread, theirs: &Spread) -> Result<f64, Failure> {
-    let of = |spread: &Spread| spread.median().ok_or("a ratio of nothing");
+    let of = |spread: &Spread| spread.median().ok_or("no results to compare");
     Ok(of(ours)? / of(theirs)?)
 }
 
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_is_the_middle_whatever_the_order() {
+    fn median_is_independent_of_insertion_order() {
         assert_eq!(spread(&[]).median(), None);
         assert_eq!(spread(&[5.0]).median(), Some(5.0));
         assert_eq!(spread(&[9.0, 1.0]).median(), Some(5.0));
@@ -86,21 +87,21 @@ mod tests {
     }
 
     #[test]
-    fn the_spread_goes_from_the_lowest_to_the_highest() {
+    fn display_shows_median_and_range() {
         assert_eq!(format!("{:.0}", spread(&[3.0, 1.0, 8.0])), "3 (1..8)");
         assert_eq!(format!("{:.2}", spread(&[0.25])), "0.25 (0.25..0.25)");
         assert_eq!(format!("{}", spread(&[])), "-");
     }
 
     #[test]
-    fn a_round_that_did_not_run_is_no_figure() {
+    fn non_positive_and_non_finite_values_are_rejected() {
         for figure in [0.0, -1.0, f64::NAN, f64::INFINITY] {
             assert!(Spread::default().add(figure).is_err(), "{figure}");
         }
     }
 
     #[test]
-    fn a_ratio_is_one_of_medians() {
+    fn ratio_divides_the_medians() {
         let (ours, theirs) = (spread(&[1.0, 6.0, 7.0]), spread(&[2.0, 3.0, 90.0]));
         assert!((ratio(&ours, &theirs).unwrap() - 2.0).abs() < 1e-12);
         assert!(ratio(&ours, &spread(&[])).is_err());

@@ -1,11 +1,11 @@
-//! Figures as a table for people, its columns as wide as what they hold.
+//! Formats results as a Markdown table with aligned columns.
 
 use std::fmt;
 
 use comfy_table::presets::ASCII_MARKDOWN;
 use comfy_table::{CellAlignment, Table as Lines};
 
-/// A table whose first column is a name and whose others are figures.
+/// A table with names in the first column and numbers in the others.
 #[derive(Debug)]
 pub(crate) struct Table(Lines);
 

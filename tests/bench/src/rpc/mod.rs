@@ -1,7 +1,7 @@
-//! Small calls beside the peers: how many a second, how late, and what a call costs.
+//! Compares the throughput, latency and CPU cost of small calls with other transports.
 //!
-//! All peers are up for the whole run, and each round asks them one after the other, each time in
-//! another order, so that a machine that is busy for a while is unfair to nobody.
+//! All transports stay connected for the whole run. Each round measures them in a different order,
+//! so that background load does not favour any of them.
 
 mod window;
 
@@ -22,27 +22,27 @@ use crate::peers::tonic::Tonic;
 use crate::report::{Spread, Table, ratio};
 use window::{Plan, Window, window};
 
-/// The largest datagram of both users of quinn, as by Quicraft's default.
+/// Returns the maximum datagram size for both Quicraft and bare quinn, which is Quicraft's default.
 fn datagram_bytes_max() -> u16 {
     TransportConfig::default().datagram_bytes_max
 }
 
-/// What is measured.
+/// Options of the `rpc` benchmark.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Calls that each peer has in flight at once.
+    /// Numbers of concurrent calls to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256, 1_024])]
     in_flight: Vec<usize>,
-    /// Who is asked.
+    /// Transports to measure.
     #[arg(long, value_delimiter = ',', default_values_t = PeerName::ALL, value_enum)]
     peers: Vec<PeerName>,
-    /// How often each figure is taken.
+    /// Number of rounds to measure.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Seconds of each measurement, behind a fifth of it to warm up.
+    /// Seconds per measurement, after a warm-up one fifth as long.
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
-    /// Print one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
@@ -78,7 +78,7 @@ impl Peers {
     }
 }
 
-/// The figures of a peer at one number in flight, over all rounds.
+/// The results of one transport at one concurrency level, over all rounds.
 #[derive(Debug, Default)]
 struct Figures {
     calls_per_second: Spread,
@@ -108,10 +108,10 @@ impl Figures {
     }
 }
 
-/// By number in flight and peer.
+/// The results, keyed by calls in flight and transport.
 type All = BTreeMap<(usize, PeerName), Figures>;
 
-/// Asks every peer in every round, and compares.
+/// Measures each transport in each round, and prints the comparison.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let plan = Plan::new(Duration::try_from_secs_f64(options.seconds)?);
     let peers = Peers::start().await?;
@@ -127,12 +127,12 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     }
     let (request, reply) = (crate::peers::REQUEST.len(), crate::peers::REPLY.len());
     println!(
-        "calls of {request} B, replies of {reply} B; {} rounds of {} s; median (lowest..highest)",
+        "{request} B requests, {reply} B replies; {} rounds of {} s; median (lowest..highest)",
         options.rounds, options.seconds
     );
     println!("{}", table(&all));
     let ratios = ratios(&all)?;
-    println!("Quicraft's medians, each for one of the peer");
+    println!("Quicraft's medians relative to each other transport");
     println!("{}", ratio_table(&ratios));
     if options.json {
         println!("{}", report(&all, &ratios));
@@ -165,7 +165,7 @@ fn table(all: &All) -> Table {
     table
 }
 
-/// Quicraft's medians, each for one of another peer.
+/// Quicraft's medians divided by those of another transport.
 #[derive(Debug)]
 struct Ratios {
     in_flight: usize,
@@ -175,7 +175,7 @@ struct Ratios {
     cpu: f64,
 }
 
-/// Against every peer that was asked beside Quicraft.
+/// Returns the ratios against every other transport that was measured.
 fn ratios(all: &All) -> Result<Vec<Ratios>, Failure> {
     let mut ratios = Vec::new();
     for ((in_flight, peer), theirs) in all {
@@ -208,7 +208,7 @@ fn ratio_table(ratios: &[Ratios]) -> Table {
     table
 }
 
-/// Keys as `calls_256_vs_tonic`, and all medians.
+/// Builds the JSON report: all medians, and ratios with keys such as `calls_256_vs_tonic`.
 fn report(all: &All, ratios: &[Ratios]) -> Value {
     let mut report = Map::new();
     for ratios in ratios {

@@ -1,4 +1,4 @@
-//! One measurement: callers that each wait for their reply before they call again.
+//! Runs one measurement with closed-loop callers, which wait for each reply before calling again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -11,7 +11,7 @@ use crate::pair::Failure;
 use crate::peers::{CALL_LIMIT, Caller, PeerFailure, REPLY, REQUEST};
 use crate::report::{Latencies, processor_time};
 
-/// How long.
+/// The durations of the warm-up and the measurement.
 #[derive(Debug)]
 pub(crate) struct Plan {
     warm_up: Duration,
@@ -19,7 +19,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Measures for this long, behind a fifth of it that does not count.
+    /// Creates a plan that measures for `measured`, after a warm-up one fifth as long.
     pub(crate) fn new(measured: Duration) -> Self {
         Self {
             warm_up: measured / 5,
@@ -28,12 +28,12 @@ impl Plan {
     }
 }
 
-/// What a measurement found.
+/// The results of one measurement.
 #[derive(Debug)]
 pub(crate) struct Window {
     pub(crate) calls_per_second: f64,
     pub(crate) latencies: Latencies,
-    /// Of the whole process, which is both ends.
+    /// CPU time per call for the whole process, which includes both ends.
     pub(crate) cpu_us_per_call: f64,
 }
 
@@ -41,16 +41,16 @@ const WARMS_UP: u8 = 0;
 const MEASURES: u8 = 1;
 const IS_OVER: u8 = 2;
 
-/// What the callers look at after each call.
+/// The shared state that callers check after each call.
 #[derive(Debug, Default)]
 struct Course {
     phase: AtomicU8,
-    /// Whether a call has ended while it was measured.
+    /// Whether any call has completed during the measurement.
     counted: AtomicBool,
 }
 
-/// Lets `in_flight` callers call for as long as the plan says. One call that fails, or that is
-/// answered with anything but the reply, fails all.
+/// Runs `in_flight` callers for the planned time. A failed call or an incorrect reply fails the
+/// measurement.
 pub(crate) async fn window<C: Caller>(
     caller: C,
     in_flight: usize,
@@ -65,7 +65,7 @@ pub(crate) async fn window<C: Caller>(
     let (cpu, started) = (processor_time()?, Instant::now());
     course.phase.store(MEASURES, Ordering::Relaxed);
     sleep(plan.measured).await;
-    // A machine that is very busy may need longer for the first one.
+    // On a very busy machine, extend the measurement until at least one call has completed.
     while !course.counted.load(Ordering::Relaxed) && started.elapsed() < CALL_LIMIT {
         sleep(plan.measured).await;
     }
@@ -79,7 +79,7 @@ pub(crate) async fn window<C: Caller>(
     }
     let count = latencies.count() as f64;
     if latencies.count() == 0 {
-        return Err("no call ended in time".into());
+        return Err("no call completed during the measurement".into());
     }
     Ok(Window {
         calls_per_second: count / elapsed.as_secs_f64(),
@@ -88,7 +88,7 @@ pub(crate) async fn window<C: Caller>(
     })
 }
 
-/// The latencies of the calls of one caller that ended while it was measured.
+/// Runs one caller, and returns the latencies of the calls that completed during the measurement.
 async fn calls<C: Caller>(
     mut caller: C,
     course: Arc<Course>,
@@ -99,13 +99,14 @@ async fn calls<C: Caller>(
         let reply = caller.call(REQUEST).await?;
         let latency = called.elapsed();
         if reply != REPLY {
-            return Err("a reply with other bytes".into());
+            return Err("the reply has unexpected contents".into());
         }
         match course.phase.load(Ordering::Relaxed) {
             WARMS_UP => {}
             MEASURES => {
                 latencies.push(latency);
-                // Only once: a write would take the line from the other worker each time.
+                // Store only once, because each store would invalidate the other worker's cache
+                // line.
                 if !course.counted.load(Ordering::Relaxed) {
                     course.counted.store(true, Ordering::Relaxed);
                 }

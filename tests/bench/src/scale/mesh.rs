@@ -1,4 +1,4 @@
-//! One mesh in this process, from nodes without links to all links idle.
+//! Measures one mesh in this process, from unconnected nodes to idle links.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::cluster::quicraft::{introduce, meshed, start};
 use crate::memory;
 use crate::pair::{Failure, report};
 
-/// How long a mesh may take.
+/// Timeout for the mesh to form.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// One mesh.
+/// Options of the child process that runs one mesh.
 #[derive(Debug, Args)]
 pub(crate) struct MeshOptions {
     #[arg(long)]
@@ -24,25 +24,26 @@ pub(crate) struct MeshOptions {
     seconds: f64,
 }
 
-/// What it was.
+/// The measurements of one mesh.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Mesh {
     pub(super) links: u64,
-    /// Tasks of the runtime, quinn's drivers among them.
+    /// Number of tasks in the runtime, including quinn's drivers.
     pub(super) tasks: f64,
-    /// What this process has grown by since its nodes had no link, for each end of each link. Memory
-    /// that handshakes took and the allocator keeps is in it, and the pages of each endpoint's
-    /// receive buffer that were touched for the first time: it is a bound from above. What a link
-    /// holds, counted by the allocator, is in `transport/tests/memory.rs`.
+    /// The growth of this process since the nodes were unconnected, per link end.
+    ///
+    /// This is an upper bound. It includes handshake memory retained by the allocator and newly
+    /// touched pages of each endpoint's receive buffer. `transport/tests/memory.rs` counts a link's
+    /// actual allocations.
     pub(super) bytes_per_idle_link_end: f64,
-    /// From the moment in which all nodes learn of each other.
+    /// Time to form the mesh, from when the nodes learn of each other.
     pub(super) mesh_seconds: f64,
 }
 
 pub(crate) async fn run_mesh(options: MeshOptions) -> Result<(), Failure> {
     let nodes: Vec<u64> = (1..=options.nodes).collect();
-    // Each has an address of its own, as on machines of their own: places at the handshake are shared
-    // out by address.
+    // Give each node its own address, as on separate machines, because handshake slots are
+    // allocated per address.
     let address = |node| Ipv4Addr::new(127, 0, 1, u8::try_from(node).unwrap_or(u8::MAX));
     let transports = start(&nodes, address)?;
     let before = memory::resident()?;

@@ -1,7 +1,7 @@
-//! What full meshes cost: links, tasks, the memory of an idle link, and the time until all are there.
+//! Measures full meshes: links, tasks, memory per idle link, and time to connect.
 //!
-//! All nodes of a mesh live in one process, which is a new one for each mesh, so that no memory of an
-//! earlier one is taken for that of a link.
+//! All nodes of a mesh run in one process. Each mesh gets a new process so that memory from an
+//! earlier mesh does not distort the result.
 
 mod mesh;
 
@@ -15,24 +15,24 @@ pub(crate) use self::mesh::{MeshOptions, run_mesh};
 use crate::pair::{Failure, Node};
 use crate::report::{Spread, Table};
 
-/// What is measured.
+/// Options of the `scale` benchmark.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Nodes of a mesh.
+    /// Mesh sizes to measure, in nodes.
     #[arg(long, value_delimiter = ',', default_values_t = [3, 5, 9, 33])]
     nodes: Vec<u64>,
-    /// How often each is measured.
+    /// Number of rounds to measure.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// How long a mesh is left idle before its memory is looked at, seconds.
+    /// Seconds to leave a mesh idle before measuring its memory.
     #[arg(long, default_value_t = 1.0)]
     seconds: f64,
-    /// Prints one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-/// All rounds of one size.
+/// The results of all rounds for one mesh size.
 #[derive(Debug, Default)]
 struct Rounds {
     links: u64,
@@ -53,10 +53,10 @@ impl Rounds {
 
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     if options.nodes.iter().any(|nodes| !(2..=254).contains(nodes)) {
-        return Err("a mesh has 2 to 254 nodes".into());
+        return Err("--nodes must be from 2 to 254".into());
     }
     if !(0.0..=60.0).contains(&options.seconds) {
-        return Err("a mesh is left idle for at most 60 seconds".into());
+        return Err("--seconds must be from 0 to 60".into());
     }
     let mut sizes: BTreeMap<u64, Rounds> = BTreeMap::new();
     let seconds = options.seconds.to_string();
@@ -98,7 +98,8 @@ fn table(sizes: &BTreeMap<u64, Rounds>) -> Table {
     table
 }
 
-/// The memory of an idle link is that of the largest mesh, where what is not of a link weighs least.
+/// Builds the JSON report. Memory per link comes from the largest mesh, where fixed overhead
+/// matters least.
 fn report(sizes: &BTreeMap<u64, Rounds>) -> Value {
     let bytes = |rounds: &Rounds| rounds.bytes_per_idle_link_end.median();
     let largest = sizes.values().next_back();
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_mesh_says_what_a_link_takes() {
+    fn memory_per_link_comes_from_the_largest_mesh() {
         let mut sizes: BTreeMap<u64, Rounds> = BTreeMap::new();
         for (nodes, bytes_per_idle_link_end) in [(33, 100.0), (3, 900.0), (33, 300.0)] {
             let mesh = Mesh {

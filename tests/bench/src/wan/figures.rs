@@ -1,4 +1,4 @@
-//! From runs to medians, a table and JSON. Pure.
+//! Aggregates the runs into medians, and formats them as tables and as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,15 +12,15 @@ use super::{GROUPS_LOSS, groups, one_group};
 use crate::pair::Failure;
 use crate::report::{Spread, Table, ratio};
 
-/// One network, in whole numbers: its losses of 100,000 datagrams.
+/// A network scenario in integers, for use as a map key. `loss` is per 100,000 datagrams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct Scenario {
     controller: Controller,
     round_trip: u64,
     loss: u64,
 }
 
-impl Place {
+impl Scenario {
     fn of(setting: &Setting) -> Self {
         Self {
             controller: setting.controller,
@@ -34,7 +34,8 @@ impl Place {
     }
 }
 
-/// A share of a hundred as one of 100,000. Losses are checked to be small and above 0.
+/// Converts a percentage to parts per 100,000. The options have been checked to be small and
+/// non-negative.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -44,7 +45,7 @@ const fn thousandths(percent: f64) -> u64 {
     (percent * 1_000.0).round() as u64
 }
 
-/// All rounds of one group on one network.
+/// The results of all rounds for one group on one network.
 #[derive(Debug, Default)]
 struct OneGroup {
     alone_p50_ms: Spread,
@@ -55,7 +56,7 @@ struct OneGroup {
     leader_changes: u64,
 }
 
-/// All rounds of many groups on one network.
+/// The results of all rounds for many groups on one network.
 #[derive(Debug, Default)]
 struct Groups {
     p99_ms: Spread,
@@ -64,11 +65,11 @@ struct Groups {
     leader_changes: u64,
 }
 
-/// All rounds of everything.
+/// The results of all rounds of all scenarios.
 #[derive(Debug, Default)]
 pub(super) struct Figures {
-    one_group: BTreeMap<Place, OneGroup>,
-    groups: BTreeMap<Place, Groups>,
+    one_group: BTreeMap<Scenario, OneGroup>,
+    groups: BTreeMap<Scenario, Groups>,
 }
 
 fn ms(time: Duration) -> f64 {
@@ -88,7 +89,7 @@ impl Figures {
         setting: &Setting,
         taken: &one_group::Taken,
     ) -> Result<(), Failure> {
-        let rounds = self.one_group.entry(Place::of(setting)).or_default();
+        let rounds = self.one_group.entry(Scenario::of(setting)).or_default();
         let (alone, together) = (some(&taken.alone)?, some(&taken.together)?);
         rounds.alone_p50_ms.add(ms(alone.p50()))?;
         rounds.alone_p99_ms.add(ms(alone.p99()))?;
@@ -103,7 +104,7 @@ impl Figures {
         setting: &Setting,
         taken: &groups::Taken,
     ) -> Result<(), Failure> {
-        let rounds = self.groups.entry(Place::of(setting)).or_default();
+        let rounds = self.groups.entry(Scenario::of(setting)).or_default();
         let (all, untouched) = (some(&taken.all)?, some(&taken.untouched)?);
         rounds.p99_ms.add(ms(all.p99()))?;
         rounds.untouched_p99_ms.add(ms(untouched.p99()))?;
@@ -112,28 +113,30 @@ impl Figures {
         rounds.untouched_percent.add(share * 100.0)
     }
 
-    /// Takes what another thread measured elsewhere.
+    /// Adds the results that another thread measured for other scenarios.
     pub(super) fn merge(&mut self, other: Self) {
         self.one_group.extend(other.one_group);
         self.groups.extend(other.groups);
     }
 
-    /// What a commit of one client takes beyond the round trip, in the median, without loss.
+    /// Returns a single client's median commit latency minus the round trip, without packet loss.
     fn over_round_trip(&self, controller: Controller, round_trip: u64) -> Option<f64> {
-        let place = Place {
+        let scenario = Scenario {
             controller,
             round_trip,
             loss: 0,
         };
-        let p50 = self.one_group.get(&place)?.alone_p50_ms.median()?;
+        let p50 = self.one_group.get(&scenario)?.alone_p50_ms.median()?;
         Some(p50 - round_trip as f64)
     }
 
-    /// The 99th percentile of writes that lost nothing, over that of all writes where nothing is lost.
+    /// Returns the p99 latency of writes unaffected by loss, divided by the p99 on a lossless
+    /// network.
     fn unlost(&self, controller: Controller) -> Result<Option<f64>, Failure> {
         let of = |loss| {
-            let mut places = self.groups.iter();
-            places.find(|(place, _)| place.controller == controller && place.loss == loss)
+            let mut scenarios = self.groups.iter();
+            scenarios
+                .find(|(scenario, _)| scenario.controller == controller && scenario.loss == loss)
         };
         match (of(thousandths(GROUPS_LOSS)), of(0)) {
             (Some((_, lossy)), Some((_, lossless))) => {
@@ -149,12 +152,16 @@ impl Figures {
         one_group.chain(groups).sum()
     }
 
-    /// One JSON object. What has no controller in its name is CUBIC's, the default.
+    /// Returns the results as a JSON object. Keys that name no controller refer to the default,
+    /// CUBIC.
     pub(super) fn json(&self) -> Result<Value, Failure> {
         let mut medians = json!({});
-        for (place, rounds) in &self.one_group {
-            let controller = place.controller.key();
-            let (round_trip, loss) = (place.round_trip.to_string(), place.percent().to_string());
+        for (scenario, rounds) in &self.one_group {
+            let controller = scenario.controller.key();
+            let (round_trip, loss) = (
+                scenario.round_trip.to_string(),
+                scenario.percent().to_string(),
+            );
             medians[controller][round_trip][loss] = json!({
                 "commit_p50_ms": rounds.alone_p50_ms.median(),
                 "commit_p99_ms": rounds.alone_p99_ms.median(),
@@ -165,8 +172,8 @@ impl Figures {
             });
         }
         let mut groups = json!({});
-        for (place, rounds) in &self.groups {
-            groups[place.controller.key()][place.percent().to_string()] = json!({
+        for (scenario, rounds) in &self.groups {
+            groups[scenario.controller.key()][scenario.percent().to_string()] = json!({
                 "p99_ms": rounds.p99_ms.median(),
                 "untouched_p99_ms": rounds.untouched_p99_ms.median(),
                 "untouched_percent": rounds.untouched_percent.median(),
@@ -196,11 +203,11 @@ impl Figures {
             "writes/s",
             "leader changes",
         ]);
-        for (place, rounds) in &self.one_group {
+        for (scenario, rounds) in &self.one_group {
             table.row([
-                place.controller.to_string(),
-                place.round_trip.to_string(),
-                place.percent().to_string(),
+                scenario.controller.to_string(),
+                scenario.round_trip.to_string(),
+                scenario.percent().to_string(),
                 format!("{:.0}", rounds.alone_p50_ms),
                 format!("{:.0}", rounds.alone_p99_ms),
                 format!("{:.0}", rounds.together_p50_ms),
@@ -221,10 +228,10 @@ impl Figures {
             "which are %",
             "leader changes",
         ]);
-        for (place, rounds) in &self.groups {
+        for (scenario, rounds) in &self.groups {
             table.row([
-                place.controller.to_string(),
-                place.percent().to_string(),
+                scenario.controller.to_string(),
+                scenario.percent().to_string(),
                 format!("{:.0}", rounds.p99_ms),
                 format!("{:.0}", rounds.untouched_p99_ms),
                 format!("{:.0}", rounds.untouched_percent),
@@ -260,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_targets_ask_for_is_told() {
+    fn json_contains_the_figures_used_by_the_targets() {
         let setting = |loss| Setting::new(Controller::Cubic, 100, loss, 1);
         let mut figures = Figures::default();
         let taken = one_group::Taken {

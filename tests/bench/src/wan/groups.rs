@@ -1,11 +1,11 @@
-//! Many groups of one client each, on the same links: whether a packet that one group lost delays
-//! another one.
+//! Measures whether one group's packet loss delays other groups on the same links. Each group has
+//! one client.
 //!
-//! What a datagram carries cannot be seen from outside, but when it left can. Each group writes at its
-//! own moment of a round trip, so a write is taken for touched if the network dropped anything on the
-//! way to a follower when its entry left, or on the way back when its acknowledgement did, within a
-//! margin. That takes many for touched that lost nothing, and none that lost its own packet at its
-//! first sending for untouched.
+//! A datagram's contents are encrypted, but its send time is visible. Each group writes at a
+//! different phase of the round trip. A write counts as affected if the network dropped a packet
+//! towards a follower when its entry was sent, or towards the leader when its acknowledgement was
+//! sent, within a margin. This marks many unaffected writes as affected, but never misses a write
+//! whose own first transmission was lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,28 +18,28 @@ use super::one_group::{commit, terms};
 use super::setting::Setting;
 use crate::pair::Failure;
 
-/// How much later than it should an entry or an acknowledgement may leave, milliseconds: timers have
-/// a resolution of one, in each step of a write and of the look at what was dropped.
+/// How late an entry or acknowledgement may be sent, in milliseconds. Timers have a 1 ms
+/// resolution, which affects each step of a write and the polling for drops.
 const MARGIN: u64 = 3;
 
-/// What the groups gave.
+/// The results of one run with many groups.
 #[derive(Debug)]
 pub(super) struct Taken {
     pub(super) all: Latencies,
-    /// Writes at whose moments nothing was dropped.
+    /// The latencies of the writes that coincided with no drop.
     pub(super) untouched: Latencies,
     pub(super) leader_changes: u64,
 }
 
-/// A write that was committed.
+/// A committed write.
 #[derive(Clone, Copy, Debug)]
 struct Write {
-    /// Milliseconds since the first one.
+    /// The start time, in milliseconds since the first write.
     at: u64,
     took: Duration,
 }
 
-/// When something was dropped, milliseconds since the first write.
+/// The times of packet drops in each direction, in milliseconds since the first write.
 #[derive(Debug, Default)]
 struct Drops {
     to_followers: BTreeSet<u64>,
@@ -47,7 +47,7 @@ struct Drops {
 }
 
 impl Drops {
-    /// Whether something was dropped when the entry of this write left, or its acknowledgement.
+    /// Returns whether a packet was dropped when this write's entry or acknowledgement was sent.
     fn touch(&self, write: &Write, round_trip: u64) -> bool {
         let near = |drops: &BTreeSet<u64>, at| drops.range(at..=at + MARGIN).next().is_some();
         near(&self.to_followers, write.at) || near(&self.to_leader, write.at + round_trip / 2)
@@ -107,8 +107,8 @@ fn millis_since(start: Instant) -> u64 {
     u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What was lost so far on the way from the leader to others, and from others to it. Node 1 founds
-/// all groups and leads them.
+/// Returns the number of packets lost so far from the leader and to the leader. Node 1 bootstraps
+/// and leads all groups.
 fn lost(cluster: &SimCluster) -> (u64, u64) {
     const LEADER: u64 = 1;
     let ip = |node| cluster.address(node).ip();
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drop_touches_the_writes_of_its_moment_and_way() {
+    fn drop_affects_writes_with_matching_time_and_direction() {
         let drops = Drops {
             to_followers: BTreeSet::from([10]),
             to_leader: BTreeSet::from([200]),

@@ -1,8 +1,8 @@
-//! What a commit costs when the nodes are far apart and the network loses packets.
+//! Measures commit latency with long round trips and packet loss.
 //!
-//! Three nodes on the in-memory network, in virtual time: the real transport, TLS and QUIC, with a
-//! clock that runs only when nothing else does, so that the speed of this machine changes nothing.
-//! The leader sends each entry to two followers and needs one of them.
+//! Three nodes run the real transport, TLS and QUIC on an in-memory network. Time is virtual and
+//! advances only when all tasks are idle, so the results do not depend on the machine's speed. The
+//! leader sends each entry to two followers and needs one acknowledgement.
 
 mod figures;
 mod groups;
@@ -19,33 +19,33 @@ use self::setting::Controller;
 use self::setting::Setting;
 use crate::pair::Failure;
 
-/// What is measured.
+/// Options of the `wan` benchmark.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Options {
-    /// Round trips, milliseconds.
+    /// Round-trip times in milliseconds.
     #[arg(long, value_delimiter = ',', default_values_t = [20, 50, 100, 200])]
     round_trips: Vec<u64>,
-    /// Lost datagrams of a hundred.
+    /// Packet loss rates in percent.
     #[arg(long, value_delimiter = ',', default_values_t = [0.0, 0.1, 1.0, 3.0])]
     losses: Vec<f64>,
-    /// Clients of the one group, beside one alone.
+    /// Number of concurrent clients in the single-group test, which also measures one client alone.
     #[arg(long, default_value_t = 64)]
     clients: u32,
-    /// Groups of one client each, at 100 ms with and without a loss of 1 %.
+    /// Number of single-client groups in the multi-group test, run at 100 ms with 0% and 1% loss.
     #[arg(long, default_value_t = 64)]
     groups: u64,
-    /// Virtual seconds of each.
+    /// Virtual seconds per measurement.
     #[arg(long, default_value_t = 15)]
     seconds: u64,
-    /// How often everything is measured, each time with other losses.
+    /// Number of rounds, each with a different seed for packet loss.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Prints one JSON object as the last line.
+    /// Print the results as one JSON object on the last line.
     #[arg(long)]
     json: bool,
 }
 
-/// Where groups of one client each are looked at.
+/// The network conditions for the multi-group test.
 const GROUPS_ROUND_TRIP: u64 = 100;
 const GROUPS_LOSS: f64 = 1.0;
 
@@ -56,16 +56,20 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         .iter()
         .all(|ms| (2..=1_000).contains(ms));
     if !losses_fine || !round_trips_fine || options.clients == 0 || options.groups == 0 {
-        return Err("losses below 50 %, round trips of 2 to 1,000 ms, a client and a group".into());
+        return Err(
+            "--losses must be from 0 to below 50, --round-trips from 2 to 1000, \
+             and --clients and --groups at least 1"
+                .into(),
+        );
     }
-    // Each has a clock of its own, so they may run at the same time.
+    // Each simulation has its own clock, so they can run in parallel.
     let both = thread::scope(|scope| {
         let running =
             Controller::ALL.map(|controller| scope.spawn(move || all(options, controller)));
         running.map(|thread| {
             thread
                 .join()
-                .unwrap_or_else(|_| Err("a run has panicked".to_owned()))
+                .unwrap_or_else(|_| Err("a run panicked".to_owned()))
         })
     });
     let mut figures = Figures::default();
@@ -79,7 +83,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// All places with one controller. The failure is a text, because it crosses threads.
+/// Runs all scenarios with one controller. The error is a string so that it can cross threads.
 fn all(options: &Options, controller: Controller) -> Result<Figures, String> {
     let mut figures = Figures::default();
     measure(options, controller, &mut figures).map_err(|error| error.to_string())?;

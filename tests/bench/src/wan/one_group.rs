@@ -1,4 +1,4 @@
-//! One group: a client alone, and then many at once.
+//! Measures one group, first with a single client and then with many concurrent clients.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep};
 use super::setting::Setting;
 use crate::pair::Failure;
 
-/// Bytes of a command.
+/// The size of a command, in bytes.
 const COMMAND: usize = 160;
 
-/// What one group gave.
+/// The results of one run with a single group.
 #[derive(Debug)]
 pub(super) struct Taken {
     pub(super) alone: Latencies,
@@ -31,7 +31,7 @@ pub(super) async fn write(
     let terms = terms(&cluster);
     let alone = client(&cluster, 1, Instant::now() + time).await?;
     let (start, end) = (Instant::now(), Instant::now() + time);
-    // They start at different times, so that their writes do not join in a few appends.
+    // Stagger the clients so that their writes are not batched into a few appends.
     let together = (0..clients).map(|number| {
         let cluster = &cluster;
         async move {
@@ -53,13 +53,13 @@ pub(super) async fn write(
     })
 }
 
-/// The terms of all groups, summed up: one more for each election.
+/// Returns the sum of all groups' terms, which increases with each election.
 pub(super) fn terms(cluster: &SimCluster) -> u64 {
     let highest = |group| cluster.nodes().map(|node| node.term(group)).max();
     cluster.groups().filter_map(highest).sum()
 }
 
-/// Writes one command after the other until it is time.
+/// Writes commands one at a time until `end`, and returns their latencies.
 async fn client(cluster: &SimCluster, group: u64, end: Instant) -> Result<Latencies, Failure> {
     let mut times = Latencies::default();
     while Instant::now() < end {
@@ -68,7 +68,7 @@ async fn client(cluster: &SimCluster, group: u64, end: Instant) -> Result<Latenc
     Ok(times)
 }
 
-/// How long a commit took, the wait for another leader in it.
+/// Commits one write and returns its latency, including any wait for a new leader.
 pub(super) async fn commit(cluster: &SimCluster, group: u64) -> Result<Duration, Failure> {
     let start = Instant::now();
     let mut leader = match leading(cluster, group) {
@@ -86,7 +86,7 @@ pub(super) async fn commit(cluster: &SimCluster, group: u64) -> Result<Duration,
     }
 }
 
-/// Who leads, as it sees itself.
+/// Returns a node that considers itself the group's leader, if any.
 fn leading(cluster: &SimCluster, group: u64) -> Option<u64> {
     let mut nodes = cluster.nodes().map(|node| node.id);
     nodes.find(|&node| cluster.node(node).current_leader(group) == Some(node))

@@ -1,4 +1,4 @@
-//! One network, and the cluster that is started on it.
+//! The simulated network conditions and the cluster configuration for them.
 
 use std::fmt;
 use std::future::Future;
@@ -11,7 +11,7 @@ use quicraft_transport::Congestion;
 
 use crate::pair::Failure;
 
-/// Who decides how fast a link may send.
+/// A congestion controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Controller {
     Cubic,
@@ -35,13 +35,13 @@ impl fmt::Display for Controller {
     }
 }
 
-/// One network.
+/// The conditions of one simulated network.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setting {
     pub(super) controller: Controller,
-    /// Milliseconds.
+    /// The round-trip time, in milliseconds.
     pub(super) round_trip: u64,
-    /// Lost datagrams of a hundred, in each direction.
+    /// The packet loss in each direction, in percent.
     pub(super) loss: f64,
     seed: u64,
 }
@@ -60,7 +60,7 @@ impl Setting {
         Duration::from_millis(self.round_trip)
     }
 
-    /// Three nodes whose timing fits the distance.
+    /// Returns the spec of a three-node cluster with timeouts suited to the round-trip time.
     pub(super) fn spec(&self, groups: u64) -> SimSpec {
         let mut spec = SimSpec::new(3, groups, self.round_trip()).timed_as(raft(self.round_trip));
         spec.conditions = Conditions {
@@ -74,7 +74,7 @@ impl Setting {
         spec.seeded(self.seed)
     }
 
-    /// Runs it in virtual time.
+    /// Runs `work` in virtual time.
     pub(super) fn run<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -87,8 +87,8 @@ impl Setting {
     }
 }
 
-/// A heartbeat of four round trips, at least 200 ms, and an election after four to eight of them:
-/// at 100 ms what this project recommends there.
+/// Returns a config whose heartbeat interval is four round trips (at least 200 ms) and whose
+/// election timeout is four to eight heartbeats. This matches the recommended settings for 100 ms.
 fn raft(round_trip: u64) -> Config {
     let heartbeat = (4 * round_trip).max(200);
     Config {
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_follow_the_distance() {
+    fn timeouts_scale_with_the_round_trip() {
         let of = |round_trip| {
             let config = raft(round_trip);
             let Config {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_network_is_as_it_was_asked_for() {
+    fn spec_matches_the_setting() {
         let spec = Setting::new(Controller::Bbr, 50, 3.0, 7).spec(2);
         assert_eq!(spec.conditions.delay, Duration::from_millis(25));
         assert!((spec.conditions.loss - 0.03).abs() < 1e-12);

@@ -1,4 +1,4 @@
-//! The asking side: openraft's clients of one group, over the channels of a node.
+//! The gRPC client side: openraft network clients for one group, using the node's channels.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -32,7 +32,7 @@ type Vote = VoteRequest<TypeConfig>;
 type Voted = VoteResponse<TypeConfig>;
 type Failed = RPCError<TypeConfig>;
 
-/// Makes the clients of one group on one node.
+/// Creates the network clients of one group on one node.
 #[derive(Clone)]
 pub(crate) struct GrpcFactory {
     channels: BTreeMap<u64, Channel>,
@@ -65,12 +65,12 @@ impl RaftNetworkFactory<TypeConfig> for GrpcFactory {
     }
 }
 
-/// Calls one node's Raft of one group.
+/// A client for one group's Raft on one target node.
 pub(crate) struct GrpcClient {
-    /// `None` if the target is not a node that is known.
+    /// `None` if the target node is unknown.
     grpc: Option<Grpc<Channel>>,
     group: u64,
-    /// Whether its appends are heartbeats, of which each is one call.
+    /// Whether this client sends heartbeats, each as a unary call.
     heartbeats: bool,
 }
 
@@ -156,7 +156,7 @@ impl RaftNetworkV2<TypeConfig> for GrpcClient {
         self.unary(PRE_VOTE, request).await
     }
 
-    /// Nobody here is so far behind.
+    /// Always fails. No follower in this benchmark lags far enough to need a snapshot.
     async fn full_snapshot(
         &mut self,
         _: VoteOf<TypeConfig>,
@@ -164,7 +164,7 @@ impl RaftNetworkV2<TypeConfig> for GrpcClient {
         _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let unserved = AnyError::error("snapshots are not sent here");
+        let unserved = AnyError::error("this benchmark does not send snapshots");
         Err(Unreachable::new(&unserved).into())
     }
 }

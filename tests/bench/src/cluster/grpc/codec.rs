@@ -1,4 +1,4 @@
-//! Messages as they travel in gRPC: what Quicraft's codec makes of openraft's own types.
+//! A tonic codec that encodes openraft's types with Quicraft's codec.
 
 use std::marker::PhantomData;
 
@@ -11,10 +11,10 @@ use serde::de::DeserializeOwned;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// One answer on a stream of appends.
+/// One response on an append stream.
 pub(super) type Answer = StreamAppendResult<TypeConfig>;
 
-/// Sends `Out`, and takes `In`.
+/// A codec that encodes `Out` and decodes `In`.
 pub(super) struct Messages<Out, In>(PhantomData<fn(Out) -> In>);
 
 impl<Out, In> Messages<Out, In> {

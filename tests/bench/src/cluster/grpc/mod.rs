@@ -1,6 +1,8 @@
-//! gRPC as a user of tonic would build it who measures: one channel from each node to each other one,
-//! mutual TLS, appends of a group on a bidirectional stream that is never waited for, everything else
-//! unary. Messages are openraft's own, in the codec that Quicraft uses.
+//! An openraft network on tonic, built as a performance-conscious user would build it.
+//!
+//! Each node has one mutual TLS channel to each other node. A group's appends are pipelined on a
+//! bidirectional stream, and all other calls are unary. Messages are openraft's own types in
+//! Quicraft's codec.
 
 mod client;
 mod codec;
@@ -23,21 +25,21 @@ use crate::peers::tonic::{endpoint, server};
 
 const CLUSTER: &str = "bench.example";
 
-/// The call of each kind of message.
+/// The gRPC path for each kind of message.
 const APPEND: &str = "/quicraft.Raft/Append";
 const HEARTBEAT: &str = "/quicraft.Raft/Heartbeat";
 const VOTE: &str = "/quicraft.Raft/Vote";
 const PRE_VOTE: &str = "/quicraft.Raft/PreVote";
 
-/// The header that names the group.
+/// The header that carries the group ID.
 const GROUP: &str = "group";
 
 /// The servers and channels of all nodes.
 pub(crate) struct Grpc {
     groups: BTreeMap<u64, Groups>,
-    /// By who asks, and whom.
+    /// The channels, keyed by source node and then target node.
     channels: BTreeMap<u64, BTreeMap<u64, Channel>>,
-    /// The servers end with it.
+    /// Dropping this stops the servers.
     _servers: JoinSet<()>,
 }
 
@@ -91,7 +93,7 @@ impl Network for Grpc {
         Ok(())
     }
 
-    /// The channels are connected from the start.
+    /// Returns immediately, because `start` has already connected the channels.
     async fn ready(&self) -> Result<(), Failure> {
         Ok(())
     }
@@ -105,7 +107,7 @@ impl Network for Grpc {
     }
 }
 
-/// The channels of a node to all others.
+/// Connects a node to all other nodes.
 async fn connect(
     authority: &Authority,
     certificate: &IssuedNode,

@@ -1,4 +1,4 @@
-//! The answering side of a node: what a code generator would write, and the calls to its Rafts.
+//! The gRPC server side: hand-written routing in place of generated code, and the calls into Raft.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,13 +20,13 @@ use super::super::network::GroupRaft;
 use super::codec::{Answer, Messages};
 use super::{APPEND, GROUP, HEARTBEAT, PRE_VOTE, VOTE};
 
-/// The Rafts of a node, by group.
+/// A node's Raft instances, keyed by group ID.
 pub(super) type Groups = Arc<Mutex<BTreeMap<u64, GroupRaft>>>;
 
 type Append = AppendEntriesRequest<TypeConfig>;
 type Vote = VoteRequest<TypeConfig>;
 
-/// Answers for all groups of a node.
+/// The gRPC service for all groups on a node.
 #[derive(Clone)]
 pub(super) struct RaftGrpc(Groups);
 
@@ -93,7 +93,7 @@ impl StreamingService<Append> for Appends {
     type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Append>>) -> Self::Future {
-        // A stream that breaks ends; its other half tells the leader why.
+        // End the request stream on an error. The leader learns the cause from the response stream.
         let requests = request.into_inner().scan((), |(), item| ready(item.ok()));
         let answers = self.0.stream_append(requests);
         let answers = answers.map(|answer| answer.map_err(stopped));
