@@ -1,5 +1,5 @@
-//! The one check of a certificate, for both roles. It must not know sockets, rosters or which
-//! node was expected: what depends on the node is decided after TLS.
+//! Certificate validation, shared by dialers and acceptors. Checks that depend on which node the
+//! peer is happen after the TLS handshake.
 
 use std::cell::Cell;
 use std::fmt;
@@ -20,29 +20,31 @@ use crate::refusal::{Usage, excerpt, malformed};
 use crate::trust::{Trust, TrustLimits};
 use crate::{CertificateRefusal, NodeIdentity};
 
-/// How many certificates a peer may present: its own, as many intermediates as any setting
-/// allows, and the trusted CA, which some tools send along. One more is refused before it is
-/// looked at, so that a chain cannot cost more work than this.
+/// The maximum number of certificates that a peer may present.
+///
+/// This covers the peer's own certificate, the most intermediates that any setting allows, and the
+/// trusted CA, which some tools also send. Longer chains are refused before parsing, which bounds
+/// the work that a chain can cause.
 pub const MAX_PRESENTED: usize = TrustLimits::MAX_INTERMEDIATES + 2;
 
-/// 1.3.6.1.5.5.7.3.1, as the content of a DER object identifier.
+/// The `serverAuth` OID (1.3.6.1.5.5.7.3.1), DER-encoded without tag and length.
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
-/// 1.3.6.1.5.5.7.3.2, as the content of a DER object identifier.
+/// The `clientAuth` OID (1.3.6.1.5.5.7.3.2), DER-encoded without tag and length.
 const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 
-/// Whose certificate is checked.
+/// The role of the peer whose certificate is being checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum PeerRole {
-    /// The end that dialled; its certificate is a client's.
+    /// The peer initiated the connection and presents a TLS client certificate.
     Dialer,
-    /// The end that accepted; its certificate is a server's.
+    /// The peer accepted the connection and presents a TLS server certificate.
     Acceptor,
 }
 
 impl PeerRole {
-    /// The usages that a node's certificate must permit, that of the role first. Both are needed
-    /// in both roles: either end of a pair may dial.
+    /// Returns the usages that a node's certificate must permit, starting with the one for this
+    /// role. Both are required in both roles, because either node of a pair may dial.
     const fn usages(self) -> [Usage; 2] {
         match self {
             Self::Dialer => [Usage::ClientAuth, Usage::ServerAuth],
@@ -60,20 +62,28 @@ impl fmt::Display for PeerRole {
     }
 }
 
-/// Checks a certificate and returns whose it is.
+/// Validates a certificate chain and returns the identity of the node it belongs to.
 ///
-/// In this order, and the first that fails is the answer: number of certificates, form, own
-/// dates, both key usages, a path to a trusted CA (signatures, dates, constraints, revocation,
-/// number of intermediates, age of the CRLs), a key that TLS takes, exactly one well-formed URI, own
-/// cluster. DNS names may stand beside the URI, wildcards too: they prove nothing here.
+/// The checks run in this order, and the first failure is returned:
 ///
-/// It says nothing about whether the peer holds the key: TLS proves that afterwards. So a caller
-/// must not change any state on its answer alone.
+/// 1. The number of certificates is within the limit.
+/// 2. The certificate is well formed and within its validity period.
+/// 3. It permits both extended key usages.
+/// 4. It has a valid path to a trusted CA. This covers signatures, validity periods, constraints,
+///    revocation, the number of intermediates and the age of the CRLs.
+/// 5. Its key is one that TLS accepts.
+/// 6. It has exactly one URI name, which is a well-formed node identity.
+/// 7. The identity belongs to the local cluster.
+///
+/// DNS names, including wildcards, are allowed but play no part in authentication.
+///
+/// This function does not verify that the peer holds the private key; TLS does that afterwards.
+/// Callers must therefore not change any state based on this result alone.
 ///
 /// # Errors
 ///
-/// [`CertificateRefusal`] with the exact reason, which is not for the peer; see
-/// [`CertificateRefusal::coarse`].
+/// Returns a [`CertificateRefusal`] with the exact reason. Do not send it to the peer; use
+/// [`CertificateRefusal::coarse`] for that.
 pub fn check(
     role: PeerRole,
     end_entity: &CertificateDer<'_>,
@@ -84,15 +94,16 @@ pub fn check(
     check_with(role, end_entity, intermediates, trust, now, true)
 }
 
-/// Checks the chain of a live link again, after time has passed or [`Trust`] was replaced.
+/// Validates the chain of an established link again, after time has passed or the [`Trust`] has
+/// been replaced.
 ///
-/// The same check as [`check()`], but a stale CRL never ends a live link. What the stale CRL
-/// names is refused all the same.
+/// This performs the same checks as [`check()`], except that a CRL being stale is not an error.
+/// Certificates that a stale CRL revokes are still refused.
 ///
 /// # Errors
 ///
-/// [`CertificateRefusal`], and the link must end. [`CertificateRefusal::NoCertificate`] for an
-/// empty chain.
+/// Returns a [`CertificateRefusal`] if the chain is no longer valid, in which case the caller must
+/// close the link. An empty chain yields [`CertificateRefusal::NoCertificate`].
 pub fn recheck(
     role: PeerRole,
     chain: &[CertificateDer<'_>],
@@ -105,7 +116,8 @@ pub fn recheck(
     check_with(role, end_entity, intermediates, trust, now, false)
 }
 
-/// `fresh_lists` refuses an issuer whose revocation list is beyond its grace.
+/// Validates a chain. If `fresh_lists` is set, also refuses issuers whose CRL is past its grace
+/// period.
 fn check_with(
     role: PeerRole,
     end_entity: &CertificateDer<'_>,
@@ -133,13 +145,12 @@ fn check_with(
     Ok(identity)
 }
 
-/// Asks the path verifier about the certificate alone.
+/// Checks that the leaf certificate explicitly permits `usage`.
 ///
-/// Its usual check lets a certificate without extended key usage pass for every purpose, and the
-/// strict one would demand the usages of the intermediates too, which most CAs do not write into
-/// theirs. So the strict one runs on the node's certificate with nothing to build a path from:
-/// "no issuer known" is then the answer of a certificate that is good in itself. It costs no
-/// signature.
+/// webpki's default check accepts a certificate without extended key usages for any purpose. Its
+/// strict check also requires the usages on intermediates, where most CAs omit them. We therefore
+/// run the strict check on the leaf with no trust anchors, so `UnknownIssuer` means that the leaf
+/// itself passed. No signature is verified.
 fn check_leaf_usage(
     certificate: &EndEntityCert<'_>,
     usage: Usage,
@@ -156,12 +167,12 @@ fn check_leaf_usage(
         }
         Err(error) => Err(error.into()),
         Ok(_) => Err(CertificateRefusal::Other {
-            detail: "a path without a trusted CA".to_owned(),
+            detail: "a path was verified without a trusted CA".to_owned(),
         }),
     }
 }
 
-/// Builds the path to a trusted CA.
+/// Builds and validates a path from the certificate to a trusted CA.
 fn check_path(
     certificate: &EndEntityCert<'_>,
     intermediates: &[CertificateDer<'_>],
@@ -170,8 +181,8 @@ fn check_path(
     fresh_lists: bool,
 ) -> Result<(), CertificateRefusal> {
     let limit = trust.limits().max_intermediates;
-    // The verifier goes on looking after a refused path and may then report another reason, so
-    // the reason is kept here.
+    // webpki keeps searching after we reject a path and may end up reporting a different error, so
+    // remember the real reason here.
     let too_long = Cell::new(false);
     let verify_path = |path: &VerifiedPath<'_>| {
         if path.intermediate_certificates().count() > limit {
@@ -188,12 +199,13 @@ fn check_path(
         Ok(())
     };
     let lists: Vec<&CertRevocationList<'_>> = trust.lists.iter().map(|list| &list.list).collect();
-    // Without any list the builder refuses to build, and nothing is checked for revocation.
+    // The builder fails if there are no CRLs, in which case revocation is not checked.
     let revocation = RevocationOptionsBuilder::new(&lists).ok().map(|options| {
         options
             .with_depth(RevocationCheckDepth::Chain)
             .with_status_policy(UnknownStatusPolicy::Deny)
-            // The verifier knows no grace; `verify_path` above judges the age of the lists.
+            // webpki has no grace period, so `verify_path` above checks the age of the CRLs
+            // instead.
             .with_expiration_policy(ExpirationPolicy::Ignore)
             .build()
     });
@@ -225,15 +237,15 @@ fn check_path(
     }
 }
 
-/// The smallest RSA key, in bits: what the provider verifies signatures of, and what is strong
-/// enough until 2030 by most rules.
+/// The minimum RSA key size in bits. This is the smallest size that the crypto provider verifies,
+/// and most guidelines consider it adequate until 2030.
 const RSA_BITS_MIN: usize = 2_048;
 
-/// Refuses a key whose signature TLS would refuse anyway, with the reason: the signature of a key
-/// that is too small only fails.
+/// Refuses unsupported or undersized keys with a specific reason. TLS would refuse them too, but
+/// would only report a bad signature.
 fn check_key(certificate: &EndEntityCert<'_>) -> Result<(), CertificateRefusal> {
     let der = certificate.subject_public_key_info();
-    // Behind the header of the sequence stands the identifier, with a header of its own.
+    // The algorithm identifier follows the outer sequence's header and its own two-byte header.
     let long_form = der.get(1).filter(|length| **length & 0x80 != 0);
     let header = 2 + long_form.map_or(0, |length| usize::from(length & 0x7f));
     let known = algorithms().iter().any(|algorithm| {
@@ -253,8 +265,8 @@ fn check_key(certificate: &EndEntityCert<'_>) -> Result<(), CertificateRefusal> 
     }
 }
 
-/// Every certificate of the path permits both usages, or says nothing about usages. That the
-/// node's own certificate does say something is checked before.
+/// Requires every certificate in the path to permit both usages or to omit the extension. An
+/// earlier check ensures that the leaf has the extension.
 struct NodeUsages;
 
 impl ExtendedKeyUsageValidator for NodeUsages {
@@ -273,11 +285,12 @@ impl ExtendedKeyUsageValidator for NodeUsages {
     }
 }
 
-/// Reads the identity of a certificate, whoever issued it.
+/// Extracts the node identity from a certificate without checking its issuer.
 ///
-/// The URI comes from the parser that verifies paths, so that no two readings of one certificate
-/// can differ. That parser skips names that it does not understand, and stops at the first broken
-/// one; so a second one looks at all of them, and may only refuse.
+/// The URI is taken from webpki, which also verifies the path, so that verification and
+/// identification cannot interpret the certificate differently. Because webpki skips unknown names
+/// and stops at the first malformed one, x509-parser also inspects all names. That second pass can
+/// only cause a refusal.
 pub(crate) fn read_identity(
     der: &CertificateDer<'_>,
     certificate: &EndEntityCert<'_>,
@@ -300,9 +313,10 @@ pub(crate) fn read_identity(
     })
 }
 
-/// Refuses what no node's certificate may hold, and counts its URI names, broken ones included.
+/// Counts a certificate's URI names, including malformed ones. Refuses the certificate if it has a
+/// CA's key usages or another unreadable name.
 fn check_names(der: &CertificateDer<'_>) -> Result<usize, CertificateRefusal> {
-    /// The context tag of a URI among the names of a certificate.
+    /// The context-specific tag of a URI in the subject alternative names.
     const URI_TAG: u32 = 6;
 
     let certificate: X509Certificate<'_> = parse_der(der).map_err(malformed)?;
@@ -316,7 +330,9 @@ fn check_names(der: &CertificateDer<'_>) -> Result<usize, CertificateRefusal> {
         match name {
             GeneralName::URI(_) => uris += 1,
             GeneralName::Invalid(tag, _) if tag.0 == URI_TAG => uris += 1,
-            GeneralName::Invalid(_, _) => return Err(malformed("a name that is not readable")),
+            GeneralName::Invalid(_, _) => {
+                return Err(malformed("a subject alternative name is unreadable"));
+            }
             _ => {}
         }
     }

@@ -1,5 +1,5 @@
-//! The wall clock: the one place of the workspace that reads it. Certificates and CRLs have dates
-//! in wall time; every other wait uses the runtime's clock.
+//! The wall clock, which no other module in the workspace reads directly. It is needed for the
+//! dates in certificates and CRLs. All other timing uses the runtime's clock.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use std::time::{Duration, SystemTime};
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
 
-/// Where the date comes from: the system, or a hand that sets it.
+/// A source of wall-clock time: either the system clock or a manually controlled one.
 ///
-/// Certificates are judged by seconds, so a clock has a resolution of one second. A clone of a
-/// manual clock is the same clock.
+/// Certificate dates are compared in whole seconds, so the resolution is one second. Clones of a
+/// manual clock share the same time.
 #[derive(Clone, Default)]
 pub struct WallClock(Source);
 
@@ -24,20 +24,21 @@ enum Source {
 }
 
 impl WallClock {
-    /// The clock of the operating system. This is the default.
+    /// Returns the operating system's clock. This is the default.
     pub const fn system() -> Self {
         Self(Source::System)
     }
 
-    /// A clock that stands at `start` until it is set: for tests and for simulated time.
+    /// Creates a clock that stays at `start` until it is set or advanced, for tests and
+    /// simulations.
     pub fn manual(start: UnixTime) -> Self {
         Self(Source::Manual(Arc::new(AtomicU64::new(start.as_secs()))))
     }
 
-    /// The time now.
+    /// Returns the current time.
     ///
-    /// A system clock before 1970 reads as 1970. Then no certificate is valid yet, so nobody is
-    /// let in by a broken clock.
+    /// A system time before 1970 is reported as 1970. No certificate is valid at that time, so such
+    /// a broken clock admits no peers.
     #[must_use]
     #[expect(
         clippy::disallowed_methods,
@@ -56,12 +57,12 @@ impl WallClock {
         }
     }
 
-    /// Moves a manual clock forward; a system clock is left alone. It stops at [`u64::MAX`]
-    /// seconds.
+    /// Advances a manual clock, saturating at [`u64::MAX`] seconds. Has no effect on the system
+    /// clock.
     pub fn advance(&self, by: Duration) {
         if let Source::Manual(seconds) = &self.0 {
-            // The closure never returns `None`, so both arms carry the former value, which
-            // nobody needs.
+            // The closure never returns `None`, so the update cannot fail. The previous value is
+            // not needed.
             let (Ok(_) | Err(_)) =
                 seconds.fetch_update(Ordering::AcqRel, Ordering::Acquire, |now| {
                     Some(now.saturating_add(by.as_secs()))
@@ -69,7 +70,7 @@ impl WallClock {
         }
     }
 
-    /// Sets a manual clock, forward or back; a system clock is left alone.
+    /// Sets a manual clock to an earlier or later time. Has no effect on the system clock.
     pub fn set(&self, to: UnixTime) {
         if let Source::Manual(seconds) = &self.0 {
             seconds.store(to.as_secs(), Ordering::Release);
@@ -92,14 +93,14 @@ impl TimeProvider for WallClock {
     }
 }
 
-/// `time` moved by `by`, for limits such as "nextUpdate and a day".
+/// Adds `by` to `time`, saturating on overflow.
 pub fn after(time: UnixTime, by: Duration) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(
         time.as_secs().saturating_add(by.as_secs()),
     ))
 }
 
-/// Seconds of a certificate's date. A date before 1970 reads as 1970.
+/// Converts a certificate timestamp in seconds to a `UnixTime`, clamping dates before 1970.
 pub fn from_timestamp(seconds: i64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manual_clock_stands_until_it_is_moved() {
+    fn manual_clock_changes_only_when_set_or_advanced() {
         let clock = WallClock::manual(from_timestamp(100));
         let same = clock.clone();
         assert_eq!(same.now().as_secs(), 100);
@@ -122,10 +123,10 @@ mod tests {
     }
 
     #[test]
-    fn the_system_clock_is_later_than_this_code_and_cannot_be_set() {
+    fn system_clock_ignores_set() {
         let clock = WallClock::system();
         clock.set(from_timestamp(0));
-        // 2025-01-01, before this line was written.
+        // 2025-01-01, which is known to be in the past.
         assert!(clock.now().as_secs() > 1_735_689_600);
     }
 }

@@ -1,4 +1,4 @@
-//! The name of a cluster. It must not know nodes, certificates or addresses.
+//! Cluster names and their validation.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-/// The name of a cluster: the trust domain in every certificate of its nodes.
+/// The name of a cluster, which is the trust domain in all of its nodes' certificates.
 ///
-/// It is lower-case DNS labels joined by dots, at most [`ClusterName::MAX_BYTES`] bytes; a single
-/// label is enough. The last label is not a number, because a DNS name ending in a number is read
-/// as an IP address. Names are compared byte for byte. A clone shares the text.
+/// A name consists of one or more lower-case DNS labels joined by dots, and is at most
+/// [`ClusterName::MAX_BYTES`] bytes long. The last label must not be a number, because such a DNS
+/// name would be parsed as an IP address. Names are compared byte for byte. Clones share the
+/// underlying string.
 ///
 /// ```
 /// use quicraft_identity::ClusterName;
@@ -24,18 +25,18 @@ use thiserror::Error;
 pub struct ClusterName(Arc<str>);
 
 impl ClusterName {
-    /// The longest name, in bytes. `node-<id>.` in front of it takes at most 26 more, and a DNS
-    /// name ends at 253; the rest is room for a longer prefix.
+    /// The maximum length of a name in bytes. DNS names are limited to 253 bytes and the
+    /// `node-<id>.` prefix needs up to 26, which leaves room for a longer prefix.
     pub const MAX_BYTES: usize = 180;
 
-    /// The longest label of DNS, in bytes (RFC 1035).
+    /// The maximum length of a DNS label in bytes (RFC 1035).
     const MAX_LABEL_BYTES: usize = 63;
 
-    /// Makes a cluster name of a text.
+    /// Validates `text` and creates a cluster name from it.
     ///
     /// # Errors
     ///
-    /// [`InvalidClusterName`] says which rule the text breaks.
+    /// Returns an [`InvalidClusterName`] that identifies the violated rule.
     pub fn new(text: &str) -> Result<Self, InvalidClusterName> {
         if text.is_empty() {
             return Err(InvalidClusterName::Empty);
@@ -73,50 +74,51 @@ impl ClusterName {
         Ok(())
     }
 
-    /// The text of the name.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// Why a text is not a [`ClusterName`].
+/// The reason a string is not a valid [`ClusterName`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 #[non_exhaustive]
 pub enum InvalidClusterName {
-    /// The text is empty.
+    /// The name is empty.
     #[error("the cluster name is empty")]
     Empty,
-    /// The text is longer than [`ClusterName::MAX_BYTES`].
+    /// The name is longer than [`ClusterName::MAX_BYTES`].
     #[error(
         "the cluster name has {bytes} bytes, at most {} are allowed",
         ClusterName::MAX_BYTES
     )]
     TooLong {
-        /// The length that was given.
+        /// The length of the name in bytes.
         bytes: usize,
     },
-    /// Two dots in a row, or a dot at the beginning or the end.
-    #[error("the cluster name has an empty label (a dot too many)")]
+    /// The name has two consecutive dots, or starts or ends with a dot.
+    #[error("the cluster name has an empty label; remove the extra dot")]
     EmptyLabel,
     /// A label is longer than 63 bytes.
     #[error("a label of the cluster name has {bytes} bytes, at most 63 are allowed")]
     LabelTooLong {
-        /// The length of that label.
+        /// The length of the label in bytes.
         bytes: usize,
     },
-    /// An upper-case letter; names are compared byte for byte, so there is one spelling.
+    /// The name contains an upper-case letter. Names are compared byte for byte, so only the
+    /// lower-case spelling is allowed.
     #[error("the cluster name has an upper-case letter; write it in lower case")]
     UpperCase,
-    /// A character that is no lower-case letter, digit, hyphen or dot.
-    #[error("the cluster name holds {found:?}; only a-z, 0-9, hyphen and dot are allowed")]
+    /// The name contains a character other than a lower-case letter, digit, hyphen or dot.
+    #[error("the cluster name contains {found:?}; only a-z, 0-9, hyphen and dot are allowed")]
     Character {
-        /// The first such character.
+        /// The first invalid character.
         found: char,
     },
     /// A label begins or ends with a hyphen.
     #[error("a label of the cluster name begins or ends with a hyphen")]
     HyphenAtEdge,
-    /// The last label is a number, so the DNS name of a node would be read as an IP address.
+    /// The last label is a number, so a node's DNS name would be parsed as an IP address.
     #[error("the last label of the cluster name is a number")]
     NumericLastLabel,
 }
@@ -147,7 +149,7 @@ mod tests {
 
     use super::*;
 
-    /// A valid name of exactly `bytes` bytes: labels of at most 59 letters.
+    /// Returns a valid name of exactly `bytes` bytes, with labels of at most 59 letters.
     fn name_of(bytes: usize) -> String {
         let mut text = "a".repeat(bytes);
         for dot in (59..bytes.saturating_sub(1)).step_by(60) {
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_length_ends_at_the_limit() {
+    fn name_and_label_lengths_are_limited() {
         let limit = ClusterName::MAX_BYTES;
         assert_eq!(name_of(limit).len(), limit);
         assert!(ClusterName::new(&name_of(limit)).is_ok());
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn every_malformed_name_has_its_reason() {
+    fn malformed_names_report_the_violated_rule() {
         for (text, reason) in [
             ("", InvalidClusterName::Empty),
             (".", InvalidClusterName::EmptyLabel),
@@ -202,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_panics_and_what_is_accepted_is_kept(text in any::<String>()) {
+        fn parsing_never_panics_and_preserves_valid_names(text in any::<String>()) {
             if let Ok(name) = ClusterName::new(&text) {
                 prop_assert_eq!(name.as_str(), text);
             }

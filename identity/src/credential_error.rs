@@ -1,4 +1,4 @@
-//! Why credentials cannot be used, in words that an operator can act on.
+//! Errors from loading credentials, worded so that an operator can act on them.
 
 use std::io;
 
@@ -6,139 +6,139 @@ use thiserror::Error;
 
 use crate::{CertificateRefusal, ClusterName, InvalidTrust, NodeId, PeerRole};
 
-/// Why credentials cannot be used.
+/// An error from loading or validating credentials.
 ///
-/// Each text names the file, or says that the text was given in memory, and says what to do.
+/// Each message names the file (or the in-memory input) and explains what to fix.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum CredentialError {
     /// A file cannot be opened or read.
     #[error("{file} cannot be read")]
     Read {
-        /// The path.
+        /// The path of the file.
         file: String,
-        /// What the operating system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A path leads to a folder, a pipe or a device.
-    #[error("{file} is no regular file")]
+    /// The path refers to a directory, pipe or device.
+    #[error("{file} is not a regular file")]
     NotAFile {
-        /// The path.
+        /// The offending path.
         file: String,
     },
-    /// A file is larger than anything that belongs there.
+    /// The file exceeds the size limit for its kind of content.
     #[error("{file} has more than {limit} bytes; it is probably the wrong file")]
     FileTooLarge {
-        /// The path.
+        /// The path of the file.
         file: String,
-        /// The limit, in bytes.
+        /// The size limit in bytes.
         limit: usize,
     },
-    /// Others on this machine can read or change the key.
+    /// Other users on this machine can read or modify the key file.
     #[error(
         "{file} has mode {mode:03o}, so others can read the key; run `chmod 600` on it, and \
-         replace the key if they may have read it; where the mode is meant, as in a Kubernetes \
+         replace the key if they may have read it; if the mode is intentional, as in a Kubernetes \
          Secret with fsGroup, set allow-insecure-key-permissions"
     )]
     ExposedKey {
-        /// The path.
+        /// The path of the key file.
         file: String,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// The text is no PEM.
-    #[error("{file} is no valid PEM: {detail}")]
+    /// The file is not valid PEM.
+    #[error("{file} is not valid PEM: {detail}")]
     BadPem {
-        /// The path.
+        /// The path of the file.
         file: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// There is no certificate where the node's certificate should be.
-    #[error("{file} holds no certificate (BEGIN CERTIFICATE)")]
+    /// The node's certificate file contains no certificate.
+    #[error("{file} contains no certificate (BEGIN CERTIFICATE)")]
     NoCertificate {
-        /// The path.
+        /// The path of the certificate file.
         file: String,
     },
-    /// There is no private key where the key should be.
-    #[error("{file} holds no private key (BEGIN PRIVATE KEY)")]
+    /// The key file contains no private key.
+    #[error("{file} contains no private key (BEGIN PRIVATE KEY)")]
     NoKey {
-        /// The path.
+        /// The path of the key file.
         file: String,
     },
-    /// The key is protected by a pass phrase, and there is nobody to ask for it.
+    /// The key is protected by a passphrase, which a node cannot prompt for.
     #[error(
         "{file} is encrypted; decrypt it with `openssl pkey -in OLD -out NEW` and protect the file instead"
     )]
     EncryptedKey {
-        /// The path.
+        /// The path of the key file.
         file: String,
     },
-    /// There are several keys, and nothing says which is meant.
-    #[error("{file} holds {found} private keys; leave only the one of the certificate")]
+    /// The key file contains more than one private key.
+    #[error("{file} contains {found} private keys; keep only the one that matches the certificate")]
     ManyKeys {
-        /// The path.
+        /// The path of the key file.
         file: String,
-        /// How many there are.
+        /// The number of keys in the file.
         found: usize,
     },
-    /// The key is of a kind that cannot be used, or it is damaged.
+    /// The key is corrupt or of an unsupported type.
     #[error("the key in {file} cannot be used ({detail}); use ECDSA P-256, P-384 or Ed25519")]
     BadKey {
-        /// The path.
+        /// The path of the key file.
         file: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// The key is not that of the certificate.
-    #[error("the key in {key} does not belong to the first certificate in {certificate}")]
+    /// The private key does not match the certificate.
+    #[error("the key in {key} does not match the first certificate in {certificate}")]
     KeyMismatch {
-        /// The path of the key.
+        /// The path of the key file.
         key: String,
-        /// The path of the certificate.
+        /// The path of the certificate file.
         certificate: String,
     },
-    /// The CAs or the CRLs cannot be used.
+    /// The CA bundle or the CRLs are invalid.
     #[error("{file}: {problem}")]
     Trust {
-        /// The path of the CA bundle, or of the CRLs.
+        /// The path of the CA bundle or the CRL file.
         file: String,
-        /// What is wrong with them.
+        /// The underlying error.
         #[source]
         problem: InvalidTrust,
     },
-    /// The own certificate would be refused by a peer with the same trust.
+    /// A peer with the same CAs and CRLs would refuse this node's certificate.
     #[error(
-        "peers would refuse the certificate in {file} as that of a {role}: {refusal}; {}",
+        "peers would refuse the certificate in {file} in the {role} role: {refusal}; {}",
         refusal.advice()
     )]
     Refused {
-        /// The path of the certificate.
+        /// The path of the certificate file.
         file: String,
-        /// At which end of a link.
+        /// The role in which the certificate was checked.
         role: PeerRole,
-        /// Why.
+        /// The reason for the refusal.
         #[source]
         refusal: CertificateRefusal,
     },
-    /// The certificate belongs to another cluster than the settings say.
-    #[error("the certificate in {file} is of cluster {found}, expected was {expected}")]
+    /// The certificate belongs to a different cluster than the settings expect.
+    #[error("the certificate in {file} belongs to cluster {found}, but {expected} was expected")]
     OtherCluster {
-        /// The path of the certificate.
+        /// The path of the certificate file.
         file: String,
-        /// The cluster of the certificate.
+        /// The cluster named in the certificate.
         found: ClusterName,
-        /// The cluster of the settings.
+        /// The cluster that the settings expect.
         expected: ClusterName,
     },
-    /// The certificate belongs to another node than the settings say.
-    #[error("the certificate in {file} is of node {found}, expected was {expected}")]
+    /// The certificate belongs to a different node than the settings expect.
+    #[error("the certificate in {file} belongs to node {found}, but node {expected} was expected")]
     OtherNode {
-        /// The path of the certificate.
+        /// The path of the certificate file.
         file: String,
-        /// The node of the certificate.
+        /// The node named in the certificate.
         found: NodeId,
-        /// The node of the settings.
+        /// The node that the settings expect.
         expected: NodeId,
     },
 }

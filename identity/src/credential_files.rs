@@ -1,5 +1,4 @@
-//! Credentials in files: which files, and how they are read. It must not know what a certificate
-//! says.
+//! Credential file paths, and reading those files with size and permission checks.
 
 use std::fs::{self, File, Metadata};
 use std::io::Read;
@@ -10,39 +9,43 @@ use zeroize::Zeroizing;
 
 use crate::CredentialError;
 
-/// The largest key file, in bytes. An RSA-8192 key takes 6.5 KiB; the rest is room for comments.
+/// The maximum size of a key file in bytes. An RSA-8192 key needs 6.5 KiB, which leaves room for
+/// comments.
 pub(crate) const MAX_KEY_BYTES: usize = 64 * 1024;
 
-/// The largest certificate file or CA bundle, in bytes: some hundred certificates.
+/// The maximum size of a certificate file or CA bundle in bytes, enough for several hundred
+/// certificates.
 const MAX_CERTIFICATE_BYTES: usize = 1024 * 1024;
 
-/// The largest CRL file, in bytes: about 400,000 revoked certificates.
+/// The maximum size of a CRL file in bytes, enough for about 400,000 revoked certificates.
 const MAX_CRL_BYTES: usize = 16 * 1024 * 1024;
 
-/// Where the credentials of a node lie, all in PEM.
+/// The paths of a node's credential files, all in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CredentialFiles {
-    /// The trusted CAs, one or more.
+    /// The bundle of one or more trusted CA certificates.
     pub ca: PathBuf,
-    /// The certificate of the node, and after it its intermediates.
+    /// The node's certificate, followed by any intermediates.
     pub cert: PathBuf,
-    /// The private key of the certificate: PKCS#8, SEC1 or PKCS#1, not encrypted.
+    /// The certificate's unencrypted private key, in PKCS#8, SEC1 or PKCS#1 format.
     pub key: PathBuf,
-    /// The CRLs, one for every CA of every chain. Default none: nothing is checked for
-    /// revocation.
+    /// The CRL file, which must contain a CRL for every CA in every chain. Defaults to `None`,
+    /// which disables revocation checks.
     pub crl: Option<PathBuf>,
-    /// Accepts a key file that other users of this machine can read or change. Default no.
+    /// Whether to accept a key file that other users on this machine can read or modify. Defaults
+    /// to `false`.
     ///
-    /// For keys whose mode is meant and cannot be changed: those of a Kubernetes Secret have 0440 or
-    /// 0640 where the pod has an `fsGroup`.
+    /// Use this when the mode is intentional and cannot be changed. For example, files in a
+    /// Kubernetes Secret have mode 0440 or 0640 if the pod sets `fsGroup`.
     ///
-    /// It has no effect where files have no Unix permissions.
+    /// This has no effect on platforms without Unix permissions.
     pub allow_insecure_key_permissions: bool,
 }
 
 impl CredentialFiles {
-    /// The three files that are needed; no CRL, and only a private key file is accepted.
+    /// Creates a set of paths from the three required files. No CRL is used, and the key file must
+    /// be accessible only to its owner.
     pub fn new(ca: impl Into<PathBuf>, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         Self {
             ca: ca.into(),
@@ -53,15 +56,15 @@ impl CredentialFiles {
         }
     }
 
-    /// Adds the file with the CRLs.
+    /// Sets the path of the CRL file.
     #[must_use]
     pub fn with_crl(mut self, crl: impl Into<PathBuf>) -> Self {
         self.crl = Some(crl.into());
         self
     }
 
-    /// What the files look like now: their sizes and the times of their last change. A file that
-    /// cannot be looked at differs from one that can.
+    /// Returns the current sizes and modification times of the files. The stamp also changes when a
+    /// file's metadata becomes unreadable, or readable again.
     pub fn stamp(&self) -> FileStamp {
         let paths = [&self.ca, &self.cert, &self.key]
             .into_iter()
@@ -73,7 +76,7 @@ impl CredentialFiles {
         FileStamp(paths.map(look).collect())
     }
 
-    /// Accepts a key file that others can read, or refuses it again.
+    /// Sets whether to accept a key file that other users can read or modify.
     #[must_use]
     pub const fn allow_insecure_key_permissions(mut self, allow: bool) -> Self {
         self.allow_insecure_key_permissions = allow;
@@ -81,40 +84,45 @@ impl CredentialFiles {
     }
 }
 
-/// What the files looked like at some time: whether one has changed since, without reading them.
+/// A snapshot of the credential files' metadata. Compare two stamps to detect a change without
+/// reading the files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileStamp(Vec<Option<(u64, SystemTime)>>);
 
-/// Reads the file of a private key, in PEM. The buffer is wiped when it is dropped.
+/// Reads a PEM private key file into a buffer that is zeroed on drop.
 ///
 /// # Errors
 ///
-/// [`CredentialError`] if it cannot be read, is no regular file, is larger than 64 KiB, or if
-/// others on this machine can read or change it.
+/// Returns a [`CredentialError`] if the file cannot be read, is not a regular file, is larger than
+/// 64 KiB, or can be read or modified by other users.
 pub fn read_private_key(path: &Path) -> Result<Zeroizing<Vec<u8>>, CredentialError> {
     read_file(path, MAX_KEY_BYTES, true)
 }
 
-/// Reads a file of certificates, requests or CRLs, in PEM. The buffer is wiped when it is dropped,
-/// because nobody knows what else an operator put into it.
+/// Reads a PEM file of certificates, signing requests or CRLs.
+///
+/// The buffer is zeroed on drop, in case the file also contains a private key.
 ///
 /// # Errors
 ///
-/// [`CredentialError`] if it cannot be read, is no regular file, or is larger than 16 MiB.
+/// Returns a [`CredentialError`] if the file cannot be read, is not a regular file, or is larger
+/// than 16 MiB.
 pub fn read_public(path: &Path) -> Result<Zeroizing<Vec<u8>>, CredentialError> {
     read_file(path, MAX_CRL_BYTES, false)
 }
 
-/// Reads a file of certificates alone, as [`read_public`] does.
+/// Reads a certificate file like [`read_public`], but with a lower size limit.
 ///
 /// # Errors
 ///
-/// [`CredentialError`] if it cannot be read, is no regular file, or is larger than 1 MiB.
+/// Returns a [`CredentialError`] if the file cannot be read, is not a regular file, or is larger
+/// than 1 MiB.
 pub fn read_certificates(path: &Path) -> Result<Zeroizing<Vec<u8>>, CredentialError> {
     read_file(path, MAX_CERTIFICATE_BYTES, false)
 }
 
-/// Reads at most `limit` bytes of a file, and one that others can read only if it is not `private`.
+/// Reads a file of at most `limit` bytes. If `private` is set, refuses a file that other users can
+/// access.
 pub(crate) fn read_file(
     path: &Path,
     limit: usize,
@@ -125,20 +133,20 @@ pub(crate) fn read_file(
         file: path.display().to_string(),
         source,
     };
-    // Anything else is refused before it is opened: a pipe would block.
+    // Check the file type first, because opening a pipe would block.
     if !fs::metadata(path).map_err(failed)?.is_file() {
         return Err(CredentialError::NotAFile { file });
     }
     let open = File::open(path).map_err(failed)?;
-    // That of the open file, so that nobody can swap it in between.
+    // Use the open file's metadata, so that the file cannot be swapped between check and read.
     let metadata = open.metadata().map_err(failed)?;
     if let Some(mode) = exposed(&metadata)
         && private
     {
         return Err(CredentialError::ExposedKey { file, mode });
     }
-    // As large as the file from the start, since a buffer that grows leaves copies of a key behind; and a
-    // byte more, so that the end is seen without growing.
+    // Allocate the full size up front, because reallocating would leave copies of a key in memory.
+    // The extra byte lets the read detect the end of the file without growing the buffer.
     let length = usize::try_from(metadata.len()).unwrap_or(usize::MAX);
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.min(limit) + 1));
     open.take(limit as u64 + 1)
@@ -150,7 +158,7 @@ pub(crate) fn read_file(
     Ok(bytes)
 }
 
-/// The permission bits of a file, if anybody but its owner may read, change or run it.
+/// Returns the file's permission bits if anyone but its owner may read, write or execute it.
 #[cfg(unix)]
 fn exposed(metadata: &Metadata) -> Option<u32> {
     use std::os::unix::fs::MetadataExt;
@@ -158,7 +166,8 @@ fn exposed(metadata: &Metadata) -> Option<u32> {
     (mode & 0o077 != 0).then_some(mode)
 }
 
-/// Not known on other systems, so the folder that holds a key must be protected by its owner.
+/// Returns `None`, because permissions are not checked on this platform. The operator must protect
+/// the key's directory instead.
 #[cfg(not(unix))]
 const fn exposed(_metadata: &Metadata) -> Option<u32> {
     None

@@ -1,5 +1,4 @@
-//! Our own credentials: certificate, key and trust, judged as a peer would judge them. It must
-//! not know which handshakes use them.
+//! The local node's certificate, key and trusted CAs, validated as a peer would validate them.
 
 use std::fmt;
 use std::path::Path;
@@ -22,18 +21,18 @@ use crate::{
     WallClock,
 };
 
-/// How credentials are judged when they are loaded.
+/// Settings for validating credentials when they are loaded.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct CredentialSettings {
-    /// The limits of a chain, our own and those of peers. Default: one intermediate, and a day of
-    /// grace for CRLs.
+    /// The limits on this node's and its peers' certificate chains. Defaults to one intermediate
+    /// and a 24-hour grace period for CRLs.
     pub limits: TrustLimits,
-    /// The cluster that the certificate must belong to. Default: whichever it names.
+    /// The cluster that the certificate must belong to. By default, any cluster is accepted.
     pub expected_cluster: Option<ClusterName>,
-    /// The node that the certificate must belong to. Default: whichever it names.
+    /// The node that the certificate must belong to. By default, any node is accepted.
     pub expected_node: Option<NodeId>,
-    /// The clock that dates are compared with. Default: that of the system.
+    /// The clock used to check validity periods. Defaults to the system clock.
     pub clock: WallClock,
 }
 
@@ -42,18 +41,18 @@ pub struct CredentialSettings {
 #[non_exhaustive]
 #[must_use]
 pub struct CredentialPem<'a> {
-    /// The trusted CAs, one or more.
+    /// The bundle of one or more trusted CA certificates.
     pub ca: &'a [u8],
-    /// The certificate of the node, and after it its intermediates.
+    /// The node's certificate, followed by any intermediates.
     pub cert: &'a [u8],
-    /// The private key. The caller wipes it; our own copies are wiped here.
+    /// The private key. This crate zeroes its own copies, but the caller must zero this buffer.
     pub key: &'a [u8],
-    /// The CRLs; empty means that nothing is checked for revocation.
+    /// The CRLs. If empty, revocation is not checked.
     pub crl: &'a [u8],
 }
 
 impl<'a> CredentialPem<'a> {
-    /// The three texts that are needed, without CRLs.
+    /// Creates credentials from the three required PEM inputs, without CRLs.
     pub const fn new(ca: &'a [u8], cert: &'a [u8], key: &'a [u8]) -> Self {
         Self {
             ca,
@@ -63,7 +62,7 @@ impl<'a> CredentialPem<'a> {
         }
     }
 
-    /// Adds CRLs.
+    /// Sets the CRLs.
     pub const fn with_crl(mut self, crl: &'a [u8]) -> Self {
         self.crl = crl;
         self
@@ -76,39 +75,39 @@ impl fmt::Debug for CredentialPem<'_> {
     }
 }
 
-/// The credentials of a node: what it shows to peers, and whom it believes.
+/// A node's certificate and private key, together with the CAs that it trusts.
 ///
-/// A value of this type was valid when it was made: the key belongs to the certificate, and a
-/// peer with the same trust would have accepted the certificate in both roles. So a mistake is
-/// found where the files are read, not at the first handshake.
+/// Credentials are validated on construction: the key matches the certificate, and a peer with the
+/// same [`Trust`] would accept the certificate in both roles. Configuration mistakes therefore
+/// surface when the files are loaded rather than at the first handshake.
 ///
-/// `Debug` shows no key.
+/// The `Debug` output omits the key.
 pub struct Credentials {
     certificate: PeerCertificate,
     pub(crate) key: Arc<CertifiedKey>,
     trust: Arc<Trust>,
     pub(crate) clock: WallClock,
-    /// The path of the certificate, for errors.
+    /// The path of the certificate, for error messages.
     origin: String,
 }
 
 impl Credentials {
-    /// Reads and checks the credentials in files.
+    /// Loads credentials from files and validates them.
     ///
-    /// It reads files and verifies signatures, so it blocks for some milliseconds.
+    /// This blocks for a few milliseconds while it reads the files and verifies signatures.
     ///
-    /// A CRL that is stale beyond its grace is refused here too: with it this node would let
-    /// nobody in. Within the grace it is taken, and [`Trust::crl_staleness`] tells.
+    /// A CRL that is past its grace period is an error, because the node would refuse every peer. A
+    /// stale CRL within its grace period is accepted and reported by [`Trust::crl_staleness`].
     ///
     /// # Errors
     ///
-    /// [`CredentialError`] names the file, what is wrong with it, and what to do.
+    /// Returns a [`CredentialError`] that names the file, the problem and the fix.
     pub fn load(
         files: &CredentialFiles,
         settings: &CredentialSettings,
     ) -> Result<Self, CredentialError> {
-        // The key first: one that others can read is the worst of what can be wrong. All are wiped, because
-        // nobody knows what else an operator put beside a certificate.
+        // Read the key first, because an exposed key is the most serious error. All buffers are
+        // zeroed on drop, in case a certificate file also contains a key.
         let key = read_file(
             &files.key,
             MAX_KEY_BYTES,
@@ -118,7 +117,8 @@ impl Credentials {
         let cert = read_certificates(&files.cert)?;
         let crl = files.crl.as_deref().map(read_public).transpose()?;
         let crl = crl.unwrap_or_default();
-        // In memory an empty text means "no CRL". A file that was named and is empty is a mistake.
+        // Empty in-memory input means "no CRL", but a configured CRL file that is empty is a
+        // mistake.
         if files.crl.is_some() && crl.is_empty() {
             return Err(untrusted(files, InvalidTrust::NoCrl));
         }
@@ -126,11 +126,11 @@ impl Credentials {
         Self::build(&pem, settings, files)
     }
 
-    /// Checks the credentials in memory.
+    /// Parses and validates credentials from PEM data in memory.
     ///
     /// # Errors
     ///
-    /// [`CredentialError`]; where a path would stand, it says which text is meant.
+    /// Returns a [`CredentialError`] that names the invalid input in place of a file path.
     pub fn from_pem(
         pem: &CredentialPem<'_>,
         settings: &CredentialSettings,
@@ -143,7 +143,7 @@ impl Credentials {
         Self::build(pem, settings, &names.with_crl("the CRL (in memory)"))
     }
 
-    /// `files` are only named in errors.
+    /// Parses and validates `pem`. The paths in `files` are only used in error messages.
     fn build(
         pem: &CredentialPem<'_>,
         settings: &CredentialSettings,
@@ -158,7 +158,7 @@ impl Credentials {
             PeerCertificate::from_chain(&chain).map_err(|refusal| refused(&file, refusal))?;
         expect_identity(certificate.identity(), settings, &file)?;
         let key = CertifiedKey::new(chain, read_key(pem.key, &key_file)?);
-        // A key whose public half is not known counts as foreign: nothing could vouch for it.
+        // A key whose public part is unknown cannot be compared, so it also counts as a mismatch.
         if key.keys_match().is_err() {
             return Err(CredentialError::KeyMismatch {
                 key: key_file,
@@ -179,12 +179,13 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// Judges the own certificate as a peer with the same trust would, in both roles: what is good in one is
-    /// good in the other.
+    /// Validates this node's certificate at time `now`, as a peer with the same [`Trust`] would.
+    ///
+    /// The result applies to both roles, because they have the same requirements.
     ///
     /// # Errors
     ///
-    /// [`CredentialError::Refused`] with the role and the reason.
+    /// Returns [`CredentialError::Refused`] with the role and the reason.
     pub fn verify(&self, now: UnixTime) -> Result<(), CredentialError> {
         let chain = self.chain();
         let verdict = chain
@@ -196,33 +197,36 @@ impl Credentials {
             .map_err(|refusal| refused(&self.origin, refusal))
     }
 
-    /// Who we are.
+    /// Returns this node's identity.
     pub const fn identity(&self) -> &NodeIdentity {
         self.certificate.identity()
     }
 
-    /// What our certificate says: its dates, serial number and key hash.
+    /// Returns the details of this node's certificate, such as its validity period, serial number
+    /// and key hash.
     pub const fn certificate(&self) -> &PeerCertificate {
         &self.certificate
     }
 
-    /// The chain that peers get, our own certificate first.
+    /// Returns the chain presented to peers, starting with this node's certificate.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         self.certificate.chain()
     }
 
-    /// Whom we believe.
+    /// Returns the trusted CAs and their CRLs.
     pub const fn trust(&self) -> &Arc<Trust> {
         &self.trust
     }
 
-    /// The last second at which our certificate is valid, since 1970.
+    /// Returns the last second in which the certificate is valid, as a Unix timestamp.
     pub const fn not_after(&self) -> u64 {
         self.certificate.not_after()
     }
 
-    /// When the certificate should be renewed, in seconds since 1970: after two thirds of its
-    /// life, so that a renewal that fails can be repaired at leisure.
+    /// Returns the time at which the certificate should be renewed, as a Unix timestamp.
+    ///
+    /// Renewal is due after two thirds of the validity period, which leaves time to fix a failed
+    /// renewal.
     pub const fn renewal_due(&self) -> u64 {
         let life = self
             .certificate
@@ -295,7 +299,8 @@ fn expect_identity(
     Ok(())
 }
 
-/// Reads the one private key. Every copy that we make is wiped; the signing key keeps its own.
+/// Parses exactly one private key. All intermediate copies are zeroed; the returned signing key
+/// holds its own.
 fn read_key(pem: &[u8], file: &str) -> Result<Arc<dyn rustls::sign::SigningKey>, CredentialError> {
     let mut keys: Vec<PrivateKeyDer<'static>> = read_objects(pem, file)?;
     let file = || file.to_owned();
@@ -317,17 +322,18 @@ fn read_key(pem: &[u8], file: &str) -> Result<Arc<dyn rustls::sign::SigningKey>,
     signing_key
 }
 
-/// SHA-256 of the public half of a private key in PEM, as a roster pins it. `origin` names the
-/// text in errors.
+/// Returns the SHA-256 hash of the public key that belongs to a PEM private key.
+///
+/// This is the hash that a roster pins. `origin` names the input in error messages.
 ///
 /// # Errors
 ///
-/// [`CredentialError`] if the text does not hold exactly one key that can be used.
+/// Returns a [`CredentialError`] unless the input contains exactly one usable key.
 pub fn private_key_hash(pem: &[u8], origin: &str) -> Result<[u8; 32], CredentialError> {
     let key = read_key(pem, origin)?;
     let public = key.public_key().ok_or_else(|| CredentialError::BadKey {
         file: origin.to_owned(),
-        detail: "its public half is not known".to_owned(),
+        detail: "its public key cannot be determined".to_owned(),
     })?;
     Ok(sha256(&public))
 }

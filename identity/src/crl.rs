@@ -1,5 +1,5 @@
-//! Revocation lists: parsed once when they are loaded, and dated by our own rule. It must not
-//! know certificates or paths.
+//! Certificate revocation lists (CRLs), which are parsed once on load and expire after a grace
+//! period.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::clock::{after, from_timestamp};
 use crate::der::parse_der;
 use crate::refusal::excerpt;
 
-/// A revocation list with the dates that the path verifier keeps to itself.
+/// A parsed CRL, along with the dates that webpki does not expose.
 #[derive(Debug)]
 pub(crate) struct RevocationList {
     pub(crate) list: CertRevocationList<'static>,
@@ -21,7 +21,7 @@ pub(crate) struct RevocationList {
 }
 
 impl RevocationList {
-    /// Parses a list. The text of the error says what is wrong with it.
+    /// Parses a DER-encoded CRL, or returns a description of the problem.
     pub(crate) fn parse(der: &CertificateRevocationListDer<'_>) -> Result<Self, String> {
         let list = OwnedCertRevocationList::from_der(der).map_err(|error| error.to_string())?;
         let dates: CertificateRevocationList<'_> = parse_der(der)?;
@@ -34,29 +34,28 @@ impl RevocationList {
         })
     }
 
-    /// The raw name of the CA that signed the list, as certificates name their issuer.
+    /// Returns the raw name of the signing CA, as it appears in a certificate's issuer field.
     pub(crate) fn issuer(&self) -> &[u8] {
         self.list.issuer()
     }
 
-    /// Whether this list covers what `older` covers: the same CA and the same part of its
-    /// certificates.
+    /// Returns whether this CRL has the same issuer and distribution point as `older`.
     pub(crate) fn replaces(&self, older: &Self) -> bool {
         self.issuer() == older.issuer()
             && self.list.issuing_distribution_point() == older.list.issuing_distribution_point()
     }
 
-    /// Whether the list is too old to let anybody in.
+    /// Returns whether the CRL is past its grace period, so that new handshakes are refused.
     pub(crate) fn is_past(&self, grace: Duration, now: UnixTime) -> bool {
         now >= after(self.next_update, grace)
     }
 
-    /// How near the list is to its end.
+    /// Returns the CRL's next update time and its expiry stage at `now`.
     pub(crate) fn due(&self, grace: Duration, now: UnixTime) -> CrlDue {
         let stage = if self.is_past(grace, now) {
             CrlStage::Refusing
         } else if now >= self.next_update {
-            // The second of `nextUpdate` itself counts as due (RFC 5280).
+            // A CRL is already due in the second of `nextUpdate` itself (RFC 5280).
             CrlStage::Stale
         } else if after(now, CRL_NOTICE) >= self.next_update {
             CrlStage::Near
@@ -71,49 +70,51 @@ impl RevocationList {
     }
 }
 
-/// How long before its next update a list is worth a word: half of the grace that nodes give by
-/// default, so that nobody is refused while somebody is asleep.
+/// How long before a CRL's next update to start warning about it.
+///
+/// This is 12 hours, half the default grace period, so that peers are not refused before an
+/// operator has had a chance to react.
 pub const CRL_NOTICE: Duration = Duration::from_secs(12 * 60 * 60);
 
-/// How near a revocation list is to its end. Later stages are greater.
+/// How close a CRL is to expiring. Later stages compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum CrlStage {
-    /// The next one is due in more than [`CRL_NOTICE`].
+    /// The next update is more than [`CRL_NOTICE`] away.
     Fresh,
-    /// The next one is due soon.
+    /// The next update is due within [`CRL_NOTICE`].
     Near,
-    /// The next one should be here. New handshakes still go through, for the grace.
+    /// The update is overdue, but new handshakes still succeed during the grace period.
     Stale,
-    /// The grace is over, so that new handshakes are refused; live links go on.
+    /// The grace period is over. New handshakes are refused, but established links stay open.
     Refusing,
 }
 
-/// The revocation list that is due first.
+/// The status of the CRL with the earliest next update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrlDue {
     /// The name of the CA, quoted and escaped.
     pub issuer: String,
-    /// When the next list is due, in seconds since 1970.
+    /// The time when the next CRL is due, as a Unix timestamp.
     pub next_update: u64,
-    /// How near that is.
+    /// How close the CRL is to expiring.
     pub stage: CrlStage,
 }
 
-/// A revocation list that should have been replaced by now.
+/// Details of a CRL whose update is overdue.
 ///
-/// It still refuses what it names. Within the grace it still lets the others in; after that new
-/// handshakes are refused, while live links go on.
+/// A stale CRL still revokes the certificates that it lists. Other certificates are accepted until
+/// the grace period ends. After that, new handshakes are refused, but established links stay open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrlStaleness {
     /// The name of the CA, quoted and escaped.
     pub issuer: String,
-    /// When the next list was due, in seconds since 1970.
+    /// The time when the next CRL was due, as a Unix timestamp.
     pub next_update: u64,
-    /// How long that is ago.
+    /// The time elapsed since the next CRL was due.
     pub overdue: Duration,
-    /// Whether the grace is over, so that new handshakes are refused.
+    /// Whether the grace period is over, so that new handshakes are refused.
     pub refusing: bool,
 }

@@ -1,4 +1,4 @@
-//! The cryptography that everything here uses. It must not know what it is used for.
+//! The crypto provider and the primitives that this crate uses.
 
 use std::sync::{Arc, LazyLock};
 
@@ -11,8 +11,10 @@ use rustls::crypto::ring as library;
 use rustls::sign::SigningKey;
 use rustls_pki_types::PrivateKeyDer;
 
-/// The cryptographic provider of every handshake and check. It is a value of our own, never the default of the
-/// process: two libraries of a host may set that one, or set it differently.
+/// Returns the crypto provider used for all handshakes and certificate checks.
+///
+/// The process-wide default provider is never used, because other libraries in the application may
+/// set it, possibly to conflicting values.
 pub(crate) fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(chosen()));
     &PROVIDER
@@ -21,15 +23,15 @@ pub(crate) fn provider() -> &'static Arc<CryptoProvider> {
 #[cfg(not(feature = "aws-lc-rs"))]
 #[allow(
     deprecated,
-    reason = "a later rustls says so of ring, which has no post-quantum algorithms"
+    reason = "newer rustls versions deprecate ring, which has no post-quantum algorithms"
 )]
 fn chosen() -> CryptoProvider {
     library::default_provider()
 }
 
-/// With the hybrid key exchange first: traffic that is recorded today is not read by the quantum
-/// computer of a later day. A peer that has none still gets the share of X25519, without another
-/// round trip.
+/// Builds a provider that prefers the hybrid post-quantum key exchange, so that recorded traffic
+/// cannot be decrypted by a future quantum computer. An X25519 key share is also sent, so peers
+/// without hybrid support need no extra round trip.
 #[cfg(feature = "aws-lc-rs")]
 fn chosen() -> CryptoProvider {
     use library::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
@@ -40,21 +42,22 @@ fn chosen() -> CryptoProvider {
     }
 }
 
-/// The key in a form that can sign. The caller wipes its bytes.
+/// Converts a private key to a signing key. The caller must zero the input.
 pub(crate) fn signing_key(key: &PrivateKeyDer<'_>) -> Result<Arc<dyn SigningKey>, rustls::Error> {
     library::sign::any_supported_type(key)
 }
 
-/// SHA-256, taken from the provider: the tree holds no second implementation of it.
+/// Computes a SHA-256 hash with the crypto provider, which avoids depending on a second
+/// implementation.
 #[expect(
     clippy::expect_used,
     clippy::missing_panics_doc,
-    reason = "the suite is a constant of TLS 1.3, and a hash of zeros would make all keys equal"
+    reason = "the suite is always TLS 1.3, and a fallback hash would make all keys compare equal"
 )]
 pub fn sha256(data: &[u8]) -> [u8; 32] {
     let suite = TLS13_AES_128_GCM_SHA256
         .tls13()
-        .expect("the suite is one of TLS 1.3");
+        .expect("TLS13_AES_128_GCM_SHA256 is a TLS 1.3 suite");
     let mut digest = [0; 32];
     digest.copy_from_slice(suite.common.hash_provider.hash(data).as_ref());
     digest
@@ -65,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_sha256() {
+    fn sha256_matches_the_fips_test_vector() {
         // The first test vector of FIPS 180-2.
         let digest = sha256(b"abc");
         let text: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();

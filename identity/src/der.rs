@@ -1,25 +1,25 @@
-//! Certificates, CRLs and keys as x509-parser reads them, which shows every field. It may only refuse:
-//! whom a certificate proves, the parser of `check` says.
+//! Parses certificates, CRLs and keys with x509-parser, which exposes every field. This parser may
+//! cause a certificate to be refused, but the identity always comes from the parser in `check`.
 
 use rustls_pki_types::UnixTime;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Error};
 
 use crate::clock::from_timestamp;
 
-/// Parses DER to its last byte. The text of the error says what is wrong with it.
+/// Parses DER data, rejecting trailing bytes.
 ///
 /// # Errors
 ///
-/// The words of the parser.
+/// Returns a description of the parse error.
 pub fn parse_der<'a, T: FromDer<'a, X509Error>>(der: &'a [u8]) -> Result<T, String> {
     match T::from_der(der) {
         Ok(([], parsed)) => Ok(parsed),
-        Ok(_) => Err("bytes after the end".to_owned()),
+        Ok(_) => Err("unexpected trailing bytes".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }
 
-/// The first and the last second of validity.
+/// Returns the first and last second in which the certificate is valid.
 pub fn validity(certificate: &X509Certificate<'_>) -> (UnixTime, UnixTime) {
     let validity = certificate.validity();
     (

@@ -1,5 +1,4 @@
-//! The identity of a node: its cluster and its id, and the one way to write both into a
-//! certificate. It must not know certificates themselves.
+//! Node identities (a cluster name and a node ID) and their canonical form in certificates.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,11 +10,12 @@ use crate::{ClusterName, InvalidClusterName, InvalidNodeId, NodeId};
 const SCHEME: &str = "spiffe://";
 const PATH: &str = "/node/";
 
-/// Who a node is: a cluster and a node id.
+/// The identity of a node, consisting of a cluster name and a node ID.
 ///
-/// The identity is the URI `spiffe://<cluster>/node/<id>`. There is exactly one spelling for each
-/// identity: what [`NodeIdentity::parse_uri`] accepts, [`NodeIdentity::uri`] writes byte for byte.
-/// The DNS name is for SNI, name constraints and other tools, and proves nothing.
+/// Certificates carry the identity as the URI `spiffe://<cluster>/node/<id>`. Each identity has
+/// exactly one spelling: [`NodeIdentity::uri`] reproduces any input that
+/// [`NodeIdentity::parse_uri`] accepts, byte for byte. The DNS name exists for SNI, name
+/// constraints and other tools, and is not used for authentication.
 ///
 /// ```
 /// use quicraft_identity::NodeIdentity;
@@ -33,46 +33,47 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// Joins a cluster and a node id.
+    /// Creates an identity from a cluster name and a node ID.
     pub const fn new(cluster: ClusterName, node: NodeId) -> Self {
         Self { cluster, node }
     }
 
-    /// The cluster.
+    /// Returns the cluster name.
     pub const fn cluster(&self) -> &ClusterName {
         &self.cluster
     }
 
-    /// The node.
+    /// Returns the node ID.
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// `spiffe://<cluster>/node/<id>`: the identity, as a certificate carries it.
+    /// Returns the URI that appears in the node's certificate: `spiffe://<cluster>/node/<id>`.
     pub fn uri(&self) -> String {
         format!("{SCHEME}{}{PATH}{}", self.cluster, self.node)
     }
 
-    /// `node-<id>.<cluster>`: the name that a dialer asks for.
+    /// Returns the DNS name that dialers send in SNI: `node-<id>.<cluster>`.
     pub fn dns_name(&self) -> String {
         format!("node-{}.{}", self.node, self.cluster)
     }
 
-    /// Reads the one accepted spelling of an identity.
+    /// Parses an identity from its canonical URI.
     ///
     /// # Errors
     ///
-    /// [`InvalidUri`] for every other text: another scheme, another path, a port, a query, a
-    /// leading zero, a percent sign, an upper-case letter, a NUL, and so on.
+    /// Returns [`InvalidUri`] for any other string, such as one with a different scheme or path, a
+    /// port, a query, a leading zero, a percent sign, an upper-case letter or a NUL.
     pub fn parse_uri(uri: &str) -> Result<Self, InvalidUri> {
         let rest = uri.strip_prefix(SCHEME).ok_or(InvalidUri::Scheme)?;
-        // The first slash ends the trust domain, as in every URI.
+        // As in any URI, the first slash ends the authority, which is the trust domain.
         let slash = rest.find('/').ok_or(InvalidUri::Path)?;
         let (cluster, path) = rest.split_at(slash);
         let cluster = ClusterName::new(cluster)?;
         let node = path.strip_prefix(PATH).ok_or(InvalidUri::Path)?;
         let identity = Self::new(cluster, node.parse()?);
-        // The rules above leave one spelling. This line keeps that true when they change.
+        // The rules above already allow only one spelling. This check guards against changes to
+        // them.
         if identity.uri() != uri {
             return Err(InvalidUri::NotCanonical);
         }
@@ -80,23 +81,23 @@ impl NodeIdentity {
     }
 }
 
-/// Why a URI is not the identity of a node.
+/// The reason a URI is not a valid node identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 #[non_exhaustive]
 pub enum InvalidUri {
-    /// It does not begin with `spiffe://` in lower case.
+    /// The URI does not begin with `spiffe://` in lower case.
     #[error("the URI does not begin with spiffe://")]
     Scheme,
-    /// What follows the cluster is not `/node/` and an id.
+    /// The path is not `/node/` followed by an ID.
     #[error("the path of the URI is not /node/<id>")]
     Path,
-    /// The trust domain is not a cluster name.
+    /// The trust domain is not a valid cluster name.
     #[error(transparent)]
     Cluster(#[from] InvalidClusterName),
-    /// The last part is not a node id in canonical decimal.
+    /// The last segment is not a node ID in canonical decimal form.
     #[error(transparent)]
     Node(#[from] InvalidNodeId),
-    /// It is a second spelling of an identity.
+    /// The URI is not the canonical spelling of the identity.
     #[error("the URI is not the canonical spelling of this identity")]
     NotCanonical,
 }
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_names_have_their_form() {
+    fn uri_and_dns_name_have_the_documented_format() {
         let identity = NodeIdentity::parse_uri("spiffe://prod.example/node/7").unwrap();
         assert_eq!(identity.cluster().as_str(), "prod.example");
         assert_eq!(identity.node().get(), 7);
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn every_malformed_form_has_its_reason() {
+    fn malformed_scheme_or_path_is_reported() {
         use InvalidUri::{Path, Scheme};
         refused(&[
             ("", Scheme),
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn every_malformed_cluster_has_its_reason() {
+    fn malformed_cluster_is_reported() {
         let character = |found| InvalidUri::Cluster(InvalidClusterName::Character { found });
         refused(&[
             ("spiffe:///node/1", InvalidClusterName::Empty.into()),
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn every_malformed_node_has_its_reason() {
+    fn malformed_node_id_is_reported() {
         use InvalidNodeId as Bad;
         refused(&[
             ("spiffe://prod/node/", Bad::Empty.into()),
@@ -209,12 +210,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_identity_survives_its_uri(identity in identities()) {
+        fn identity_round_trips_through_its_uri(identity in identities()) {
             prop_assert_eq!(NodeIdentity::parse_uri(&identity.uri()), Ok(identity));
         }
 
         #[test]
-        fn every_dns_name_is_one(identity in identities()) {
+        fn dns_name_is_always_valid(identity in identities()) {
             let is_dns = matches!(
                 ServerName::try_from(identity.dns_name()),
                 Ok(ServerName::DnsName(_))
@@ -223,13 +224,13 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics(uri in any::<String>()) {
+        fn parsing_never_panics(uri in any::<String>()) {
             prop_assert!(NodeIdentity::parse_uri(&uri).is_err() || uri.starts_with(SCHEME));
         }
 
-        /// Close to a good one, so that the later rules are reached too.
+        /// Generates nearly valid URIs, so that the later parsing rules are exercised too.
         #[test]
-        fn whatever_is_accepted_is_canonical(uri in "spiffe://[a-z.A-Z0-9-]{0,12}/node/[0-9+%/]{0,21}") {
+        fn accepted_uris_are_canonical(uri in "spiffe://[a-z.A-Z0-9-]{0,12}/node/[0-9+%/]{0,21}") {
             if let Ok(identity) = NodeIdentity::parse_uri(&uri) {
                 prop_assert_eq!(identity.uri(), uri);
             }

@@ -1,28 +1,30 @@
-//! Who a node is: its identity, its certificate, and whom it believes.
+//! Node identities, certificate validation and TLS configuration for Quicraft.
 //!
-//! A node of Quicraft is a number in a cluster. A certificate proves it: the URI
-//! `spiffe://<cluster>/node/<id>` among its names, issued by a CA that the cluster trusts. This
-//! crate loads and checks such certificates, replaces them while the node runs, and turns them into
-//! TLS configurations. It opens no socket and starts no task. `quicraft-certs` issues them.
+//! A Quicraft node is identified by a cluster name and a numeric ID. The node authenticates with a
+//! certificate that contains the URI `spiffe://<cluster>/node/<id>` and is issued by a CA that the
+//! cluster trusts. This crate loads and validates such certificates, replaces them while the node
+//! runs, and builds TLS configurations from them. It opens no sockets and spawns no tasks. To issue
+//! certificates, use `quicraft-certs`.
 //!
 //! ```text
-//!  we show:   files -> Credentials -> CredentialStore -> client_config, server_config -> TLS
-//!                                          ^
-//!                                          new files, while the node runs
+//!  local:  files -> Credentials -> CredentialStore -> client_config, server_config -> TLS
+//!                                       ^
+//!                                       new files, while the node runs
 //!
-//!  they show: certificate -> check: chain, usage, dates, revocation, URI, cluster -> PeerCertificate
-//!                                                                               \-> CertificateRefusal
+//!  peer:   certificate -> check: chain, usage, dates, revocation, URI, cluster -> PeerCertificate
+//!                                                                             \-> CertificateRefusal
 //! ```
 //!
-//! - [`NodeId`], [`ClusterName`], [`NodeIdentity`]: the names.
-//! - [`check()`]: the one check of a certificate, for both ends of a link, with
-//!   [`CertificateRefusal`] as its answer that says no. [`recheck()`] is for live links.
-//! - [`Trust`], [`Credentials`]: whom we believe, and what we show. Whatever is wrong with them is
-//!   found when they are loaded.
-//! - [`CredentialStore`]: the current credentials; new ones take their place without a restart.
-//! - [`client_config`], [`server_config`]: TLS 1.3 with proof from both ends, and no resumption.
-//! - [`PeerCertificate`]: what a peer's certificate says, after the handshake.
-//! - [`read_pem`]: PEM text, however its file was saved.
+//! - [`NodeId`], [`ClusterName`] and [`NodeIdentity`] identify a node.
+//! - [`check()`] validates a certificate at either end of a connection, and returns a
+//!   [`CertificateRefusal`] on failure. [`recheck()`] does the same for established links.
+//! - [`Trust`] holds the trusted CAs and their CRLs, and [`Credentials`] adds the node's own
+//!   certificate and key. Both are validated when they are loaded.
+//! - [`CredentialStore`] holds the current credentials and replaces them without a restart.
+//! - [`client_config`] and [`server_config`] configure mutually authenticated TLS 1.3 without
+//!   session resumption.
+//! - [`PeerCertificate`] describes a peer's certificate after the handshake.
+//! - [`read_pem`] parses PEM data in any common text encoding and layout.
 //!
 //! ```no_run
 //! use quicraft_identity::{CredentialFiles, CredentialStore, Credentials, client_config};
@@ -31,7 +33,7 @@
 //! let store = CredentialStore::new(Credentials::load(&files, &Default::default())?);
 //! let dialing = client_config(&store)?;
 //!
-//! // Later: a new certificate for the same node. New handshakes use it.
+//! Later, load a renewed certificate for the same node. New handshakes will use it.
 //! store.replace(Credentials::load(&files, &Default::default())?)?;
 //! # let _ = dialing;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -39,10 +41,10 @@
 //!
 //! # Features
 //!
-//! | feature | default | |
+//! | Feature | Default | Description |
 //! | --- | --- | --- |
-//! | `aws-lc-rs` | | cryptography by aws-lc-rs instead of ring, with the post-quantum key exchange X25519MLKEM768 |
-//! | `dangerous-key-log` | | writes the keys of all sessions to the file that `SSLKEYLOGFILE` names; for laboratories |
+//! | `aws-lc-rs` | off | Uses aws-lc-rs instead of ring, and enables the post-quantum key exchange X25519MLKEM768. |
+//! | `dangerous-key-log` | off | Writes all session keys to the file named by `SSLKEYLOGFILE`. For debugging only. |
 
 mod check;
 mod clock;
@@ -85,7 +87,7 @@ pub use tls::{
 };
 pub use trust::{AuthorityFault, InvalidTrust, Trust, TrustLimits};
 
-/// What `quicraft-certs` shares with this crate; no part of the public API.
+/// Helpers shared with `quicraft-certs`. They are not part of the public API.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::clock::{after, from_timestamp};

@@ -1,18 +1,19 @@
-//! How often a refusal is logged. Whoever can reach the socket causes refusals, and must not be
-//! able to fill a disk with them.
+//! Rate limiting for log lines about refused certificates. Anyone who can reach the socket can
+//! cause refusals, and must not be able to fill the disk that way.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustls_pki_types::UnixTime;
 
-/// Lines per second. Enough to see every peer of a large cluster refused after a bad rotation,
-/// and at about 200 bytes a line under 200 MB a day under attack.
+/// The maximum number of log lines per second. This is enough to show every refused peer of a large
+/// cluster after a bad rotation. At about 200 bytes per line, an attack produces less than 200 MB
+/// per day.
 const LINES_PER_SECOND: u64 = 10;
 
-/// Lets a few lines pass in each second, and counts the others.
+/// Allows a few log lines per second and counts the suppressed ones.
 ///
-/// The two numbers are not changed as one: under contention a line more or less may pass, which
-/// does no harm.
+/// The two counters are not updated atomically together, so under contention the limit may be off
+/// by a line. That is harmless.
 #[derive(Debug)]
 pub(crate) struct LogLimit {
     second: AtomicU64,
@@ -27,7 +28,8 @@ impl LogLimit {
         }
     }
 
-    /// How many lines were left out before this one; `None` if this one is left out too.
+    /// Returns `None` if this line should be suppressed, and otherwise the number of lines
+    /// suppressed before it.
     pub(crate) fn admit(&self, now: UnixTime) -> Option<u64> {
         let now = now.as_secs();
         if self.second.swap(now, Ordering::AcqRel) != now {
@@ -45,7 +47,7 @@ mod tests {
     use crate::clock::from_timestamp;
 
     #[test]
-    fn a_second_has_its_lines_and_no_more() {
+    fn lines_over_the_limit_are_suppressed_and_counted() {
         let limit = LogLimit::new();
         for _ in 0..LINES_PER_SECOND {
             assert_eq!(limit.admit(from_timestamp(7)), Some(0));

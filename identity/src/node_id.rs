@@ -1,4 +1,4 @@
-//! The number of a node. It must not know certificates, clusters or addresses.
+//! Node IDs and their canonical text form.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -6,10 +6,10 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-/// The number of a node in its cluster: any `u64` but 0.
+/// The ID of a node within its cluster, which is any nonzero `u64`.
 ///
-/// The text form is canonical decimal. `FromStr` accepts only what `Display` writes, because the
-/// same text stands in certificates, where two spellings of one node would be two identities.
+/// The text form is canonical decimal: `FromStr` accepts only what `Display` produces. The same
+/// text appears in certificates, where two spellings would give one node two identities.
 ///
 /// ```
 /// use quicraft_identity::NodeId;
@@ -24,11 +24,12 @@ use thiserror::Error;
 pub struct NodeId(NonZeroU64);
 
 impl NodeId {
-    /// Makes a node id of a number.
+    /// Creates a node ID from a number.
     ///
     /// # Errors
     ///
-    /// [`InvalidNodeId::Zero`] for 0: it is what an unset field holds, so it never names a node.
+    /// Returns [`InvalidNodeId::Zero`] for 0, which is reserved because it is the value of an unset
+    /// field.
     pub const fn new(id: u64) -> Result<Self, InvalidNodeId> {
         match NonZeroU64::new(id) {
             Some(id) => Ok(Self(id)),
@@ -36,30 +37,30 @@ impl NodeId {
         }
     }
 
-    /// The number; never 0.
+    /// Returns the ID as a number, which is never 0.
     pub const fn get(self) -> u64 {
         self.0.get()
     }
 }
 
-/// Why a number or a text is not a [`NodeId`].
+/// The reason a number or string is not a valid [`NodeId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 #[non_exhaustive]
 pub enum InvalidNodeId {
     /// The number is 0.
-    #[error("node id 0 names no node")]
+    #[error("the node ID must not be 0")]
     Zero,
-    /// The text is empty.
-    #[error("the node id is empty")]
+    /// The string is empty.
+    #[error("the node ID is empty")]
     Empty,
-    /// The text holds something else than decimal digits: a sign, a space, a percent sign.
-    #[error("the node id holds something else than decimal digits")]
+    /// The string contains a character other than a decimal digit, such as a sign or a space.
+    #[error("the node ID must contain only decimal digits")]
     NotDecimal,
-    /// The text begins with a 0, so it is a second spelling of another id.
-    #[error("the node id has a leading zero")]
+    /// The string has a leading zero, so it is not the canonical spelling of the ID.
+    #[error("the node ID has a leading zero")]
     LeadingZero,
     /// The number is larger than [`u64::MAX`].
-    #[error("the node id is larger than {}", u64::MAX)]
+    #[error("the node ID is larger than {}", u64::MAX)]
     TooLarge,
 }
 
@@ -70,7 +71,7 @@ impl FromStr for NodeId {
         if text.is_empty() {
             return Err(InvalidNodeId::Empty);
         }
-        // `u64::from_str` accepts a plus sign, so the digits are looked at first.
+        // `u64::from_str` accepts a plus sign, so check for digits first.
         if !text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(InvalidNodeId::NotDecimal);
         }
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_and_the_last_id_are_ids() {
+    fn ids_range_from_one_to_u64_max() {
         assert_eq!(NodeId::new(1).unwrap().get(), 1);
         assert_eq!(NodeId::new(u64::MAX).unwrap().get(), u64::MAX);
         assert_eq!(NodeId::new(0), Err(InvalidNodeId::Zero));
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn every_malformed_text_has_its_reason() {
+    fn malformed_ids_report_the_violated_rule() {
         for (text, reason) in [
             ("", InvalidNodeId::Empty),
             ("0", InvalidNodeId::Zero),
@@ -146,13 +147,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(id in 1..=u64::MAX) {
+        fn id_round_trips_through_text(id in 1..=u64::MAX) {
             let id = NodeId::new(id).unwrap();
             prop_assert_eq!(id.to_string().parse::<NodeId>(), Ok(id));
         }
 
         #[test]
-        fn what_is_read_is_written_the_same(text in "[-+0-9 ]{0,22}") {
+        fn accepted_text_is_canonical(text in "[-+0-9 ]{0,22}") {
             if let Ok(id) = text.parse::<NodeId>() {
                 prop_assert_eq!(id.to_string(), text);
             }

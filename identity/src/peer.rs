@@ -1,5 +1,4 @@
-//! The certificate of a peer after a finished handshake: what it says, and the chain to check
-//! again later. It must not decide who may enter.
+//! A peer's certificate after a completed handshake, with the chain kept for later revalidation.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,10 +13,10 @@ use crate::der::{parse_der, validity};
 use crate::refusal::{excerpt, malformed};
 use crate::{CertificateRefusal, NodeIdentity, Serial, Trust};
 
-/// What the certificate of a node says.
+/// The parsed contents of a node's certificate.
 ///
-/// It is read from a chain that TLS has already verified; reading verifies nothing. A clone
-/// shares the chain.
+/// Parsing verifies nothing, so the chain should be one that TLS has already verified. Clones share
+/// the chain.
 #[derive(Clone)]
 pub struct PeerCertificate {
     identity: NodeIdentity,
@@ -31,13 +30,13 @@ pub struct PeerCertificate {
 }
 
 impl PeerCertificate {
-    /// Reads the chain that a peer presented, its own certificate first.
+    /// Parses the chain that a peer presented, which starts with the peer's own certificate.
     ///
     /// # Errors
     ///
-    /// [`CertificateRefusal`] if there is no certificate, or it is malformed, or its names are
-    /// not those of a node. None of this happens to a chain that [`check`](crate::check()) let
-    /// through.
+    /// Returns a [`CertificateRefusal`] if the chain is empty, or if its first certificate is
+    /// malformed or has no valid node identity. This cannot happen for a chain that
+    /// [`check`](crate::check()) accepted.
     pub fn from_chain(chain: &[CertificateDer<'_>]) -> Result<Self, CertificateRefusal> {
         let der = chain.first().ok_or(CertificateRefusal::NoCertificate)?;
         let certificate = EndEntityCert::try_from(der)?;
@@ -50,7 +49,7 @@ impl PeerCertificate {
             issuer: Arc::from(excerpt(&parsed.issuer().to_string())),
             not_before,
             not_after,
-            // What does not parse was refused before.
+            // Skip certificates that do not parse, because they cannot be part of a verified path.
             valid_until: chain
                 .iter()
                 .skip(1)
@@ -64,55 +63,63 @@ impl PeerCertificate {
         })
     }
 
-    /// Who the certificate says that the peer is.
+    /// Returns the node identity in the certificate.
     pub const fn identity(&self) -> &NodeIdentity {
         &self.identity
     }
 
-    /// The serial number, as a CRL would name it.
+    /// Returns the serial number, which identifies the certificate in a CRL.
     pub const fn serial(&self) -> &Serial {
         &self.serial
     }
 
-    /// The name of the CA that issued it, quoted, escaped and cut to 128 characters.
+    /// Returns the name of the issuing CA, quoted, escaped and truncated to 128 characters.
     pub fn issuer(&self) -> &str {
         &self.issuer
     }
 
-    /// The first second of validity, since 1970.
+    /// Returns the first second in which the certificate is valid, as a Unix timestamp.
     pub const fn not_before(&self) -> u64 {
         self.not_before.as_secs()
     }
 
-    /// The last second of validity, since 1970.
+    /// Returns the last second in which the certificate is valid, as a Unix timestamp.
     pub const fn not_after(&self) -> u64 {
         self.not_after.as_secs()
     }
 
-    /// The last second in which the whole presented chain is valid, since 1970: no later than
-    /// [`PeerCertificate::not_after`]. The CA of the trust may end before.
+    /// Returns the last second in which the entire presented chain is valid, as a Unix timestamp.
+    ///
+    /// This is never later than [`PeerCertificate::not_after`]. The trusted CA may expire earlier.
     pub const fn valid_until(&self) -> u64 {
         self.valid_until.as_secs()
     }
 
-    /// SHA-256 of the public key (`SubjectPublicKeyInfo`, DER): what a roster pins.
+    /// Returns the SHA-256 hash of the public key (DER `SubjectPublicKeyInfo`), which a roster can
+    /// pin.
     ///
-    /// The same as `openssl x509 -in node.crt -noout -pubkey | openssl pkey -pubin -outform DER |
-    /// openssl dgst -sha256`. It survives a renewed certificate with the same key.
+    /// The hash does not change when a certificate is renewed with the same key. It equals the
+    /// output of:
+    ///
+    /// ```text
+    /// openssl x509 -in node.crt -noout -pubkey | openssl pkey -pubin -outform DER |
+    ///     openssl dgst -sha256
+    /// ```
     pub const fn key_hash(&self) -> [u8; 32] {
         self.key_hash
     }
 
-    /// The chain as the peer presented it.
+    /// Returns the chain as the peer presented it.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
     }
 
-    /// Checks the chain again; see [`recheck`](crate::recheck()).
+    /// Validates the chain again. See [`recheck`](crate::recheck()).
     ///
     /// # Errors
     ///
-    /// [`CertificateRefusal`], and the link must end.
+    /// Returns a [`CertificateRefusal`] if the chain is no longer valid, in which case the caller
+    /// must close the link.
     pub fn recheck(
         &self,
         role: PeerRole,

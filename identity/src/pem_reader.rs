@@ -1,8 +1,8 @@
-//! The one place that reads PEM text, however a file of it was saved. Nothing is passed over in
-//! silence: a bundle that had lost one of its CAs would be found at the next rotation.
+//! PEM parsing that tolerates different encodings and layouts, but never silently skips a damaged
+//! section. Otherwise, a CA dropped from a bundle would go unnoticed until the next rotation.
 //!
-//! What stands between the markers is decoded by rustls-pki-types. Its own search for them goes by
-//! lines that begin with one, and skips the rest.
+//! rustls-pki-types decodes the section bodies. This module finds the markers itself, because
+//! rustls-pki-types only recognizes them at the start of a line and ignores all other text.
 
 use std::mem;
 
@@ -16,31 +16,31 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
-/// Reads all objects of one kind from a PEM text: `CertificateDer`, `PrivateKeyDer` and the other
-/// types of rustls-pki-types.
+/// Parses all objects of type `T` from PEM data. `T` can be `CertificateDer`, `PrivateKeyDer` or
+/// another PEM type from rustls-pki-types.
 ///
-/// The text may be UTF-8 or UTF-16, with or without a byte order mark. Lines may be indented and
-/// end in any way, several sections may stand in one line, and lines that begin with `#`, `;` or
+/// The input may be UTF-8 or UTF-16, with or without a byte order mark. Lines may be indented and
+/// use any line ending, and several sections may share a line. Lines that begin with `#`, `;` or
 /// `//` are comments.
 ///
 /// # Errors
 ///
-/// [`InvalidPem`] for a text of which a part would be lost.
+/// Returns [`InvalidPem`] if part of the input cannot be parsed and would otherwise be lost.
 pub fn read_pem<T: PemObject>(pem: &[u8]) -> Result<Vec<T>, InvalidPem> {
     let text = decode(pem)?;
-    // Counted for an error alone, which ends the reading.
+    // Line numbers are only computed for an error, so the input is scanned for them at most once.
     let line_of = |rest: &str| 1 + text[..text.len() - rest.len()].matches('\n').count();
     let (mut found, mut is_text) = (Vec::new(), false);
     let mut rest = text.trim_start_matches(is_blank);
     while !rest.is_empty() {
         let line = first_line(rest);
-        let Some(label) = begun(line, || line_of(rest))? else {
+        let Some(label) = begin_label(line, || line_of(rest))? else {
             rest = rest[line.len()..].trim_start_matches(is_blank);
             continue;
         };
         let inside = &rest[BEGIN.len() + label.len() + DASHES.len()..];
-        // What is not decoded holds nothing that is looked for here, such as parameters. The older form of an
-        // encrypted key has the label of a plain one.
+        // Skip sections that we have no use for, such as parameters, without decoding them. Legacy
+        // encrypted keys have the same label as plain keys, so detect them by their header.
         let first = first_line(inside.trim_start_matches(is_blank));
         let is_encrypted = first.starts_with("Proc-Type:") && first.contains("ENCRYPTED");
         let is_read = is_known(label) && !is_encrypted;
@@ -71,28 +71,30 @@ pub fn read_pem<T: PemObject>(pem: &[u8]) -> Result<Vec<T>, InvalidPem> {
                     label: excerpt(label),
                     detail: error.to_string(),
                 })?;
-            // Asked without the bytes first, because those that are not taken are wiped.
+            // Probe the type with an empty buffer first, so that unwanted bytes stay in `der` and
+            // are zeroed.
             if T::from_pem(kind, Vec::new()).is_some() {
                 found.extend(T::from_pem(kind, mem::take(&mut *der)));
             }
         }
         rest = after.trim_start_matches(is_blank);
     }
-    // A sequence in DER, whose length takes more than one byte.
+    // Detect binary input: a DER sequence with a multi-byte length.
     if !is_text && matches!(pem, [0x30, 0x80..=0xff, ..]) {
         return Err(InvalidPem::Binary);
     }
     Ok(found)
 }
 
-/// Whether a key is there, but behind a pass phrase: in PKCS#8, or in the older form with headers.
+/// Returns whether the input contains a passphrase-protected key, in PKCS#8 or the legacy format.
 pub fn is_encrypted(pem: &[u8]) -> bool {
     decode(pem).is_ok_and(|text| text.contains("ENCRYPTED"))
 }
 
-/// The text in UTF-8. Its buffer never grows, since that would leave copies of a key behind.
+/// Converts the input to UTF-8. The buffer is never reallocated, since that would leave copies of a
+/// key in memory.
 fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
-    /// "BEGIN" in UTF-16, of either byte order.
+    /// "BEGIN" in UTF-16. The pattern matches both byte orders.
     const WIDE: &[u8] = b"B\0E\0G\0I\0N";
 
     let wide = pem.windows(WIDE.len()).enumerate();
@@ -100,7 +102,8 @@ fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
     if pem.contains(&0)
         && let Some(first) = wide.next()
     {
-        // Such files end up in one bundle by `cat`, and no single decoding reads both.
+        // Concatenating files with `cat` can mix encodings, and no single decoding can read the
+        // result.
         if wide.any(|at| at % 2 != first % 2) || pem.windows(5).any(|found| found == b"BEGIN") {
             return Err(InvalidPem::MixedEncodings);
         }
@@ -117,13 +120,15 @@ fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
     let mut text = Zeroizing::new(String::with_capacity(pem.len()));
     for chunk in pem.utf8_chunks() {
         text.push_str(chunk.valid());
-        // Harmless in a comment of an older code page, and refused in base64.
+        // Replace invalid bytes with `?`, which is harmless in a comment that uses a legacy code
+        // page but is refused in base64.
         text.extend(chunk.invalid().first().map(|_| '?'));
     }
     Ok(text)
 }
 
-/// Blanks, and the byte order marks that joined files have in their midst.
+/// Returns whether `character` is whitespace or a byte order mark, which can appear in the middle
+/// of concatenated files.
 fn is_blank(character: char) -> bool {
     character.is_whitespace() || character == '\u{feff}'
 }
@@ -132,13 +137,13 @@ fn is_base64(character: char) -> bool {
     character.is_ascii_alphanumeric() || "+/=".contains(character) || is_blank(character)
 }
 
-/// However the lines of the text end.
+/// Returns the first line of `text`, whichever line ending it uses.
 fn first_line(text: &str) -> &str {
     text.split(['\n', '\r']).next().unwrap_or(text)
 }
 
-/// The label of the section that begins with a line, if one does.
-fn begun(text: &str, line: impl Fn() -> usize) -> Result<Option<&str>, InvalidPem> {
+/// Returns the section label if the line `text` begins a section.
+fn begin_label(text: &str, line: impl Fn() -> usize) -> Result<Option<&str>, InvalidPem> {
     if ["#", ";", "//"].iter().any(|mark| text.starts_with(mark)) {
         return Ok(None);
     }
@@ -164,12 +169,12 @@ fn begun(text: &str, line: impl Fn() -> usize) -> Result<Option<&str>, InvalidPe
     Ok(Some(label))
 }
 
-/// Decodes what stands between two markers, whose blanks may be anywhere.
+/// Decodes the body of a section, ignoring all whitespace.
 fn decode_section(
     label: &str,
     body: &str,
 ) -> Result<(SectionKind, Zeroizing<Vec<u8>>), rustls_pki_types::pem::Error> {
-    let label = usual(label);
+    let label = modern_label(label);
     let markers = BEGIN.len() + END.len() + 2 * (label.len() + DASHES.len() + 1);
     let mut text = Zeroizing::new(String::with_capacity(body.len() + markers));
     text.extend([BEGIN, label, DASHES, "\n"]);
@@ -179,13 +184,14 @@ fn decode_section(
     Ok((kind, Zeroizing::new(der)))
 }
 
-/// Whether a section is one that can be decoded.
+/// Returns whether a section with this label can be decoded.
 fn is_known(label: &str) -> bool {
-    SectionKind::try_from(usual(label).as_bytes()).is_ok()
+    SectionKind::try_from(modern_label(label).as_bytes()).is_ok()
 }
 
-/// The label of today for one of old: openssl still reads them, and Windows still writes one.
-fn usual(label: &str) -> &str {
+/// Maps a legacy label to its modern equivalent. OpenSSL still reads these labels, and Windows
+/// still writes one of them.
+fn modern_label(label: &str) -> &str {
     match label {
         "X509 CERTIFICATE" => "CERTIFICATE",
         "NEW CERTIFICATE REQUEST" => "CERTIFICATE REQUEST",
@@ -193,7 +199,7 @@ fn usual(label: &str) -> &str {
     }
 }
 
-/// Whether a line was a marker before somebody, or an editor, changed its dashes, case or blanks.
+/// Returns whether a line looks like a marker whose dashes, case or spacing have been altered.
 fn is_broken_marker(text: &str) -> bool {
     let mut words = text
         .split(|found: char| !found.is_ascii_alphanumeric())
@@ -208,72 +214,74 @@ fn is_broken_marker(text: &str) -> bool {
     is_marker && is_known(&label.join(" "))
 }
 
-/// Why a PEM text is not taken. Lines are counted from 1.
+/// The reason PEM input was refused. Line numbers start at 1.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InvalidPem {
-    /// Files of several encodings were joined.
+    /// The input concatenates files with different encodings.
     #[error(
-        "one part of it is UTF-16 and another is not; save each part as UTF-8 and join them again"
+        "the file mixes UTF-16 with another encoding; save each part as UTF-8 and concatenate \
+         them again"
     )]
     MixedEncodings,
-    /// There is no text, but what PEM text stands for.
-    #[error("it is binary (DER or PKCS#12); convert it to PEM, which is text, with openssl")]
+    /// The input is binary data rather than PEM text.
+    #[error("the file is binary (DER or PKCS#12); convert it to PEM with openssl")]
     Binary,
-    /// A marker lost some of its dashes, or stands alone.
+    /// A marker is malformed, or an end marker has no matching begin marker.
     #[error(
-        "line {line} is half a marker; a section begins with -----BEGIN LABEL----- and ends with \
-         -----END LABEL-----, five dashes each"
+        "line {line} has a malformed or unmatched marker; a section begins with -----BEGIN \
+         LABEL----- and ends with -----END LABEL-----, five dashes each"
     )]
     BrokenMarker {
-        /// Where.
+        /// The line number of the marker.
         line: usize,
     },
-    /// Something else stands before a section, such as a quote or the name of a setting.
+    /// A begin marker is preceded by other text, such as a quote or the name of a setting.
     #[error(
-        "line {line} has other text before -----BEGIN; remove that text, or put # before it all"
+        "line {line} has other text before -----BEGIN; remove that text, or comment out the line \
+         with #"
     )]
     TextBeforeMarker {
-        /// Where.
+        /// The line number of the marker.
         line: usize,
     },
-    /// A section of a kind that may hold what is looked for, and that cannot be read.
+    /// A section has an unsupported label, and may contain data that the caller needs.
     #[error(
-        "line {line} begins a section {label}, which cannot be read here; convert it with openssl, \
-         or remove it"
+        "line {line} begins an unsupported section {label}; convert it with openssl, or remove it"
     )]
     UnknownLabel {
-        /// Where.
+        /// The line on which the section begins.
         line: usize,
-        /// Its label, quoted and escaped.
+        /// The section's label, quoted and escaped.
         label: String,
     },
-    /// A section has no end, or another one than its own.
+    /// A section's end marker is missing or has a different label.
     #[error(
-        "the section {label} that begins in line {line} has no such end; the file may be cut off"
+        "the section {label} that begins on line {line} has no matching end marker; the file may \
+         be truncated"
     )]
     NotEnded {
-        /// Where it begins.
+        /// The line on which the section begins.
         line: usize,
-        /// Its label, quoted and escaped.
+        /// The section's label, quoted and escaped.
         label: String,
     },
-    /// Something stands in a section that is no base64.
-    #[error("line {line} has the character {found:?}, which does not belong into a section")]
+    /// A section contains a character that is not valid in base64.
+    #[error("line {line} contains the character {found:?}, which is not valid in a PEM section")]
     Character {
-        /// Where.
+        /// The line number of the character.
         line: usize,
-        /// The first of them.
+        /// The first invalid character.
         found: char,
     },
-    /// The base64 of a section is not whole.
-    #[error("the section {label} that begins in line {line} is damaged: {detail}")]
+    /// A section's base64 data cannot be decoded.
+    #[error("the section {label} that begins on line {line} is damaged: {detail}")]
     Damaged {
-        /// Where it begins.
+        /// The line on which the section begins.
         line: usize,
-        /// Its label, quoted and escaped.
+        /// The section's label, quoted and escaped.
         label: String,
-        /// What the decoder says.
+        /// The decoder's error message.
         detail: String,
     },
 }

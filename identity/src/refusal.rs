@@ -1,5 +1,5 @@
-//! Why a certificate is refused: exact for us, coarse for the peer. It must not know how a
-//! certificate is checked.
+//! Reasons for refusing a certificate, in a detailed form for the local node and a coarse form for
+//! the peer.
 
 use std::fmt;
 
@@ -8,132 +8,133 @@ use thiserror::Error;
 
 use crate::{ClusterName, InvalidUri};
 
-/// Why a certificate is refused.
+/// The reason a certificate was refused.
 ///
-/// The exact reason, with its values, is for the local log and for metrics. The peer gets what
-/// [`CertificateRefusal::coarse`] leaves of it.
+/// The exact reason and its values are meant for local logs and metrics. The peer only receives the
+/// result of [`CertificateRefusal::coarse`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CertificateRefusal {
-    /// The peer sent no certificate at all.
+    /// The peer presented no certificate.
     #[error("no certificate was presented")]
     NoCertificate,
     /// No path leads from the certificate to a trusted CA.
     #[error("the certificate is not issued by a trusted CA")]
     UnknownIssuer,
-    /// A certificate of the path, or the trusted CA itself, is past its last date.
-    #[error("a certificate of the chain has expired (not after {not_after}, now {now})")]
+    /// A certificate in the path, or the trusted CA itself, has expired.
+    #[error("a certificate in the chain has expired (not after {not_after}, now {now})")]
     Expired {
-        /// The last second of validity, since 1970.
+        /// The last second of validity, as a Unix timestamp.
         not_after: u64,
-        /// Our time, in seconds since 1970.
+        /// The local time, as a Unix timestamp.
         now: u64,
     },
-    /// A certificate of the path, or the trusted CA itself, is before its first date.
-    #[error("a certificate of the chain is not valid yet (not before {not_before}, now {now})")]
+    /// A certificate in the path, or the trusted CA itself, is not valid yet.
+    #[error("a certificate in the chain is not valid yet (not before {not_before}, now {now})")]
     NotYetValid {
-        /// The first second of validity, since 1970.
+        /// The first second of validity, as a Unix timestamp.
         not_before: u64,
-        /// Our time, in seconds since 1970.
+        /// The local time, as a Unix timestamp.
         now: u64,
     },
-    /// A CRL names the certificate, or an intermediate of its path.
+    /// A CRL revokes the certificate or an intermediate in its path.
     #[error("the certificate or one of its issuers is revoked")]
     Revoked,
-    /// The CRL of an issuer is past its `nextUpdate` by more than the grace.
-    #[error("the CRL is stale beyond its grace (next update {next_update}, now {now})")]
+    /// An issuer's CRL is past its `nextUpdate` time by more than the grace period.
+    #[error("the CRL is stale and its grace period is over (next update {next_update}, now {now})")]
     StaleCrl {
-        /// When the next CRL was due, in seconds since 1970.
+        /// The time when the next CRL was due, as a Unix timestamp.
         next_update: u64,
-        /// Our time, in seconds since 1970.
+        /// The local time, as a Unix timestamp.
         now: u64,
     },
-    /// CRLs are configured, but none covers some issuer of the path.
+    /// CRLs are configured, but an issuer in the path has none.
     #[error("CRLs are configured, but none covers an issuer of this chain")]
     UnknownRevocationStatus,
-    /// A CRL covers the issuer by name, but is not signed by its key, or the issuer may not sign
-    /// CRLs.
+    /// A CRL has the issuer's name but is not signed by the issuer's key, or the issuer is not
+    /// allowed to sign CRLs.
     #[error("the CRL of an issuer is not signed by that issuer")]
     ForeignCrl,
-    /// The identity is well formed and of another cluster.
+    /// The identity is well formed but belongs to another cluster.
     #[error("the certificate belongs to cluster {found}")]
     WrongCluster {
-        /// The cluster of the certificate.
+        /// The cluster named in the certificate.
         found: ClusterName,
     },
-    /// There is no URI among the names. A DNS name alone is no identity.
+    /// The certificate has no URI name. A DNS name alone does not identify a node.
     #[error("the certificate has no URI name")]
     NoUri,
-    /// There are several URIs among the names, so the certificate claims several identities.
+    /// The certificate has several URI names, and so claims several identities.
     #[error("the certificate has {found} URI names, exactly one is allowed")]
     ManyUris {
-        /// How many there are.
+        /// The number of URI names.
         found: usize,
     },
-    /// The one URI is not the identity of a node.
-    #[error("the URI name {found} is no node identity: {reason}")]
+    /// The certificate's URI is not a valid node identity.
+    #[error("the URI name {found} is not a valid node identity: {reason}")]
     MalformedUri {
-        /// The URI, quoted, escaped and cut to 128 characters.
+        /// The URI, quoted, escaped and truncated to 128 characters.
         found: String,
-        /// The rule that it breaks.
+        /// The rule that the URI violates.
         reason: InvalidUri,
     },
-    /// A DNS name stands for many nodes. No check gives this any more: only the URI says who a node
-    /// is, so any DNS name may stand beside it.
+    /// The certificate has a wildcard DNS name. This variant is no longer returned: only the URI
+    /// identifies a node, so any DNS name is allowed.
     #[error("the certificate has the wildcard name {found}")]
     WildcardName {
-        /// The name, quoted, escaped and cut to 128 characters.
+        /// The name, quoted, escaped and truncated to 128 characters.
         found: String,
     },
-    /// The certificate may not be used for both ends of a link: it has no extended key usage, or
-    /// only one of `serverAuth` and `clientAuth`; or a CA of its path does not permit both.
-    #[error("a certificate of the chain lacks the extended key usage {usage}")]
+    /// The certificate lacks `serverAuth` or `clientAuth` in its extended key usages, or a CA in
+    /// its path does not permit both. A node needs both because it may dial or accept.
+    #[error("a certificate in the chain lacks the extended key usage {usage}")]
     MissingUsage {
-        /// What is missing: `serverAuth` or `clientAuth`.
+        /// The missing usage.
         usage: Usage,
     },
-    /// More intermediates than allowed: in the path, or among what the peer sent.
+    /// The path, or the chain that the peer presented, has too many intermediates.
     #[error("the chain is too long, at most {limit} intermediates are allowed")]
     TooManyIntermediates {
-        /// The limit that was passed.
+        /// The configured maximum number of intermediates.
         limit: usize,
     },
-    /// The certificate of the node is that of a CA.
-    #[error("the certificate of the node may sign certificates or CRLs")]
+    /// A CA certificate was presented as the node's certificate.
+    #[error("the certificate may sign certificates or CRLs, which is not allowed for a node")]
     LeafIsAuthority,
-    /// The certificate breaks a name constraint or path length of a CA above it.
-    #[error("the chain breaks a constraint of a CA: {detail}")]
+    /// The certificate violates a name constraint or path length constraint of one of its CAs.
+    #[error("the chain violates a CA constraint: {detail}")]
     ConstraintViolated {
-        /// Which one.
+        /// The violated constraint.
         detail: &'static str,
     },
-    /// A signature in the chain, or of the handshake, is wrong.
-    #[error("a signature does not fit its key")]
+    /// A signature in the chain or in the handshake is invalid.
+    #[error("a signature does not match its key")]
     BadSignature,
-    /// The bytes are no certificate, or one that two parsers read differently.
+    /// The certificate cannot be parsed, or the two parsers in use disagree about its contents.
     #[error("the certificate is malformed: {detail}")]
     BadEncoding {
-        /// What is wrong.
+        /// A description of the problem.
         detail: String,
     },
-    /// A key or signature algorithm that is too weak or not known here.
+    /// A key or signature algorithm is too weak or is not supported.
     #[error("the chain uses a weak or unknown key or signature algorithm")]
     WeakOrUnknownKey,
-    /// Everything else that the path verifier refuses, such as a chain built to cost much work.
+    /// The path verifier refused the chain for another reason, for example because it is too
+    /// expensive to verify.
     #[error("the certificate is refused: {detail}")]
     Other {
-        /// The verifier's own words.
+        /// The verifier's error message.
         detail: String,
     },
 }
 
-/// A purpose that a certificate permits.
+/// An extended key usage that a node's certificate must permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Usage {
-    /// `serverAuth`, 1.3.6.1.5.5.7.3.1: the certificate of an acceptor.
+    /// `serverAuth` (1.3.6.1.5.5.7.3.1), needed to accept connections.
     ServerAuth,
-    /// `clientAuth`, 1.3.6.1.5.5.7.3.2: the certificate of a dialer.
+    /// `clientAuth` (1.3.6.1.5.5.7.3.2), needed to dial.
     ClientAuth,
 }
 
@@ -147,12 +148,13 @@ impl fmt::Display for Usage {
 }
 
 impl CertificateRefusal {
-    /// What the peer may know.
+    /// Returns a less detailed error that is safe to send to the peer.
     ///
-    /// QUIC copies the text of a TLS error into the frame that closes the connection, and the
-    /// peer is not proven yet. So every reason becomes a variant without values: no clock, no
-    /// CRL date, no name leaves this node. A stale CRL looks like an unknown status, because how
-    /// old our CRL is helps somebody who waits for it to be ignored.
+    /// QUIC copies the text of a TLS error into the frame that closes the connection, and the peer
+    /// is not yet authenticated at that point. Every reason therefore maps to a variant without
+    /// values, so that no local time, CRL date or name is disclosed. A stale CRL is reported as an
+    /// unknown revocation status, because its age would help an attacker who is waiting for it to
+    /// be ignored.
     pub const fn coarse(&self) -> CertificateError {
         match self {
             Self::UnknownIssuer => CertificateError::UnknownIssuer,
@@ -177,7 +179,7 @@ impl CertificateRefusal {
         }
     }
 
-    /// A fixed name of the reason, for a metric's label.
+    /// Returns a stable name for the reason, suitable as a metric label.
     pub const fn label(&self) -> &'static str {
         match self {
             Self::NoCertificate => "no_certificate",
@@ -204,10 +206,10 @@ impl CertificateRefusal {
         }
     }
 
-    /// What the owner of the certificate does about it, in words for an operator.
+    /// Returns advice for the certificate's operator on how to fix the problem.
     pub const fn advice(&self) -> &'static str {
         match self {
-            Self::NoCertificate => "put the certificate of the node first in this file",
+            Self::NoCertificate => "put the node's certificate first in this file",
             Self::UnknownIssuer | Self::BadSignature => {
                 "add the CA that issued it to the CA bundle, and its intermediates to this file"
             }
@@ -216,9 +218,9 @@ impl CertificateRefusal {
             Self::Revoked => "issue a new certificate with a new key",
             Self::StaleCrl { .. } => "fetch the current CRL",
             Self::UnknownRevocationStatus | Self::ForeignCrl => {
-                "give one CRL for every CA of the chain, signed by that CA"
+                "provide one CRL for every CA in the chain, signed by that CA"
             }
-            Self::WrongCluster { .. } => "use the certificate of this cluster",
+            Self::WrongCluster { .. } => "use a certificate issued for this cluster",
             Self::NoUri | Self::ManyUris { .. } | Self::MalformedUri { .. } => {
                 "issue it with exactly one URI name, spiffe://<cluster>/node/<id>"
             }
@@ -227,18 +229,18 @@ impl CertificateRefusal {
                 "issue it with both extended key usages, serverAuth and clientAuth"
             }
             Self::TooManyIntermediates { .. } => "shorten the chain or raise max_intermediates",
-            Self::LeafIsAuthority => "use a node's certificate here, not that of a CA",
+            Self::LeafIsAuthority => "use a node certificate here, not a CA certificate",
             Self::ConstraintViolated { .. } => "issue it within the constraints of its CA",
             Self::BadEncoding { .. } => "issue it again",
             Self::WeakOrUnknownKey => {
                 "use ECDSA P-256 or P-384, Ed25519, or RSA of at least 2048 bits"
             }
-            Self::Other { .. } => "issue it again from a plain CA",
+            Self::Other { .. } => "issue it again from a CA with a simpler chain",
         }
     }
 }
 
-/// The refusal of bytes that are no certificate. Generic, because parsers differ in their errors.
+/// Creates the refusal for a certificate that cannot be parsed, from any parser's error.
 pub fn malformed(detail: impl fmt::Display) -> CertificateRefusal {
     CertificateRefusal::BadEncoding {
         detail: detail.to_string(),
@@ -246,7 +248,7 @@ pub fn malformed(detail: impl fmt::Display) -> CertificateRefusal {
 }
 
 impl From<CertificateRefusal> for rustls::Error {
-    /// Keeps only what the peer may know.
+    /// Converts the refusal to a TLS error, keeping only what is safe to send to the peer.
     fn from(refusal: CertificateRefusal) -> Self {
         Self::InvalidCertificate(refusal.coarse())
     }
@@ -281,7 +283,7 @@ impl From<webpki::Error> for CertificateRefusal {
                 detail: "name constraints",
             },
             E::EndEntityUsedAsCa => Self::ConstraintViolated {
-                detail: "an issuer is no CA",
+                detail: "an issuer is not a CA",
             },
             E::UnsupportedSignatureAlgorithmContext(_)
             | E::UnsupportedSignatureAlgorithmForPublicKeyContext(_)
@@ -310,8 +312,8 @@ impl From<webpki::Error> for CertificateRefusal {
     }
 }
 
-/// A text from a certificate for a log: quoted, escaped, and cut to 128 characters, because its
-/// author chose it.
+/// Quotes, escapes and truncates text to 128 characters, so that untrusted text from a certificate
+/// is safe to log.
 pub(crate) fn excerpt(text: &str) -> String {
     const LIMIT: usize = 128;
     let cut: String = text.chars().take(LIMIT).collect();
@@ -324,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_excerpt_is_escaped_and_ends_at_the_limit() {
+    fn excerpt_is_escaped_and_truncated() {
         assert_eq!(excerpt("a\n\u{1b}[31m\0"), r#""a\n\u{1b}[31m\0""#);
         assert_eq!(excerpt(&"x".repeat(128)).len(), 130);
         assert_eq!(
@@ -334,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn no_value_reaches_the_peer() {
+    fn tls_errors_omit_refusal_details() {
         let secret = 987_654_321;
         for refusal in [
             CertificateRefusal::Expired {

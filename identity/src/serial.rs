@@ -1,4 +1,4 @@
-//! The serial number of a certificate, as CRLs and people name it.
+//! Certificate serial numbers and their text form.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,29 +7,31 @@ use thiserror::Error;
 
 /// The serial number of a certificate.
 ///
-/// Its text form is that of `openssl x509 -serial`: upper-case hexadecimal, two digits a byte.
-/// `FromStr` also takes lower case and colons between the bytes.
+/// The text form matches `openssl x509 -serial`: upper-case hexadecimal with two digits per byte.
+/// `FromStr` also accepts lower case, and colons between the bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Serial(Vec<u8>);
 
 impl Serial {
-    /// The longest serial number, in bytes (RFC 5280, 4.1.2.2).
+    /// The maximum length of a serial number in bytes (RFC 5280, section 4.1.2.2).
     pub const MAX_BYTES: usize = 20;
 
-    /// Takes the content of a DER integer: big-endian, with a zero byte in front where the first
-    /// bit is set. Leading zeros are no part of the number.
+    /// Creates a serial number from the content bytes of a DER integer.
+    ///
+    /// The bytes are big-endian, with a leading zero byte if the top bit is set. Leading zeros are
+    /// stripped.
     pub fn from_der(content: &[u8]) -> Self {
         let zeros = content.iter().take_while(|byte| **byte == 0).count();
         Self(content[zeros..].to_vec())
     }
 
-    /// The number, big-endian, without leading zeros; empty for 0.
+    /// Returns the big-endian bytes without leading zeros. The slice is empty for 0.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
-/// Why a text is not a [`Serial`].
+/// The error returned when a string is not a valid [`Serial`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 #[error("a serial number is 1 to 20 bytes in hexadecimal, such as 4A00C3 or 4a:00:c3")]
 #[non_exhaustive]
@@ -42,7 +44,7 @@ impl FromStr for Serial {
         let digits: Vec<u32> = text
             .chars()
             .filter(|character| *character != ':')
-            // Cut early: a text of any length costs no more than the longest number.
+            // Stop early, so that an overlong input costs no more than the longest valid number.
             .take(2 * Self::MAX_BYTES + 1)
             .map(|character| character.to_digit(16))
             .collect::<Option<_>>()
@@ -79,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_that_of_openssl() {
+    fn text_form_matches_openssl() {
         let serial = Serial::from_der(&[0, 0x8a, 0, 0xc3]);
         assert_eq!(serial.to_string(), "8A00C3");
         assert_eq!("8a:00:c3".parse(), Ok(serial));
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_texts_are_refused() {
+    fn malformed_serials_are_refused() {
         for text in ["", ":", "1", "abc", "zz", "0x10", "+1", " 10"] {
             assert_eq!(text.parse::<Serial>(), Err(InvalidSerial), "{text:?}");
         }
@@ -97,7 +99,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_serial_survives_its_text(bytes in prop::collection::vec(any::<u8>(), 1..=20)) {
+        fn serial_round_trips_through_text(bytes in prop::collection::vec(any::<u8>(), 1..=20)) {
             let serial = Serial::from_der(&bytes);
             prop_assert_eq!(serial.to_string().parse(), Ok(serial));
         }

@@ -1,6 +1,5 @@
-//! The current credentials of a node, and how new ones take their place. It must not know
-//! connections: a replacement acts on new handshakes, live links are swept by their owner, who is
-//! told of it.
+//! A node's current credentials and their replacement at run time. A replacement only affects new
+//! handshakes. The owner of established links is notified so that it can revalidate them.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -12,17 +11,17 @@ use thiserror::Error;
 use crate::log_limit::LogLimit;
 use crate::{CertificateRefusal, CredentialError, Credentials, NodeIdentity, PeerRole, WallClock};
 
-/// What is told of every refused certificate.
+/// A callback that is invoked for every refused certificate.
 type Observer = Box<dyn Fn(PeerRole, &CertificateRefusal) + Send + Sync>;
 
-/// Who is told of a replacement, while it wants to be.
+/// A callback that is invoked after each replacement, until it returns `false`.
 type Follower = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Holds the credentials that new handshakes use.
 ///
-/// TLS configurations read it at every handshake, so credentials are replaced without a restart
-/// and without touching a live link. All of them change as one: no handshake sees a new
-/// certificate with old trust.
+/// TLS configurations read the store on every handshake, so credentials can be replaced without
+/// restarting the node or interrupting established links. Replacement is atomic: no handshake sees
+/// a new certificate together with the old CAs and CRLs.
 pub struct CredentialStore {
     identity: NodeIdentity,
     clock: WallClock,
@@ -38,7 +37,8 @@ struct Generation {
 }
 
 impl CredentialStore {
-    /// Starts with credentials; they fix who this node is, and which clock is used.
+    /// Creates a store. The initial credentials determine the node's identity and the clock for the
+    /// lifetime of the store.
     pub fn new(credentials: Credentials) -> Arc<Self> {
         Arc::new(Self {
             identity: credentials.identity().clone(),
@@ -53,21 +53,22 @@ impl CredentialStore {
         })
     }
 
-    /// The credentials that the next handshake uses.
+    /// Returns the credentials that the next handshake will use.
     pub fn current(&self) -> Arc<Credentials> {
         Arc::clone(&self.current.load().credentials)
     }
 
-    /// Replaces the credentials for all handshakes from now on.
+    /// Replaces the credentials for all future handshakes.
     ///
-    /// Whoever owns live links should check them again afterwards, with
-    /// [`PeerCertificate::recheck`](crate::PeerCertificate::recheck): the new trust may no longer
-    /// include a peer.
+    /// The new credentials may no longer trust a connected peer, so the owner of established links
+    /// should then revalidate them with
+    /// [`PeerCertificate::recheck`](crate::PeerCertificate::recheck).
     ///
     /// # Errors
     ///
-    /// [`ReplaceError`]; the former credentials stay in use. New ones with a CRL that is stale beyond
-    /// its grace are refused as well.
+    /// Returns a [`ReplaceError`] if the credentials have a different identity or are not currently
+    /// valid, which includes having a CRL that is past its grace period. The previous credentials
+    /// then remain in use.
     pub fn replace(&self, credentials: Credentials) -> Result<(), ReplaceError> {
         if credentials.identity() != &self.identity {
             return Err(ReplaceError::OtherIdentity {
@@ -75,10 +76,10 @@ impl CredentialStore {
                 found: credentials.identity().clone(),
             });
         }
-        // They were valid when they were loaded, which may be long ago.
+        // The credentials were valid when they were loaded, but that may have been long ago.
         credentials.verify(self.now())?;
         let credentials = Arc::new(credentials);
-        // Two replacements at once both take effect, one after the other, each with a number.
+        // Concurrent replacements take effect one after another, each with its own generation.
         self.current.rcu(|former| Generation {
             number: former.number.saturating_add(1),
             credentials: Arc::clone(&credentials),
@@ -94,43 +95,49 @@ impl CredentialStore {
         Ok(())
     }
 
-    /// Who this node is; it never changes.
+    /// Returns this node's identity, which never changes.
     pub fn identity(&self) -> NodeIdentity {
         self.identity.clone()
     }
 
-    /// Counts the replacements: 1 at first, one more with each. A sweep of live links is due when
-    /// it has changed, or [`Trust::authorities_ended`](crate::Trust::authorities_ended) has.
+    /// Returns a counter that starts at 1 and increases with each replacement.
+    ///
+    /// Established links should be revalidated whenever this value or
+    /// [`Trust::authorities_ended`](crate::Trust::authorities_ended) changes.
     pub fn generation(&self) -> u64 {
         self.current.load().number
     }
 
-    /// Names who is told of each replacement, for as long as it returns `true`: the owner of live
-    /// links, who sweeps them then. It must be quick and must not replace credentials itself.
+    /// Registers a callback that runs after each replacement, until it returns `false`.
+    ///
+    /// Use this to trigger revalidation of established links. The callback must return quickly and
+    /// must not replace the credentials itself.
     pub fn on_replace(&self, follower: impl Fn() -> bool + Send + Sync + 'static) {
         self.followers().push(Box::new(follower));
     }
 
     fn followers(&self) -> std::sync::MutexGuard<'_, Vec<Follower>> {
-        // A follower that panics leaves the list whole.
+        // A panicking callback leaves the list intact, so ignore poisoning.
         self.followers
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time by which certificates are judged.
+    /// Returns the current time of the clock used to validate certificates.
     pub fn now(&self) -> UnixTime {
         self.clock.now()
     }
 
-    /// Names who is told of every certificate that a handshake refuses, to count it by
-    /// [`CertificateRefusal::label`]. The role is that of the peer. The log is bounded, this is
-    /// not.
+    /// Registers a callback that runs whenever a handshake refuses a certificate.
     ///
-    /// It runs inside the handshake, so it must be quick. The peer has not proven that it holds
-    /// the key of the certificate: nothing about a node may change because of it.
+    /// The callback receives the peer's role and the refusal, which it can count by
+    /// [`CertificateRefusal::label`]. Unlike the log, it is not rate limited.
     ///
-    /// Returns whether it was taken; there can be one only, for the life of the store.
+    /// The callback runs inside the handshake, so it must return quickly. The peer has not shown
+    /// that it holds the certificate's key, so the callback must not change any state about a node.
+    ///
+    /// Returns `false` if a callback was already registered. Only one can be set for the lifetime
+    /// of the store.
     pub fn on_refusal(
         &self,
         observer: impl Fn(PeerRole, &CertificateRefusal) + Send + Sync + 'static,
@@ -138,8 +145,8 @@ impl CredentialStore {
         self.observer.set(Box::new(observer)).is_ok()
     }
 
-    /// Tells the observer, and the log within its bounds.
-    pub(crate) fn tell(&self, role: PeerRole, refusal: &CertificateRefusal) {
+    /// Reports a refusal to the observer and, subject to the rate limit, to the log.
+    pub(crate) fn report_refusal(&self, role: PeerRole, refusal: &CertificateRefusal) {
         if let Some(observer) = self.observer.get() {
             observer(role, refusal);
         }
@@ -152,7 +159,7 @@ impl CredentialStore {
             %role,
             reason = refusal.label(),
             left_out,
-            "certificate of a peer refused: {refusal}"
+            "refused a peer's certificate: {refusal}"
         );
     }
 
@@ -170,19 +177,20 @@ impl fmt::Debug for CredentialStore {
     }
 }
 
-/// Why credentials do not take the place of the former ones.
+/// The reason new credentials were not installed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ReplaceError {
-    /// They are those of another node or cluster. A node does not change who it is while it runs.
-    #[error("the new credentials are those of {found}, this node is {own}")]
+    /// The credentials belong to another node or cluster. A running node cannot change its
+    /// identity.
+    #[error("the new credentials belong to {found}, but this node is {own}")]
     OtherIdentity {
-        /// Who this node is.
+        /// This node's identity.
         own: NodeIdentity,
-        /// Whose the new credentials are.
+        /// The identity in the new credentials.
         found: NodeIdentity,
     },
-    /// They are not valid any more, or not by this node's clock.
-    #[error("the new credentials are not valid now")]
+    /// The credentials are not currently valid according to this node's clock.
+    #[error("the new credentials are not currently valid")]
     NotValid(#[from] CredentialError),
 }

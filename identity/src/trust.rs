@@ -1,5 +1,4 @@
-//! Whom we believe: the CAs, their revocation lists and the limits of a chain. It must not know
-//! our own certificate or key.
+//! The trusted CAs, their CRLs and the limits on certificate chains.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -15,24 +14,24 @@ use crate::der::{parse_der, validity};
 use crate::pem_reader::read_pem;
 use crate::refusal::excerpt;
 
-/// The limits of a chain that [`Trust`] accepts.
+/// Limits on the certificate chains that a [`Trust`] accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TrustLimits {
-    /// How many intermediates may stand between a node's certificate and a trusted CA.
+    /// The maximum number of intermediates between a node's certificate and a trusted CA.
     ///
-    /// Default 1. At most [`TrustLimits::MAX_INTERMEDIATES`]; more is refused when credentials
-    /// are loaded. The path length in the trusted CA's own certificate is not enforced by the
-    /// path verifier, so this limit is what stops a CA from making further CAs.
+    /// Defaults to 1. Values above [`TrustLimits::MAX_INTERMEDIATES`] are refused when credentials
+    /// are loaded. The path verifier does not enforce the path length in a trusted CA's own
+    /// certificate, so this limit is what restricts the depth of subordinate CAs.
     pub max_intermediates: usize,
-    /// How long past its `nextUpdate` a CRL still lets new handshakes through.
+    /// How long after a CRL's `nextUpdate` time new handshakes are still accepted.
     ///
-    /// Default 24 hours. With zero, a CRL stops new handshakes the moment that it is stale.
+    /// Defaults to 24 hours. If zero, new handshakes are refused as soon as the CRL is stale.
     pub crl_grace: Duration,
 }
 
 impl TrustLimits {
-    /// The largest `max_intermediates`: the path verifier itself stops at a depth of 6.
+    /// The largest allowed `max_intermediates`. The path verifier itself stops at a depth of 6.
     pub const MAX_INTERMEDIATES: usize = 6;
 }
 
@@ -40,50 +39,54 @@ impl Default for TrustLimits {
     fn default() -> Self {
         Self {
             max_intermediates: 1,
-            // A day is a night and a weekend morning to repair the job that fetches the CRL.
+            // A day leaves time to repair the job that fetches the CRL, even if it fails at night.
             crl_grace: Duration::from_secs(24 * 60 * 60),
         }
     }
 }
 
-/// Whom we believe: trusted CAs, their revocation lists, the own cluster and the limits.
+/// The trust configuration for validating peers: trusted CAs, their CRLs, the local cluster name
+/// and chain limits.
 ///
 /// # Revocation
 ///
-/// Without a CRL nothing is checked for revocation. As soon as there is one, **every** CA of a
-/// path needs one, the trusted CA included; a chain with an issuer that no CRL covers is refused
-/// ([`CertificateRefusal::UnknownRevocationStatus`](crate::CertificateRefusal)). If there are
-/// several for one CA, the newest counts. CRLs are matched to CAs by name, so two trusted CAs
-/// with one name and different keys are refused when there is a CRL under that name.
+/// If there are no CRLs, revocation is not checked. If there is at least one, **every** CA in a
+/// path needs one, including the trusted CA. A chain with an issuer that has no CRL is refused with
+/// [`CertificateRefusal::UnknownRevocationStatus`](crate::CertificateRefusal). If a CA has several
+/// CRLs, the newest is used. CRLs are matched to CAs by name, so loading fails if a CRL's issuer
+/// name matches two trusted CAs with different keys.
 ///
 /// # Usages
 ///
-/// A node's own certificate needs both extended key usages, `serverAuth` and `clientAuth`. An
-/// intermediate may leave the extension out, as most do; if it has one, both must be in it.
+/// A node's certificate needs both extended key usages, `serverAuth` and `clientAuth`. An
+/// intermediate may omit the extension, as most do. If the extension is present, it must contain
+/// both usages.
 ///
-/// # Dates of the trusted CAs
+/// # Validity of trusted CAs
 ///
-/// A trusted CA outside its dates is not believed, though a path verifier usually ignores them.
-/// It may stay in the bundle.
+/// Unlike most path verifiers, this type does not trust a CA outside its validity period. Such a CA
+/// may remain in the bundle.
 pub struct Trust {
     cluster: ClusterName,
     pub(crate) anchors: Vec<TrustAnchor<'static>>,
-    /// The first and the last second of each anchor, in the same order.
+    /// The first and last valid second of each anchor, in the same order as `anchors`.
     periods: Vec<(UnixTime, UnixTime)>,
-    /// One for each CA and scope, the newest: the path verifier takes the first that fits.
+    /// The newest CRL for each CA and scope. Older ones are dropped because webpki uses the first
+    /// match.
     pub(crate) lists: Vec<RevocationList>,
     limits: TrustLimits,
 }
 
 impl Trust {
-    /// Reads trusted CAs and their CRLs.
+    /// Parses trusted CAs and their CRLs from PEM data.
     ///
-    /// `crls` may be empty: then nothing is checked for revocation.
+    /// If `crls` is empty, revocation is not checked.
     ///
     /// # Errors
     ///
-    /// [`InvalidTrust`] names the entry and what is wrong with it. A bundle is taken as a whole
-    /// or not at all: a CA that silently fell out of it would be found at the next rotation.
+    /// Returns an [`InvalidTrust`] that identifies the invalid entry and the problem. One invalid
+    /// entry fails the whole bundle, because a silently dropped CA would go unnoticed until the
+    /// next rotation.
     pub fn from_pem(
         cluster: ClusterName,
         ca: &[u8],
@@ -148,34 +151,36 @@ impl Trust {
         Ok(())
     }
 
-    /// The own cluster; certificates of others are refused.
+    /// Returns the local cluster name. Certificates of other clusters are refused.
     pub const fn cluster(&self) -> &ClusterName {
         &self.cluster
     }
 
-    /// The limits of a chain.
+    /// Returns the limits on certificate chains.
     pub const fn limits(&self) -> TrustLimits {
         self.limits
     }
 
-    /// How many CAs are trusted.
+    /// Returns the number of trusted CAs.
     pub fn authorities(&self) -> usize {
         self.anchors.len()
     }
 
-    /// How many of the trusted CAs are past their last date at `now`. Whoever owns live links checks them
-    /// again when that changes: a certificate does not say when its CA ends.
+    /// Returns the number of trusted CAs that have expired at `now`.
+    ///
+    /// Established links should be revalidated when this number changes, because a peer's
+    /// certificate does not show when its CA expires.
     pub fn authorities_ended(&self, now: UnixTime) -> usize {
         let ended = self.periods.iter().filter(|(_, last)| now > *last);
         ended.count()
     }
 
-    /// How many revocation lists are in use; 0 means that nothing is checked for revocation.
+    /// Returns the number of CRLs in use. Zero means that revocation is not checked.
     pub fn crls(&self) -> usize {
         self.lists.len()
     }
 
-    /// The most overdue revocation list, if one is overdue.
+    /// Returns details of the most overdue CRL, or `None` if no CRL is overdue.
     pub fn crl_staleness(&self, now: UnixTime) -> Option<CrlStaleness> {
         let due = self.crl_due(now)?;
         (due.stage >= CrlStage::Stale).then(|| CrlStaleness {
@@ -186,20 +191,21 @@ impl Trust {
         })
     }
 
-    /// When the first revocation list becomes stale, in seconds since 1970; `None` without lists.
+    /// Returns the earliest time at which a CRL becomes stale as a Unix timestamp, or `None` if
+    /// there are no CRLs.
     pub fn crl_next_update(&self) -> Option<u64> {
         let ends = self.lists.iter().map(|list| list.next_update.as_secs());
         ends.min()
     }
 
-    /// The revocation list that is due first, and how near that is; `None` without lists.
+    /// Returns the status of the CRL that is due first, or `None` if there are no CRLs.
     pub fn crl_due(&self, now: UnixTime) -> Option<CrlDue> {
         let first = self.lists.iter().min_by_key(|list| list.next_update)?;
         Some(first.due(self.limits.crl_grace, now))
     }
 
-    /// Refuses a trusted CA outside its dates. A CA that was renewed under its name and key may
-    /// stand twice in the bundle; it is enough that one of them is valid.
+    /// Refuses a trusted CA that is outside its validity period. A CA renewed with the same name
+    /// and key may appear in the bundle twice, in which case one valid certificate is enough.
     pub(crate) fn check_dates_of(
         &self,
         anchor: &TrustAnchor<'_>,
@@ -224,7 +230,7 @@ impl Trust {
         verdict
     }
 
-    /// Refuses an issuer whose newest revocation list is too old to let anybody in.
+    /// Refuses an issuer whose newest CRL is past its grace period.
     pub(crate) fn check_list_of(&self, issuer: &[u8], now: UnixTime) -> Result<(), webpki::Error> {
         let past = self
             .lists
@@ -251,8 +257,8 @@ impl fmt::Debug for Trust {
     }
 }
 
-/// Leaves out the lists that a newer one of the same CA and scope replaces. An operator may append
-/// each new list to the file; the old ones must neither be used nor be reported as stale.
+/// Keeps only the newest CRL for each CA and scope. Operators may append each new CRL to the file,
+/// and the superseded ones must be neither used nor reported as stale.
 fn newest_of_each(mut lists: Vec<RevocationList>) -> Vec<RevocationList> {
     lists.sort_by_key(|list| Reverse(list.this_update));
     let mut newest: Vec<RevocationList> = Vec::new();
@@ -264,8 +270,8 @@ fn newest_of_each(mut lists: Vec<RevocationList>) -> Vec<RevocationList> {
     newest
 }
 
-/// Reads a CA that we are told to trust. A trust anchor is believed without further questions, so
-/// the questions are asked here.
+/// Parses and validates a trusted CA's certificate. The path verifier accepts trust anchors without
+/// checking them, so they are checked here.
 fn read_authority(
     der: &CertificateDer<'_>,
 ) -> Result<(TrustAnchor<'static>, (UnixTime, UnixTime)), AuthorityFault> {
@@ -295,7 +301,7 @@ fn read_authority(
                     return Err(AuthorityFault::DirectoryConstraint { subject });
                 }
                 GeneralName::Invalid(_, _) => {
-                    return Err(malformed("a name constraint that is not readable"));
+                    return Err(malformed("a name constraint is unreadable"));
                 }
                 _ => {}
             }
@@ -304,109 +310,114 @@ fn read_authority(
     Ok((anchor.to_owned(), validity(&certificate)))
 }
 
-/// Why a CA bundle or its CRLs cannot be used.
+/// The reason a CA bundle or its CRLs cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InvalidTrust {
-    /// The CA bundle holds no certificate.
-    #[error("the CA bundle holds no PEM certificate; add at least one CA")]
+    /// The CA bundle contains no certificate.
+    #[error("the CA bundle contains no PEM certificate; add at least one CA")]
     NoAuthority,
-    /// The PEM text of the CA bundle is broken.
-    #[error("the CA bundle is no PEM text: {detail}")]
+    /// The CA bundle is not valid PEM.
+    #[error("the CA bundle is not valid PEM: {detail}")]
     CaPem {
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// An entry of the CA bundle cannot be trusted as a CA.
+    /// An entry in the CA bundle is not a usable CA.
     #[error("entry {entry} of the CA bundle: {fault}")]
     Authority {
-        /// Which entry, counted from 1.
+        /// The position of the entry, starting at 1.
         entry: usize,
-        /// What is wrong with it.
+        /// The problem with the entry.
         #[source]
         fault: AuthorityFault,
     },
-    /// CRLs were given, but there is none in them.
-    #[error("the CRL text holds no PEM CRL; leave it out if revocation is not used")]
+    /// CRL input was provided but contains no CRL.
+    #[error("the CRL input contains no PEM CRL; omit it if revocation is not used")]
     NoCrl,
-    /// The PEM text of the CRLs is broken.
-    #[error("the text of the CRLs is no PEM text: {detail}")]
+    /// The CRL input is not valid PEM.
+    #[error("the CRL input is not valid PEM: {detail}")]
     CrlPem {
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// An entry of the CRLs cannot be used.
-    #[error("entry {entry} of the CRLs is no usable CRL: {detail}")]
+    /// An entry in the CRL input is not a usable CRL.
+    #[error("entry {entry} of the CRL input is not a usable CRL: {detail}")]
     Crl {
-        /// Which entry, counted from 1.
+        /// The position of the entry, starting at 1.
         entry: usize,
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// Two trusted CAs have one name and different keys, and a CRL bears that name: nobody can
-    /// tell for which of them it is.
+    /// A CRL's issuer name matches two trusted CAs with different keys, so it is unclear which CA
+    /// the CRL belongs to.
     #[error(
-        "two trusted CAs are named {issuer} with different keys, so a CRL of that name fits only \
-         one of them; give every CA its own name"
+        "two trusted CAs are named {issuer} with different keys, so a CRL with that issuer name \
+         is ambiguous; give every CA a unique name"
     )]
     AmbiguousCrl {
-        /// The name, quoted and escaped.
+        /// The shared name, quoted and escaped.
         issuer: String,
     },
-    /// `max_intermediates` is larger than the path verifier can follow.
+    /// `max_intermediates` is larger than the path verifier supports.
     #[error(
-        "max_intermediates is {value}, at most {} are possible",
+        "max_intermediates is {value}, but the maximum is {}",
         TrustLimits::MAX_INTERMEDIATES
     )]
     MaxIntermediates {
-        /// The value that was given.
+        /// The configured value.
         value: usize,
     },
 }
 
 impl InvalidTrust {
-    /// Whether the fault lies in the CRLs, and not in the CA bundle or the limits.
+    /// Returns whether the error concerns the CRLs, rather than the CA bundle or the limits.
     pub const fn is_of_crls(&self) -> bool {
         matches!(self, Self::NoCrl | Self::CrlPem { .. } | Self::Crl { .. })
     }
 }
 
-/// Why a certificate cannot be trusted as a CA.
+/// The reason a certificate cannot be used as a trusted CA.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum AuthorityFault {
-    /// The bytes are no certificate.
+    /// The certificate cannot be parsed.
     #[error("it is malformed: {detail}")]
     Malformed {
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// It is no CA: a node's own certificate, for example.
-    #[error("{subject} is no CA (basic constraints); put only CAs into the bundle")]
+    /// The certificate is not a CA certificate. For example, it may belong to a node.
+    #[error("{subject} is not a CA (basic constraints); put only CA certificates in the bundle")]
     NotAnAuthority {
-        /// Its subject, quoted and escaped.
+        /// The certificate's subject, quoted and escaped.
         subject: String,
     },
-    /// Its key usage does not permit it to sign certificates.
+    /// The certificate's key usage does not permit signing certificates.
     #[error("{subject} may not sign certificates (key usage)")]
     MayNotSign {
-        /// Its subject, quoted and escaped.
+        /// The certificate's subject, quoted and escaped.
         subject: String,
     },
-    /// It constrains URI names. The path verifier then refuses every chain below it.
-    #[error("{subject} has a name constraint on URIs, which no chain below it would pass")]
-    UriConstraint {
-        /// Its subject, quoted and escaped.
-        subject: String,
-    },
-    /// It constrains directory names, that is subjects. The path verifier does not compare them and
-    /// refuses every chain below it, whatever its names are.
+    /// The CA has a name constraint on URIs, which makes the path verifier refuse every chain that
+    /// leads to it.
     #[error(
-        "{subject} has a name constraint on directory names, with which every chain below it is \
-         refused; issue the CA without it, or trust an intermediate below it"
+        "{subject} has a name constraint on URIs, so every certificate that it issues would be \
+         refused"
+    )]
+    UriConstraint {
+        /// The certificate's subject, quoted and escaped.
+        subject: String,
+    },
+    /// The CA has a name constraint on directory names (subjects). The path verifier does not
+    /// compare these, and refuses every chain that leads to the CA regardless of its names.
+    #[error(
+        "{subject} has a name constraint on directory names, so every certificate that it issues \
+         would be refused; reissue the CA without the constraint, or trust one of its \
+         intermediates instead"
     )]
     DirectoryConstraint {
-        /// Its subject, quoted and escaped.
+        /// The certificate's subject, quoted and escaped.
         subject: String,
     },
 }

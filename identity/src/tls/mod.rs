@@ -1,5 +1,5 @@
-//! TLS for both ends of a link: one provider, one version, one protocol name, mutual proof, no
-//! resumption. It must not know QUIC, sockets or rosters.
+//! TLS configurations for both ends of a link. They use a single crypto provider, TLS version and
+//! ALPN protocol, require mutual authentication, and disable session resumption.
 
 mod note;
 mod resolver;
@@ -18,33 +18,32 @@ use crate::{ClusterName, CredentialStore, NodeId, NodeIdentity};
 pub use note::RefusalNote;
 use verifier::StoreVerifier;
 
-/// The protocol name in the TLS handshake (ALPN). Another version of the wire that cannot speak
-/// with this one gets another name.
+/// The ALPN protocol name. An incompatible version of the wire protocol would use a different name.
 pub const ALPN: &[u8] = b"quicraft/1";
 
-/// The name that a dialer asks for: `node-<id>.<cluster>`.
+/// Returns the server name that a dialer sends: `node-<id>.<cluster>`.
 ///
-/// It is sent in the clear (SNI). The answer is not compared with it: which node answered is
-/// decided after TLS, from the URI of its certificate.
+/// The name is sent unencrypted in SNI. It is not compared with the acceptor's certificate, because
+/// the acceptor is identified by the certificate's URI after the TLS handshake.
 #[must_use]
 #[expect(
     clippy::expect_used,
     clippy::missing_panics_doc,
-    reason = "cluster names are DNS labels and short enough, which a property test checks"
+    reason = "a property test checks that every cluster name yields a valid DNS name"
 )]
 pub fn server_name(cluster: &ClusterName, node: NodeId) -> ServerName<'static> {
     let identity = NodeIdentity::new(cluster.clone(), node);
-    ServerName::try_from(identity.dns_name()).expect("a cluster name makes a DNS name")
+    ServerName::try_from(identity.dns_name()).expect("a valid cluster name yields a valid DNS name")
 }
 
-/// The TLS configuration of the dialing end.
+/// Builds the TLS configuration for outgoing connections.
 ///
-/// Own certificate, trust and clock are read from the store at each handshake, so one
-/// configuration serves all peers and survives every rotation.
+/// The certificate, trusted CAs and clock are read from the store on each handshake, so one
+/// configuration works for all peers and across credential rotations.
 ///
 /// # Errors
 ///
-/// [`TlsError`] if the cryptographic provider cannot do TLS 1.3 for QUIC.
+/// Returns [`TlsError`] if the crypto provider does not support TLS 1.3 for QUIC.
 pub fn client_config(store: &Arc<CredentialStore>) -> Result<rustls::ClientConfig, TlsError> {
     let config = client_config_noting(store, &RefusalNote::new())?;
     let name = server_name(store.identity().cluster(), store.identity().node());
@@ -57,11 +56,12 @@ pub fn client_config(store: &Arc<CredentialStore>) -> Result<rustls::ClientConfi
     Ok(config)
 }
 
-/// The same for one dial, with a note of why it refuses the certificate of the other end.
+/// Builds the TLS configuration for a single outgoing connection. If the handshake refuses the
+/// acceptor's certificate, the reason is recorded in `note`.
 ///
 /// # Errors
 ///
-/// As [`client_config`].
+/// See [`client_config`].
 pub fn client_config_noting(
     store: &Arc<CredentialStore>,
     note: &RefusalNote,
@@ -86,14 +86,14 @@ pub fn client_config_noting(
     Ok(config)
 }
 
-/// The TLS configuration of the accepting end. A dialer without a certificate is refused.
+/// Builds the TLS configuration for incoming connections. Dialers must present a certificate.
 ///
-/// Own certificate, trust and clock are read from the store at each handshake.
+/// The certificate, trusted CAs and clock are read from the store on each handshake.
 ///
 /// # Errors
 ///
-/// [`TlsError`] if the cryptographic provider cannot do TLS 1.3 for QUIC. It is found here,
-/// because QUIC libraries find it with a panic when the first peer connects.
+/// Returns [`TlsError`] if the crypto provider does not support TLS 1.3 for QUIC. This is checked
+/// here because QUIC libraries would otherwise panic when the first peer connects.
 pub fn server_config(store: &Arc<CredentialStore>) -> Result<rustls::ServerConfig, TlsError> {
     let config = server_config_noting(store, &RefusalNote::new())?;
     rustls::quic::ServerConnection::new(
@@ -104,12 +104,12 @@ pub fn server_config(store: &Arc<CredentialStore>) -> Result<rustls::ServerConfi
     Ok(config)
 }
 
-/// The same for one connection that comes in, with a note of why it refuses the certificate of the
-/// dialer.
+/// Builds the TLS configuration for a single incoming connection. If the handshake refuses the
+/// dialer's certificate, the reason is recorded in `note`.
 ///
 /// # Errors
 ///
-/// As [`server_config`], after which it cannot fail.
+/// See [`server_config`]. This function cannot fail once that one has succeeded.
 pub fn server_config_noting(
     store: &Arc<CredentialStore>,
     note: &RefusalNote,
@@ -135,25 +135,26 @@ pub fn server_config_noting(
     Ok(config)
 }
 
-/// Nothing is logged: whoever has the secrets of a handshake reads all that follows.
+/// Returns a key log that discards the TLS secrets, since they would allow decrypting all traffic.
 #[cfg(not(feature = "dangerous-key-log"))]
 fn key_log() -> Arc<dyn KeyLog> {
     Arc::new(rustls::NoKeyLog)
 }
 
-/// The file that the environment variable SSLKEYLOGFILE names, if it is set.
+/// Returns a key log that writes to the file named by `SSLKEYLOGFILE`, if that variable is set.
 #[cfg(feature = "dangerous-key-log")]
 fn key_log() -> Arc<dyn KeyLog> {
     tracing::warn!(
         target: "quicraft::link",
-        "built with dangerous-key-log: who reads the file that SSLKEYLOGFILE names can read all traffic"
+        "built with dangerous-key-log: anyone who can read the file named by SSLKEYLOGFILE can \
+         decrypt all traffic"
     );
     Arc::new(rustls::KeyLogFile::new())
 }
 
-/// Why a TLS configuration cannot be made.
+/// An error from building a TLS configuration.
 #[derive(Debug, Error)]
-#[error("TLS cannot be set up")]
+#[error("failed to build the TLS configuration")]
 #[non_exhaustive]
 pub struct TlsError(#[from] rustls::Error);
 
@@ -162,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_name_is_a_server_name() {
+    fn longest_cluster_name_yields_a_valid_server_name() {
         let label = "a".repeat(59);
         let cluster = ClusterName::new(&format!("{label}.{label}.{label}")).unwrap();
         let name = server_name(&cluster, NodeId::new(u64::MAX).unwrap());

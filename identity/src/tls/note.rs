@@ -1,30 +1,30 @@
-//! Why one handshake refused the certificate of its peer. TLS libraries hand on what the peer may
-//! know, so the exact reason goes beside them.
+//! Records why a handshake refused the peer's certificate. TLS errors only carry what the peer may
+//! learn, so the exact reason is passed separately.
 
 use std::sync::{Arc, OnceLock};
 
 use crate::CertificateRefusal;
 
-/// Keeps why one handshake refused the peer's certificate, for the end that refused it.
+/// Records the exact reason why a handshake refused the peer's certificate.
 ///
-/// It is given to [`client_config_noting`](crate::client_config_noting) or
-/// [`server_config_noting`](crate::server_config_noting) and asked after a handshake that failed.
-/// A clone is the same note.
+/// Pass the note to [`client_config_noting`](crate::client_config_noting) or
+/// [`server_config_noting`](crate::server_config_noting), and read it after the handshake fails.
+/// Clones share the recorded reason.
 #[derive(Clone, Debug, Default)]
 pub struct RefusalNote(Arc<OnceLock<CertificateRefusal>>);
 
 impl RefusalNote {
-    /// An empty note, for one handshake.
+    /// Creates an empty note for a single handshake.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The exact reason, if this end has refused the certificate. It is not for the peer.
+    /// Returns the reason if the local node refused the certificate. Do not send it to the peer.
     pub fn refusal(&self) -> Option<&CertificateRefusal> {
         self.0.get()
     }
 
-    /// The first reason stays: a handshake ends with it.
+    /// Records a refusal. Only the first one is kept, because it ends the handshake.
     pub(super) fn write(&self, refusal: &CertificateRefusal) {
         self.0.get_or_init(|| refusal.clone());
     }

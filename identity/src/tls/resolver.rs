@@ -1,4 +1,4 @@
-//! Our own certificate for a handshake: always the current one.
+//! Supplies the node's current certificate to each handshake.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use rustls::sign::CertifiedKey;
 use crate::CredentialStore;
 
 impl ResolvesClientCert for CredentialStore {
-    /// Ignores the acceptor's hints about CAs: a node has one certificate, and while a CA is
-    /// being replaced the hints are wrong.
+    /// Returns the current certificate, ignoring the acceptor's CA hints. A node has only one
+    /// certificate, and the hints are wrong during a CA rotation.
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.current().key))
     }
@@ -22,8 +22,8 @@ impl ResolvesClientCert for CredentialStore {
 }
 
 impl ResolvesServerCert for CredentialStore {
-    /// Ignores the name that the dialer asks for: a wrong target is answered after TLS, with a
-    /// code of its own.
+    /// Returns the current certificate, ignoring the requested server name. A dialer that reached
+    /// the wrong node is refused after the TLS handshake, with a dedicated close code.
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.current().key))
     }

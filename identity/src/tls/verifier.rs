@@ -1,7 +1,7 @@
-//! The peer's certificate in a handshake, for both ends.
+//! Verifies the peer's certificate during a handshake, for both dialers and acceptors.
 //!
-//! A certificate is checked before its owner has proven that it holds the key, and certificates
-//! are public. So nothing here changes what we know about a node.
+//! Certificates are public, and are checked before the peer has shown that it holds the key. This
+//! module must therefore not change any state about a node.
 
 use std::sync::Arc;
 
@@ -39,7 +39,8 @@ impl StoreVerifier {
             .map_err(|refusal| self.refuse(role, refusal))
     }
 
-    /// The signature of the handshake. Its errors name algorithms; the peer gets none of that.
+    /// Verifies the handshake signature. The underlying errors name algorithms, so they are
+    /// replaced with a generic one before they reach the peer.
     fn verify_signature(
         &self,
         role: PeerRole,
@@ -54,12 +55,12 @@ impl StoreVerifier {
 
     fn refuse(&self, role: PeerRole, refusal: CertificateRefusal) -> Error {
         self.note.write(&refusal);
-        self.store.tell(role, &refusal);
+        self.store.report_refusal(role, &refusal);
         refusal.into()
     }
 }
 
-/// TLS 1.2 is not offered, so this is never asked.
+/// Refuses a TLS 1.2 signature. This is never called, because TLS 1.2 is not offered.
 const fn refuse_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::PeerIncompatible(PeerIncompatible::Tls12NotOffered))
 }
@@ -111,7 +112,7 @@ impl ClientCertVerifier for StoreVerifier {
         true
     }
 
-    /// None: the names of our CAs would go to whoever connects.
+    /// Returns no hints, because they would reveal the names of our CAs to anyone who connects.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
