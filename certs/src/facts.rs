@@ -1,5 +1,5 @@
-//! What certificates and revocation lists say, for the eyes of operators. It must not judge:
-//! whoever decides by it has two checks that differ.
+//! The contents of certificates and CRLs, for display to operators. Do not use this module for
+//! validation, because that would create a second check that can disagree with the real one.
 
 use std::collections::BTreeSet;
 
@@ -12,57 +12,58 @@ use x509_parser::public_key::PublicKey;
 use crate::internal::{from_timestamp, malformed, parse_der, sha256, validity};
 use crate::{CertificateRefusal, Serial};
 
-/// What a certificate says, be it that of a node or of a CA. Reading verifies nothing.
+/// The contents of a node or CA certificate. Parsing does not verify the certificate.
 ///
-/// Texts that its author chose are escaped and cut to 128 characters.
+/// Strings from the certificate are escaped and truncated to 128 characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateFacts {
-    /// Its own name.
+    /// The subject name.
     pub subject: String,
-    /// The name of the CA that issued it.
+    /// The name of the issuing CA.
     pub issuer: String,
-    /// Whether it names itself as its issuer.
+    /// Whether the subject and issuer names are equal.
     pub self_issued: bool,
-    /// Its serial number.
+    /// The serial number.
     pub serial: Serial,
-    /// The first second of validity, since 1970.
+    /// The first second of validity, as a Unix timestamp.
     pub not_before: u64,
-    /// The last second of validity, since 1970.
+    /// The last second of validity, as a Unix timestamp.
     pub not_after: u64,
-    /// The kind of its key, such as `ECDSA, 256 bits`.
+    /// The key type, such as `ECDSA, 256 bits`.
     pub key_kind: String,
-    /// SHA-256 of its public key (`SubjectPublicKeyInfo`, DER): what a roster pins.
+    /// The SHA-256 hash of the public key (DER `SubjectPublicKeyInfo`), which a roster can pin.
     pub key_hash: [u8; 32],
-    /// SHA-256 of the whole certificate.
+    /// The SHA-256 hash of the entire certificate.
     pub fingerprint: [u8; 32],
-    /// Its URI names.
+    /// The URIs among the subject alternative names.
     pub uris: Vec<String>,
-    /// Its DNS names.
+    /// The DNS names among the subject alternative names.
     pub dns_names: Vec<String>,
-    /// What its key may be used for: key usages and extended key usages, by their usual names.
+    /// The key usages and extended key usages, by their conventional names.
     pub usages: Vec<String>,
-    /// What it may do as a CA; `None` if it is none.
+    /// The CA constraints, or `None` if this is not a CA certificate.
     pub authority: Option<AuthorityFacts>,
 }
 
-/// What a CA may do.
+/// The constraints in a CA certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AuthorityFacts {
-    /// How many CAs may follow below it; `None` is any number.
+    /// The maximum number of intermediate CAs below this one, or `None` if unlimited.
     pub path_length: Option<u32>,
-    /// The DNS names to which it is bound, with all that is below them, escaped and whole; none is all
-    /// names. Our own authorities are bound to their cluster.
+    /// The DNS names, including their subdomains, to which the CA is constrained. The names are
+    /// escaped but not truncated, and an empty list permits all names. CAs created by this crate
+    /// are constrained to their cluster name.
     pub permitted_dns: Vec<String>,
 }
 
 impl CertificateFacts {
-    /// Reads a certificate.
+    /// Parses a DER-encoded certificate.
     ///
     /// # Errors
     ///
-    /// [`CertificateRefusal::BadEncoding`] if the bytes are no certificate.
+    /// Returns [`CertificateRefusal::BadEncoding`] if the input is not a certificate.
     pub fn read(der: &CertificateDer<'_>) -> Result<Self, CertificateRefusal> {
         Ok(Self::of(&parse_der(der).map_err(malformed)?, der))
     }
@@ -101,7 +102,7 @@ impl CertificateFacts {
                 ParsedExtension::NameConstraints(constraints) => {
                     for subtree in constraints.permitted_subtrees.iter().flatten() {
                         if let GeneralName::DNSName(name) = subtree.base {
-                            // Not cut: a cluster may have a longer name than a terminal is shown.
+                            // Do not truncate: a cluster name may exceed the display limit.
                             permitted.push(name.escape_debug().to_string());
                         }
                     }
@@ -147,7 +148,7 @@ impl CertificateFacts {
     }
 }
 
-/// A text for a terminal: control characters cannot move its cursor, and it has an end.
+/// Escapes control characters and limits the length, so that `text` is safe to print to a terminal.
 fn escaped(text: &str) -> String {
     const LIMIT: usize = 128;
     text.chars()
@@ -161,34 +162,34 @@ fn key_kind(certificate: &X509Certificate<'_>) -> String {
     match key.parsed() {
         Ok(PublicKey::EC(point)) => format!("ECDSA, {} bits", point.key_size()),
         Ok(PublicKey::RSA(key)) => format!("RSA, {} bits", key.key_size()),
-        // Ed25519 is known by its identifier alone.
+        // Ed25519 can only be recognized by its OID.
         _ if key.algorithm.algorithm.to_id_string() == "1.3.101.112" => "Ed25519".to_owned(),
         _ => format!("unknown ({})", key.algorithm.algorithm.to_id_string()),
     }
 }
 
-/// What a revocation list says. Reading verifies nothing.
+/// The contents of a CRL. Parsing does not verify the CRL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrlFacts {
-    /// The name of the CA, escaped and cut to 128 characters.
+    /// The name of the issuing CA, escaped and truncated to 128 characters.
     pub issuer: String,
-    /// Its number; `None` if it has none, or one above [`u64::MAX`].
+    /// The CRL number, or `None` if it is absent or larger than [`u64::MAX`].
     pub number: Option<u64>,
-    /// When it was made, in seconds since 1970.
+    /// The time of issue, as a Unix timestamp.
     pub this_update: u64,
-    /// When the next one is due, in seconds since 1970; `None` if it does not say.
+    /// The time when the next CRL is due as a Unix timestamp, if specified.
     pub next_update: Option<u64>,
-    /// The serial numbers that it revokes.
+    /// The serial numbers of the revoked certificates.
     pub revoked: BTreeSet<Serial>,
 }
 
 impl CrlFacts {
-    /// Reads a revocation list.
+    /// Parses a DER-encoded CRL.
     ///
     /// # Errors
     ///
-    /// [`CertificateRefusal::BadEncoding`] if the bytes are no revocation list.
+    /// Returns [`CertificateRefusal::BadEncoding`] if the input is not a CRL.
     pub fn read(der: &CertificateRevocationListDer<'_>) -> Result<Self, CertificateRefusal> {
         let list: CertificateRevocationList<'_> = parse_der(der).map_err(malformed)?;
         let seconds = |timestamp| from_timestamp(timestamp).as_secs();
@@ -207,8 +208,9 @@ impl CrlFacts {
     }
 }
 
-/// Whether a revocation list is signed by the key of a CA. Nothing else is looked at: nodes ask for
-/// the name and the usages of the CA too.
+/// Returns whether `crl` is signed by the key of the CA `authority`.
+///
+/// Only the signature is checked. Nodes also check the CA's name and key usages.
 pub fn is_crl_of(crl: &CertificateRevocationListDer<'_>, authority: &CertificateDer<'_>) -> bool {
     let list = parse_der::<CertificateRevocationList<'_>>(crl);
     let authority = parse_der::<X509Certificate<'_>>(authority);

@@ -1,14 +1,14 @@
-//! Certificates for the nodes of a cluster: issuing them, reading them for people, revoking them.
+//! Issues, inspects and revokes certificates for the nodes of a Quicraft cluster.
 //!
-//! Everything that a running node needs stands in `quicraft-identity`, which this crate hands on; a host
-//! that only loads its certificate depends on that alone. What is added here:
+//! This crate re-exports `quicraft-identity`, which has everything that a running node needs. An
+//! application that only loads certificates can depend on that crate alone. This crate adds:
 //!
-//! - [`Authority`]: issues certificates and CRLs, for tests and for small clusters; with
-//!   [`NodeRequest`] the key never leaves its node.
-//! - [`CertificateFacts`], [`CrlFacts`]: what certificates and CRLs say, for people.
-//! - [`StagedFiles`]: files that are old or new after a crash, never half.
+//! - [`Authority`], which issues certificates and CRLs for tests and small clusters. With a
+//!   [`NodeRequest`], the private key never leaves its node.
+//! - [`CertificateFacts`] and [`CrlFacts`], which describe certificates and CRLs for display.
+//! - [`StagedFiles`], which writes files so that a crash never leaves one partially written.
 //!
-//! The command `quicraft-certs` puts these into the hands of operators.
+//! The `quicraft-certs` command makes these features available to operators.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -16,12 +16,12 @@
 //! use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 //! use quicraft_certs::{ReplaceError, client_config, server_config};
 //!
-//! // An operator does this once, on a machine that is no node.
+//! An operator does this once, on a machine that is not a node.
 //! let authority = Authority::new(ClusterName::new("prod.example")?)?;
-//! let folder = tempfile::tempdir()?;
-//! let files = authority.issue(NodeId::new(1)?)?.write(folder.path())?;
+//! let dir = tempfile::tempdir()?;
+//! let files = authority.issue(NodeId::new(1)?)?.write(dir.path())?;
 //!
-//! // Each node does this when it starts.
+//! Each node does this when it starts.
 //! let credentials = quicraft_certs::Credentials::load(&files, &Default::default())?;
 //! let store = CredentialStore::new(credentials);
 //! assert_eq!(store.identity().uri(), "spiffe://prod.example/node/1");
@@ -29,12 +29,12 @@
 //! let accepting = server_config(&store)?;
 //! # let _ = (dialing, accepting);
 //!
-//! // Later: a new certificate for the same node. New handshakes use it.
+//! Later, install a renewed certificate for the same node. New handshakes will use it.
 //! let renewed = authority.issue(NodeId::new(1)?)?;
 //! store.replace(renewed.credentials(&authority)?)?;
 //! assert_eq!(store.generation(), 2);
 //!
-//! // Another node's certificate is refused, and the former one stays.
+//! Another node's certificate is refused, and the current one remains in use.
 //! let other = authority.issue(NodeId::new(2)?)?;
 //! let refused = store.replace(other.credentials(&authority)?);
 //! assert!(matches!(refused, Err(ReplaceError::OtherIdentity { .. })));
@@ -43,11 +43,11 @@
 //!
 //! # Features
 //!
-//! | feature | default | |
+//! | Feature | Default | Description |
 //! | --- | --- | --- |
-//! | `command` | on | the command `quicraft-certs`; a host leaves it out with `default-features = false` |
-//! | `aws-lc-rs` | | cryptography by aws-lc-rs instead of ring, with the post-quantum key exchange X25519MLKEM768 |
-//! | `dangerous-key-log` | | writes the keys of all sessions to the file that `SSLKEYLOGFILE` names; for laboratories |
+//! | `command` | on | Builds the `quicraft-certs` command. Applications can omit it with `default-features = false`. |
+//! | `aws-lc-rs` | off | Uses aws-lc-rs instead of ring, and enables the post-quantum key exchange X25519MLKEM768. |
+//! | `dangerous-key-log` | off | Writes all session keys to the file named by `SSLKEYLOGFILE`. For debugging only. |
 
 mod authority;
 mod facts;

@@ -1,9 +1,9 @@
-//! PEM text of something that was read before. The text that was read is not used again: an
-//! operator may have put a key beside a certificate.
+//! PEM encoding. Parsed objects are re-encoded rather than copied from their source file, because
+//! that file may also contain a private key.
 
 use pem::{EncodeConfig, LineEnding, Pem, encode_config};
 
-/// PEM text of DER bytes, under a label such as `CERTIFICATE`: base64 in lines of 64 characters
+/// Encodes DER bytes as PEM with a label such as `CERTIFICATE`, in base64 lines of 64 characters
 /// (RFC 7468).
 pub fn pem_text(label: &str, der: &[u8]) -> String {
     let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pem_text_is_read_back_at_every_length() {
+    fn pem_text_round_trips_at_every_length() {
         for length in 0..200_u8 {
             let bytes: Vec<u8> = (0..length).collect();
             let der = CertificateDer::from(bytes);

@@ -1,5 +1,4 @@
-//! Writing files so that a crash leaves the old ones or the new ones. It must not know what is in
-//! them.
+//! Crash-safe file writes, which leave either the old or the new version of each file.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -9,36 +8,36 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-/// Who may read a new file.
+/// The set of users who may read a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Audience {
-    /// Only its owner (0600), from the moment that the file exists: keys and records.
+    /// Only the owner. The file is created with mode 0600. Use this for keys and CA records.
     Owner,
-    /// Whoever the process lets (its umask): certificates, requests and CRLs.
+    /// Everyone that the process's umask allows. Use this for certificates, requests and CRLs.
     Everybody,
 }
 
-/// What happens to files that are there already.
+/// The policy for target files that already exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Overwrite {
-    /// They stay, and nothing is written. This is the default.
+    /// Keep existing files and write nothing. This is the default.
     #[default]
     Never,
-    /// They are replaced.
+    /// Replace existing files.
     Replace,
 }
 
-/// Files that are written completely, in full and durably, before any of them takes its name.
+/// A set of files that are all written and synced before any of them gets its final name.
 ///
-/// Each file is first written beside its place, as `NAME.XXXXXXXX.new`, and made durable.
-/// [`StagedFiles::commit`] then gives each its name, in the order in which they were added, each in
-/// one step. So whoever looks, also after a crash, finds the old file or the new one, never half of
-/// one. Of several files a crash may leave the first ones new and the others old; what is still to
-/// be named then lies beside its place.
+/// Each file is first written to `NAME.XXXXXXXX.new` in the target directory and synced to disk.
+/// [`StagedFiles::commit`] then atomically renames each file, in the order they were added. A
+/// reader always sees either the old or the new file in full, even after a crash. A crash during
+/// the commit may leave only the first files updated, in which case the remaining temporary files
+/// stay in the target directory.
 ///
-/// Dropping it without a commit removes what was staged.
+/// Dropping this value without committing removes the temporary files.
 #[derive(Debug)]
 pub struct StagedFiles {
     overwrite: Overwrite,
@@ -54,19 +53,19 @@ struct Staged {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
-    /// Only the file beside the place exists.
-    Beside,
-    /// The new name exists, and nothing stood there before: a failure takes it back.
+    /// Only the temporary file exists.
+    Temporary,
+    /// The target was newly created, so it is removed if the commit fails.
     Created,
-    /// The new name replaced an older file, which is gone.
+    /// The target replaced an older file, which cannot be restored.
     Replaced,
 }
 
 impl StagedFiles {
-    /// The end of the names of files that are not committed yet.
+    /// The file name suffix of files that are not yet committed.
     pub const SUFFIX: &'static str = ".new";
 
-    /// Starts with no files.
+    /// Creates an empty set of files with the given overwrite policy.
     pub const fn new(overwrite: Overwrite) -> Self {
         Self {
             overwrite,
@@ -74,30 +73,30 @@ impl StagedFiles {
         }
     }
 
-    /// Writes a file beside its place. Its folder is created if needed, for the owner only
-    /// (0700).
+    /// Writes `text` to a temporary file next to `target`. The directory is created with mode 0700
+    /// if needed.
     ///
     /// # Errors
     ///
-    /// [`WriteError::Exists`] if the place is taken and nothing may be overwritten, and
-    /// [`WriteError::Io`].
+    /// Returns [`WriteError::Exists`] if `target` exists and may not be overwritten, and
+    /// [`WriteError::Io`] if the write fails.
     pub fn add(&mut self, target: &Path, text: &str, audience: Audience) -> Result<(), WriteError> {
         if self.overwrite == Overwrite::Never && target.symlink_metadata().is_ok() {
             return Err(exists(target));
         }
         let name = target.file_name().ok_or_else(|| {
-            let source = io::Error::new(io::ErrorKind::InvalidInput, "it names no file");
+            let source = io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name");
             failed(target, source)
         })?;
-        let folder = folder_of(target);
-        create_folder(folder).map_err(|source| failed(folder, source))?;
-        let mut beside = name.to_owned();
-        // A random part, so that two commands at once do not write into one file.
-        beside.push(format!(".{:08x}{}", rand::random::<u32>(), Self::SUFFIX));
-        let temporary = folder.join(beside);
+        let dir = directory_of(target);
+        create_directory(dir).map_err(|source| failed(dir, source))?;
+        let mut temporary_name = name.to_owned();
+        // The random part prevents concurrent commands from writing to the same file.
+        temporary_name.push(format!(".{:08x}{}", rand::random::<u32>(), Self::SUFFIX));
+        let temporary = dir.join(temporary_name);
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
-        // Elsewhere it inherits the protection of its folder.
+        // On other platforms, the file inherits the permissions of its directory.
         #[cfg(unix)]
         if audience == Audience::Owner {
             options.mode(0o600);
@@ -107,32 +106,33 @@ impl StagedFiles {
         self.files.push(Staged {
             temporary,
             target: target.to_path_buf(),
-            progress: Progress::Beside,
+            progress: Progress::Temporary,
         });
         file.write_all(text.as_bytes())
             .and_then(|()| file.sync_all())
             .map_err(|source| failed(target, source))
     }
 
-    /// The files that were added, in their order.
+    /// Returns the target paths in the order they were added.
     pub fn targets(&self) -> impl Iterator<Item = &Path> {
         self.files.iter().map(|file| file.target.as_path())
     }
 
-    /// Gives all files their names, and makes the names durable.
+    /// Moves all files to their target paths and syncs the directories.
     ///
     /// # Errors
     ///
-    /// [`WriteError`] names the file. Files that this call had created are removed again. If it had
-    /// replaced some already, these stay new, and the rest stays beside its place.
+    /// Returns a [`WriteError`] that names the file. Targets that this call newly created are
+    /// removed. If it had already replaced some files, they keep their new content and the
+    /// remaining temporary files are left in place.
     pub fn commit(mut self) -> Result<(), WriteError> {
         let overwrite = self.overwrite;
         for file in &mut self.files {
-            file.progress = file.take_its_name(overwrite)?;
+            file.progress = file.move_to_target(overwrite)?;
         }
         for file in &self.files {
-            let folder = folder_of(&file.target);
-            sync_folder(folder).map_err(|source| failed(folder, source))?;
+            let dir = directory_of(&file.target);
+            sync_directory(dir).map_err(|source| failed(dir, source))?;
         }
         self.files.clear();
         Ok(())
@@ -140,7 +140,7 @@ impl StagedFiles {
 }
 
 impl Staged {
-    fn take_its_name(&self, overwrite: Overwrite) -> Result<Progress, WriteError> {
+    fn move_to_target(&self, overwrite: Overwrite) -> Result<Progress, WriteError> {
         let (temporary, target) = (&self.temporary, &self.target);
         let io = |source| failed(target, source);
         if overwrite == Overwrite::Replace {
@@ -152,14 +152,14 @@ impl Staged {
             fs::rename(temporary, target).map_err(io)?;
             return Ok(progress);
         }
-        // A rename would replace a file that came meanwhile; a second name for the same file
-        // fails if the place is taken.
+        // A rename would replace a file created in the meantime, whereas a hard link fails if the
+        // target exists.
         match fs::hard_link(temporary, target) {
             Ok(()) => fs::remove_file(temporary).map_err(io)?,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 return Err(exists(target));
             }
-            // Some file systems have no second names. What is left is to look once more.
+            // Some file systems have no hard links. Fall back to checking again and renaming.
             Err(_) if target.symlink_metadata().is_ok() => return Err(exists(target)),
             Err(_) => fs::rename(temporary, target).map_err(io)?,
         }
@@ -175,27 +175,28 @@ impl Drop for StagedFiles {
             .any(|file| file.progress == Progress::Replaced);
         for file in &self.files {
             let leftover = match file.progress {
-                Progress::Beside if !is_torn => &file.temporary,
+                Progress::Temporary if !is_torn => &file.temporary,
                 Progress::Created => &file.target,
-                // What was replaced is gone, so what belongs to its successor must not go too.
-                Progress::Beside | Progress::Replaced => continue,
+                // A replaced file cannot be restored, so keep the files that belong with its
+                // replacement.
+                Progress::Temporary | Progress::Replaced => continue,
             };
             if let Err(error) = fs::remove_file(leftover) {
                 tracing::warn!(
                     target: "quicraft::link",
                     file = %leftover.display(),
-                    "a file that could not be finished is left behind: {error}"
+                    "failed to remove a file after an incomplete write: {error}"
                 );
             }
         }
     }
 }
 
-/// Creates a folder and those above it, and makes their names durable: a file is not safe in a
-/// folder that may be forgotten.
-fn create_folder(folder: &Path) -> io::Result<()> {
+/// Creates a directory and its parents and syncs their directory entries. Otherwise, a crash could
+/// lose the directory along with the synced files in it.
+fn create_directory(dir: &Path) -> io::Result<()> {
     let mut missing = Vec::new();
-    for path in folder.ancestors() {
+    for path in dir.ancestors() {
         if path.as_os_str().is_empty() || path.exists() {
             break;
         }
@@ -205,26 +206,26 @@ fn create_folder(folder: &Path) -> io::Result<()> {
     builder.recursive(true);
     #[cfg(unix)]
     builder.mode(0o700);
-    builder.create(folder)?;
+    builder.create(dir)?;
     for made in missing {
-        sync_folder(folder_of(made))?;
+        sync_directory(directory_of(made))?;
     }
     Ok(())
 }
 
-/// Makes the names of new files in a folder durable. Only Unix opens folders as files; elsewhere the names
-/// become durable in their own time.
-fn sync_folder(folder: &Path) -> io::Result<()> {
+/// Syncs a directory so that new file names in it are durable. This does nothing on non-Unix
+/// platforms, which cannot open a directory as a file.
+fn sync_directory(dir: &Path) -> io::Result<()> {
     if cfg!(unix) {
-        File::open(folder)?.sync_all()?;
+        File::open(dir)?.sync_all()?;
     }
     Ok(())
 }
 
-/// The folder of a file; the current one for a bare name.
-fn folder_of(path: &Path) -> &Path {
+/// Returns the directory that contains `path`, which is `.` for a bare file name.
+fn directory_of(path: &Path) -> &Path {
     match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     }
 }
@@ -242,22 +243,22 @@ fn failed(path: &Path, source: io::Error) -> WriteError {
     }
 }
 
-/// Why files cannot be written.
+/// An error from writing files.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// The file exists; it may be the key that a node uses.
-    #[error("{} exists and is not overwritten; move it away first", file.display())]
+    /// The file already exists. It is not overwritten, because it may be a key that is in use.
+    #[error("{} already exists and was not overwritten; move it away first", file.display())]
     Exists {
-        /// The path.
+        /// The path of the existing file.
         file: PathBuf,
     },
     /// The file cannot be written.
     #[error("{} cannot be written", file.display())]
     Io {
-        /// The path.
+        /// The path that could not be written.
         file: PathBuf,
-        /// What the operating system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
@@ -266,8 +267,8 @@ pub enum WriteError {
 mod tests {
     use super::*;
 
-    fn names(folder: &Path) -> Vec<String> {
-        let mut names: Vec<String> = fs::read_dir(folder)
+    fn names(dir: &Path) -> Vec<String> {
+        let mut names: Vec<String> = fs::read_dir(dir)
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
@@ -276,70 +277,66 @@ mod tests {
     }
 
     #[test]
-    fn nothing_has_its_name_before_the_commit() {
-        let folder = tempfile::tempdir().unwrap();
-        let (one, two) = (folder.path().join("one"), folder.path().join("two"));
+    fn targets_do_not_exist_before_commit() {
+        let dir = tempfile::tempdir().unwrap();
+        let (one, two) = (dir.path().join("one"), dir.path().join("two"));
         let mut files = StagedFiles::new(Overwrite::Never);
         files.add(&one, "1", Audience::Owner).unwrap();
         files.add(&two, "2", Audience::Everybody).unwrap();
         assert!(!one.exists() && !two.exists());
-        assert!(
-            names(folder.path())
-                .iter()
-                .all(|name| name.ends_with(".new"))
-        );
+        assert!(names(dir.path()).iter().all(|name| name.ends_with(".new")));
         files.commit().unwrap();
-        assert_eq!(names(folder.path()), ["one", "two"]);
+        assert_eq!(names(dir.path()), ["one", "two"]);
         assert_eq!(fs::read(&one).unwrap(), b"1");
     }
 
     #[test]
-    fn a_drop_without_a_commit_leaves_nothing() {
-        let folder = tempfile::tempdir().unwrap();
+    fn drop_without_commit_removes_temporary_files() {
+        let dir = tempfile::tempdir().unwrap();
         let mut files = StagedFiles::new(Overwrite::Replace);
         files
-            .add(&folder.path().join("one"), "1", Audience::Owner)
+            .add(&dir.path().join("one"), "1", Audience::Owner)
             .unwrap();
         drop(files);
-        assert!(names(folder.path()).is_empty());
+        assert!(names(dir.path()).is_empty());
     }
 
     #[test]
-    fn a_file_that_came_meanwhile_stays_and_the_others_are_taken_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let (one, two) = (folder.path().join("one"), folder.path().join("two"));
+    fn commit_rolls_back_if_a_target_appeared_after_staging() {
+        let dir = tempfile::tempdir().unwrap();
+        let (one, two) = (dir.path().join("one"), dir.path().join("two"));
         let mut files = StagedFiles::new(Overwrite::Never);
         files.add(&one, "1", Audience::Owner).unwrap();
         files.add(&two, "2", Audience::Owner).unwrap();
         fs::write(&two, "theirs").unwrap();
         let refused = files.commit();
         assert!(matches!(refused, Err(WriteError::Exists { file }) if file == two));
-        assert_eq!(names(folder.path()), ["two"]);
+        assert_eq!(names(dir.path()), ["two"]);
         assert_eq!(fs::read(&two).unwrap(), b"theirs");
     }
 
     #[test]
-    fn what_belongs_to_a_replaced_file_stays_beside_its_place() {
-        let folder = tempfile::tempdir().unwrap();
-        let (key, certificate) = (folder.path().join("key"), folder.path().join("cert"));
+    fn failed_commit_keeps_temporary_files_after_a_replacement() {
+        let dir = tempfile::tempdir().unwrap();
+        let (key, certificate) = (dir.path().join("key"), dir.path().join("cert"));
         fs::write(&key, "old").unwrap();
         let mut files = StagedFiles::new(Overwrite::Replace);
         files.add(&key, "new", Audience::Owner).unwrap();
         files.add(&certificate, "new", Audience::Everybody).unwrap();
-        // A folder cannot be replaced by a file.
+        // Make the second rename fail: a file cannot replace a directory.
         fs::create_dir(&certificate).unwrap();
         let refused = files.commit();
         assert!(matches!(refused, Err(WriteError::Io { file, .. }) if file == certificate));
         assert_eq!(fs::read(&key).unwrap(), b"new");
-        let names = names(folder.path());
+        let names = names(dir.path());
         assert_eq!(names.len(), 3, "{names:?}");
         assert!(names[1].starts_with("cert.") && names[1].ends_with(".new"));
     }
 
     #[test]
-    fn folders_are_made_as_needed() {
-        let folder = tempfile::tempdir().unwrap();
-        let deep = folder.path().join("a/b/c/file");
+    fn missing_directories_are_created() {
+        let dir = tempfile::tempdir().unwrap();
+        let deep = dir.path().join("a/b/c/file");
         let mut files = StagedFiles::new(Overwrite::Never);
         files.add(&deep, "1", Audience::Owner).unwrap();
         files.commit().unwrap();
@@ -347,9 +344,9 @@ mod tests {
     }
 
     #[test]
-    fn replacing_gives_the_new_file_its_own_mode() {
-        let folder = tempfile::tempdir().unwrap();
-        let key = folder.path().join("key");
+    fn replaced_file_gets_the_requested_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let key = dir.path().join("key");
         fs::write(&key, "old").unwrap();
         let mut refused = StagedFiles::new(Overwrite::Never);
         assert!(matches!(

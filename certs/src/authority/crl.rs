@@ -1,4 +1,4 @@
-//! The revocation lists of an authority.
+//! Issuing certificate revocation lists (CRLs).
 
 use std::time::Duration;
 
@@ -9,59 +9,59 @@ use super::{Authority, AuthorityError, date, dates};
 use crate::Serial;
 use crate::internal::after;
 
-/// How long a CRL is current: a week.
+/// The default time until a CRL's next update: one week.
 const CRL_LIFE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// A certificate that is to be refused from some time on.
+/// A revoked certificate, as listed in a CRL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Revocation {
-    /// Its serial number.
+    /// The certificate's serial number.
     pub serial: Serial,
-    /// When it was revoked.
+    /// The time of revocation.
     pub time: UnixTime,
 }
 
 impl Revocation {
-    /// Joins a serial number and a time.
+    /// Creates a revocation from a serial number and a time.
     pub const fn new(serial: Serial, time: UnixTime) -> Self {
         Self { serial, time }
     }
 }
 
-/// What is different about a revocation list.
+/// Options for issuing a CRL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrlOptions {
-    /// Its number: each list must count higher than the one before. Default: `this_update` in
-    /// seconds since 1970.
+    /// The CRL number, which must increase with each CRL. Defaults to `this_update` as a Unix
+    /// timestamp.
     pub number: Option<u64>,
-    /// When it was made. Default: now.
+    /// The time of issue. Defaults to now.
     pub this_update: Option<UnixTime>,
-    /// When the next one is due. Default: a week after `this_update`.
+    /// The time when the next CRL is due. Defaults to one week after `this_update`.
     pub next_update: Option<UnixTime>,
 }
 
 impl Authority {
-    /// Makes a CRL that revokes certificates of this authority, current for a week.
+    /// Issues a CRL that revokes the given certificates and is due for an update in one week.
     ///
-    /// It names only what is passed here: pass every serial number that is still to be refused,
-    /// not only the new ones. Intermediates are revoked by the authority above them.
+    /// The CRL lists only the serial numbers in `revoked`, so pass all revoked certificates and not
+    /// just the new ones. An intermediate is revoked by the authority that issued it.
     ///
     /// # Errors
     ///
-    /// As [`Authority::crl_with`].
+    /// See [`Authority::crl_with`].
     pub fn crl(&self, revoked: &[Serial]) -> Result<String, AuthorityError> {
         let now = self.clock.now();
         self.crl_with(revoked, now, after(now, CRL_LIFE))
     }
 
-    /// Makes a CRL with its dates. Its number is `this_update` in seconds, so later ones count
-    /// higher.
+    /// Issues a CRL with the given dates. The CRL number is `this_update` as a Unix timestamp, so
+    /// later CRLs have higher numbers.
     ///
     /// # Errors
     ///
-    /// As [`Authority::crl_of`].
+    /// See [`Authority::crl_of`].
     pub fn crl_with(
         &self,
         revoked: &[Serial],
@@ -80,13 +80,13 @@ impl Authority {
         self.crl_of(&revoked, &options)
     }
 
-    /// Makes a CRL of certificates that were revoked at different times, with options.
+    /// Issues a CRL with custom options and a separate revocation time for each certificate.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::Dates`] if the dates are in the wrong order,
-    /// [`AuthorityError::Date`] if one is outside the years 0 to 9999, and
-    /// [`AuthorityError::Crypto`] if the cryptographic provider fails.
+    /// Returns [`AuthorityError::Dates`] if the dates are in the wrong order,
+    /// [`AuthorityError::Date`] if a date is outside the years 0 to 9999, and
+    /// [`AuthorityError::Crypto`] if the crypto provider fails.
     pub fn crl_of(
         &self,
         revoked: &[Revocation],

@@ -1,81 +1,84 @@
-//! Why an authority says no.
+//! Errors returned by a certificate authority.
 
 use thiserror::Error;
 
 use crate::{CertificateRefusal, ClusterName, CredentialError, InvalidClusterName};
 
-/// Why an authority cannot be made, read or used.
+/// An error from creating, loading or using an authority.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum AuthorityError {
-    /// A file of the authority cannot be read, or others can read its key.
+    /// One of the authority's files cannot be read, or its key is accessible to other users.
     #[error(transparent)]
     File(#[from] CredentialError),
-    /// A request cannot be used.
+    /// The certificate signing request is invalid.
     #[error("the request cannot be used: {detail}")]
     BadRequest {
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// A key that is to be certified cannot be used.
+    /// The key to be certified is invalid or of an unsupported type.
     #[error("the key cannot be used ({detail}); use ECDSA P-256, P-384 or Ed25519 in PKCS#8")]
     BadRequestKey {
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// A certificate was issued by somebody else.
+    /// The certificate was issued by a different authority.
     #[error("the certificate is not signed by this authority")]
     NotIssuedHere,
-    /// A certificate is not that of a node.
-    #[error("the certificate is not that of a node: {0}")]
+    /// The certificate is not a valid node certificate.
+    #[error("the certificate is not a node certificate: {0}")]
     NotANode(#[from] CertificateRefusal),
-    /// The certificate of the authority cannot be used.
+    /// The authority's certificate is invalid.
     #[error("the authority's certificate cannot be used: {detail}")]
     BadCertificate {
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// The key of the authority cannot be used.
+    /// The authority's key is invalid.
     #[error("the authority's key cannot be used: {detail}")]
     BadKey {
-        /// What is wrong with it.
+        /// A description of the problem.
         detail: String,
     },
-    /// The key is not that of the certificate.
-    #[error("the authority's key does not belong to its certificate")]
+    /// The authority's key does not match its certificate.
+    #[error("the authority's key does not match its certificate")]
     KeyMismatch,
-    /// The name constraint of the authority is no cluster name.
-    #[error("the authority's name constraint is no cluster name")]
+    /// The authority's name constraint is not a valid cluster name.
+    #[error("the authority's name constraint is not a valid cluster name")]
     Cluster(#[from] InvalidClusterName),
-    /// An intermediate authority makes no further authorities.
-    #[error("an intermediate authority cannot have authorities below it")]
+    /// An intermediate authority cannot issue further authorities.
+    #[error("an intermediate authority cannot issue further authorities")]
     TooDeep,
-    /// A date that a certificate cannot hold.
-    #[error("{seconds} seconds after 1970 is no date for a certificate")]
+    /// The date is out of range for a certificate.
+    #[error("the Unix timestamp {seconds} is out of range for a certificate")]
     Date {
-        /// The value, in seconds since 1970.
+        /// The date, as a Unix timestamp.
         seconds: u64,
     },
-    /// The last date is not after the first.
-    #[error("the last date ({last}) is not after the first ({first}), in seconds since 1970")]
+    /// The end date is not after the start date.
+    #[error("the end date (Unix time {last}) must be after the start date (Unix time {first})")]
     Dates {
-        /// The first date, in seconds since 1970.
+        /// The start date, as a Unix timestamp.
         first: u64,
-        /// The last date, in seconds since 1970.
+        /// The end date, as a Unix timestamp.
         last: u64,
     },
-    /// A DNS name that is not within the cluster, or is no DNS name.
-    #[error("{name:?} is no DNS name within cluster {cluster}, which the authority is bound to")]
+    /// A DNS name is invalid or outside the cluster's domain.
+    #[error(
+        "{name:?} is not a valid DNS name within cluster {cluster}, to which the authority is \
+         constrained"
+    )]
     Name {
-        /// The name that was asked for.
+        /// The requested name.
         name: String,
-        /// The cluster of the authority.
+        /// The authority's cluster.
         cluster: ClusterName,
     },
     /// The cryptographic provider failed.
     #[error("the cryptographic provider failed: {detail}")]
     Crypto {
-        /// Its own words.
+        /// The provider's error message.
         detail: String,
     },
 }

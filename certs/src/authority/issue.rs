@@ -1,4 +1,4 @@
-//! The certificate of a node.
+//! Issuing node certificates.
 
 use std::slice;
 use std::time::Duration;
@@ -19,38 +19,39 @@ use super::{
 use crate::internal::{after, malformed, parse_der};
 use crate::{CertificateRefusal, ClusterName, NodeId, NodeIdentity, PeerCertificate};
 
-/// How long a node's certificate is valid: 90 days, so that renewing it is routine.
+/// The default validity period of a node's certificate. It is 90 days, so that renewal is routine.
 const NODE_LIFE: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
-/// What is different about a certificate.
+/// Options for issuing a node certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IssueOptions {
-    /// The first second of validity. Default: 5 minutes ago.
+    /// The first second of validity. Defaults to 5 minutes ago.
     pub not_before: Option<UnixTime>,
-    /// The last second of validity. Default: 90 days from now.
+    /// The last second of validity. Defaults to 90 days from now.
     pub not_after: Option<UnixTime>,
-    /// More DNS names, for other tools; they must be within the cluster, and no wildcards.
-    /// Default: none.
+    /// Additional DNS names for use by other tools. They must be within the cluster's domain and
+    /// must not be wildcards. Empty by default.
     pub extra_dns: Vec<String>,
 }
 
 impl Authority {
-    /// Certifies a node: a new P-256 key, valid from 5 minutes ago for 90 days.
+    /// Generates a P-256 key for a node and issues a certificate for it. The certificate is valid
+    /// from 5 minutes ago until 90 days from now.
     ///
     /// # Errors
     ///
-    /// As [`Authority::issue_with`].
+    /// See [`Authority::issue_with`].
     pub fn issue(&self, node: NodeId) -> Result<IssuedNode, AuthorityError> {
         self.issue_with(node, &IssueOptions::default())
     }
 
-    /// Certifies a node with options.
+    /// Generates a key for a node and issues a certificate for it with custom options.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError`] if a date or a name of the options cannot be certified, or the
-    /// cryptographic provider fails.
+    /// Returns an [`AuthorityError`] if a date or name in `options` is invalid, or if the crypto
+    /// provider fails.
     pub fn issue_with(
         &self,
         node: NodeId,
@@ -64,11 +65,12 @@ impl Authority {
         })
     }
 
-    /// Certifies the key of a request for a node. Nothing but the key is taken from the request.
+    /// Issues a certificate for `node` from a signing request. Only the request's public key is
+    /// used.
     ///
     /// # Errors
     ///
-    /// As [`Authority::issue_with`].
+    /// See [`Authority::issue_with`].
     pub fn sign(
         &self,
         node: NodeId,
@@ -78,15 +80,15 @@ impl Authority {
         self.certify(node, options, &request.key)
     }
 
-    /// Certifies the key of a certificate of this authority again: the same node, the same key,
-    /// new dates, and the names that `options` give.
+    /// Renews a certificate that this authority issued. The new certificate has the same node ID
+    /// and key, and takes its dates and additional names from `options`.
     ///
-    /// The dates and the revocation of the old certificate are not looked at.
+    /// The old certificate's validity period and revocation status are not checked.
     ///
     /// # Errors
     ///
-    /// Those of [`Authority::issued`], [`AuthorityError::BadRequest`] if its key is none that is
-    /// certified here, such as RSA, and those of [`Authority::issue_with`].
+    /// Returns [`AuthorityError::BadRequest`] if the key is of a type that this authority does not
+    /// certify, such as RSA. See also [`Authority::issued`] and [`Authority::issue_with`].
     pub fn reissue(
         &self,
         certificate: &CertificateDer<'_>,
@@ -97,13 +99,13 @@ impl Authority {
         self.certify(node, options, &read_key(parsed.public_key().raw)?)
     }
 
-    /// Whom a certificate names that this authority has issued. Its dates and its revocation are
-    /// not looked at.
+    /// Verifies that this authority issued a certificate, and returns the node identity in it. The
+    /// validity period and revocation status are not checked.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::NotIssuedHere`] if this authority has not signed it, and
-    /// [`AuthorityError::NotANode`] if it is not that of a node.
+    /// Returns [`AuthorityError::NotIssuedHere`] if this authority did not sign the certificate,
+    /// and [`AuthorityError::NotANode`] if it is not a node certificate.
     pub fn issued(&self, certificate: &CertificateDer<'_>) -> Result<NodeIdentity, AuthorityError> {
         let own = self.issuer.key().subject_public_key_info();
         let own: SubjectPublicKeyInfo<'_> = parse_der(&own).map_err(malformed)?;
@@ -121,7 +123,7 @@ impl Authority {
         Ok(identity)
     }
 
-    /// Certifies a public key. Every field of the certificate is ours; only the key is another's.
+    /// Issues a certificate for a public key. The authority chooses every other field.
     fn certify(
         &self,
         node: NodeId,
@@ -134,7 +136,7 @@ impl Authority {
             .unwrap_or_else(|| before(now, CLOCK_SKEW));
         let last = options.not_after.unwrap_or_else(|| after(now, NODE_LIFE));
 
-        // Every field that matters is set: rcgen's own dates run from 1975 to 4096.
+        // Set every relevant field explicitly. rcgen's default validity is from 1975 to 4096.
         let mut params = node_params(&NodeIdentity::new(self.cluster.clone(), node))?;
         params.serial_number = Some(SerialNumber::from_slice(&random_serial()));
         (params.not_before, params.not_after) = dates(first, last)?;
@@ -160,7 +162,8 @@ impl Authority {
     }
 }
 
-/// The names of a node, as its request and its certificate have them.
+/// Returns parameters with the node's names, as used in both its signing request and its
+/// certificate.
 pub(super) fn node_params(identity: &NodeIdentity) -> Result<CertificateParams, AuthorityError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -173,7 +176,8 @@ pub(super) fn node_params(identity: &NodeIdentity) -> Result<CertificateParams, 
     Ok(params)
 }
 
-/// Refuses a DNS name that the authority is not bound to. `DnsName` refuses wildcards.
+/// Refuses a DNS name outside the cluster's domain. Parsing it as a `DnsName` also refuses
+/// wildcards.
 fn expect_within(name: &str, cluster: &ClusterName) -> Result<(), AuthorityError> {
     let within = name
         .strip_suffix(cluster.as_str())

@@ -1,5 +1,5 @@
-//! Issuing: a certificate authority for one cluster, the certificates of its nodes, and its CRLs.
-//! It must not know how certificates are checked, and only this folder names rcgen.
+//! A certificate authority that issues node certificates and CRLs for one cluster. Only this module
+//! and its submodules use rcgen.
 
 mod crl;
 mod error;
@@ -27,18 +27,18 @@ pub use issue::IssueOptions;
 pub use node::{IssuedNode, NodeCertificate};
 pub use request::{CertificateRequest, NodeRequest};
 
-/// How far before now a certificate begins: the clocks of two nodes may differ by this.
+/// How far certificates are backdated, to tolerate clock differences between nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
-/// A certificate authority for the nodes of one cluster.
+/// A certificate authority (CA) for the nodes of one cluster.
 ///
-/// Its key decides who is a member of the cluster's trust, so it belongs on no node. Its
-/// certificate may sign certificates and CRLs, has a path length of 1, and is constrained to DNS
-/// names of the cluster. URIs are not covered by such a constraint, so use one authority per
-/// cluster.
+/// Anyone with the authority's key can issue certificates that the cluster trusts, so keep the key
+/// off the nodes. The authority's certificate may sign certificates and CRLs, has a path length of
+/// 1, and is constrained to the cluster's DNS names. That constraint does not cover URIs, so use a
+/// separate authority for each cluster.
 ///
-/// Every authority has a name of its own, also among those of one cluster: CRLs are found by the
-/// name of their CA, and while an old authority is replaced by a new one both are trusted.
+/// Every authority has a unique name, even within one cluster. This is needed because CRLs are
+/// matched to CAs by name, and both the old and the new CA are trusted during a rotation.
 ///
 /// ```
 /// use quicraft_certs::{Authority, ClusterName, NodeId};
@@ -52,40 +52,40 @@ const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 pub struct Authority {
     cluster: ClusterName,
     issuer: Issuer<'static, KeyPair>,
-    /// The own certificate, and after it the authorities above it, without the trusted one.
+    /// This authority's certificate followed by those of its issuers, excluding the root.
     chain_pem: String,
-    /// The certificate that nodes trust.
+    /// The root certificate, which nodes trust.
     root_pem: String,
     key_pem: Zeroizing<String>,
     facts: CertificateFacts,
     clock: WallClock,
 }
 
-/// What is different about an authority.
+/// Options for creating an authority.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct AuthorityOptions {
-    /// The last second of validity. Default: 10 years from now.
+    /// The last second of validity. Defaults to 10 years from now.
     pub not_after: Option<UnixTime>,
-    /// The clock of its certificates. Default: that of the system.
+    /// The clock used to date certificates. Defaults to the system clock.
     pub clock: WallClock,
 }
 
 impl Authority {
-    /// Makes a new authority with a new P-256 key, valid for 10 years.
+    /// Creates an authority with a new P-256 key and a certificate that is valid for 10 years.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::Crypto`] if the cryptographic provider fails.
+    /// Returns [`AuthorityError::Crypto`] if the crypto provider fails.
     pub fn new(cluster: ClusterName) -> Result<Self, AuthorityError> {
         Self::with_clock(cluster, WallClock::system())
     }
 
-    /// Makes a new authority by a clock of your own: for tests and for simulated time.
+    /// Creates an authority that uses the given clock, for tests and simulations.
     ///
     /// # Errors
     ///
-    /// As [`Authority::new`].
+    /// See [`Authority::new`].
     pub fn with_clock(cluster: ClusterName, clock: WallClock) -> Result<Self, AuthorityError> {
         let options = AuthorityOptions {
             clock,
@@ -94,32 +94,33 @@ impl Authority {
         Self::with_options(cluster, options)
     }
 
-    /// Makes a new authority with options.
+    /// Creates an authority with custom options.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::Dates`] or [`AuthorityError::Date`] if its last date is not possible, and
-    /// [`AuthorityError::Crypto`].
+    /// Returns [`AuthorityError::Dates`] or [`AuthorityError::Date`] if the expiry date is invalid,
+    /// and [`AuthorityError::Crypto`] if the crypto provider fails.
     pub fn with_options(
         cluster: ClusterName,
         options: AuthorityOptions,
     ) -> Result<Self, AuthorityError> {
         let AuthorityOptions { not_after, clock } = options;
         let key = KeyPair::generate()?;
-        // Path length 1: one intermediate, whose own path length is then 0.
+        // A path length of 1 allows one intermediate, which in turn has a path length of 0.
         let own = authority_params(&cluster, 1, clock.now(), not_after)?.self_signed(&key)?;
         Self::assemble(own.der(), None, key, clock)
     }
 
-    /// Makes an intermediate authority below this one, so that this one's key can be locked away.
+    /// Creates an intermediate authority signed by this one, so that this authority's key can be
+    /// kept offline.
     ///
-    /// Nodes still trust this authority's certificate; those issued by the intermediate carry its
-    /// certificate along. Both need a CRL if any is used.
+    /// Nodes continue to trust this authority's certificate. Certificates issued by the
+    /// intermediate include it in their chain. If CRLs are used, both authorities need one.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::Crypto`] if the cryptographic provider fails, and
-    /// [`AuthorityError::TooDeep`] below an intermediate.
+    /// Returns [`AuthorityError::TooDeep`] if this authority is itself an intermediate, and
+    /// [`AuthorityError::Crypto`] if the crypto provider fails.
     pub fn intermediate(&self) -> Result<Self, AuthorityError> {
         if !self.chain_pem.is_empty() {
             return Err(AuthorityError::TooDeep);
@@ -131,16 +132,15 @@ impl Authority {
         Self::assemble(own.der(), above, key, self.clock.clone())
     }
 
-    /// Takes an authority that was made before, from [`Authority::certificate_pem`] and
+    /// Restores an authority from the output of [`Authority::certificate_pem`] and
     /// [`Authority::key_pem`].
     ///
-    /// For an intermediate, `certificate` also holds the certificate of the authority above it,
-    /// last.
+    /// For an intermediate, `certificate` must end with the certificate of its issuer.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError`] if the texts are no PEM, the key is not that of the first certificate,
-    /// or the certificate is not that of an authority of exactly one cluster.
+    /// Returns an [`AuthorityError`] if an input is not valid PEM, the key does not match the first
+    /// certificate, or that certificate is not a CA constrained to exactly one cluster.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, AuthorityError> {
         Self::from_pem_bytes(certificate.as_bytes(), key.as_bytes())
     }
@@ -149,7 +149,7 @@ impl Authority {
         let chain: Vec<CertificateDer<'static>> =
             read_pem(certificate).map_err(|error| malformed(error.to_string()))?;
         let (own, above) = match chain.as_slice() {
-            [] => return Err(malformed("there is no PEM certificate in it")),
+            [] => return Err(malformed("it contains no PEM certificate")),
             [own] => (own, None),
             [own, root] => (own, Some(root)),
             _ => return Err(AuthorityError::TooDeep),
@@ -161,7 +161,8 @@ impl Authority {
         Ok(authority)
     }
 
-    /// `above` is the certificate that nodes trust, if it is not this authority's own.
+    /// Builds an authority from its parts. `above` is the root certificate if this authority is an
+    /// intermediate.
     fn assemble(
         own: &CertificateDer<'_>,
         above: Option<String>,
@@ -185,55 +186,58 @@ impl Authority {
         })
     }
 
-    /// Reads an authority from its files, as [`Authority::from_pem`] does from their texts.
+    /// Loads an authority from PEM files. See [`Authority::from_pem`] for their contents.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::File`] if a file cannot be read, or others can read the key; and those of
-    /// [`Authority::from_pem`].
+    /// Returns [`AuthorityError::File`] if a file cannot be read or the key is accessible to other
+    /// users. See also [`Authority::from_pem`].
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, AuthorityError> {
         let certificate = read_certificates(certificate)?;
         let key = read_private_key(key)?;
         Self::from_pem_bytes(&certificate, &key)
     }
 
-    /// The cluster whose nodes this authority certifies.
+    /// Returns the cluster for which this authority issues certificates.
     pub const fn cluster(&self) -> &ClusterName {
         &self.cluster
     }
 
-    /// The first second of validity of its own certificate, since 1970.
+    /// Returns the first second in which the authority's certificate is valid, as a Unix timestamp.
     pub const fn not_before(&self) -> u64 {
         self.facts.not_before
     }
 
-    /// The last second of validity of its own certificate, since 1970. What it has issued ends
-    /// then too, whatever its dates say.
+    /// Returns the last second in which the authority's certificate is valid, as a Unix timestamp.
+    ///
+    /// Certificates issued by the authority are refused after this time, even if they expire later.
     pub const fn not_after(&self) -> u64 {
         self.facts.not_after
     }
 
-    /// SHA-256 of its public key.
+    /// Returns the SHA-256 hash of the authority's public key.
     pub const fn key_hash(&self) -> [u8; 32] {
         self.facts.key_hash
     }
 
-    /// The time by which it issues.
+    /// Returns the current time of the authority's clock.
     pub fn now(&self) -> UnixTime {
         self.clock.now()
     }
 
-    /// The certificate, in PEM; for an intermediate, also that of the authority above it.
+    /// Returns the authority's certificate as PEM. For an intermediate, the root certificate
+    /// follows.
     pub fn certificate_pem(&self) -> String {
         format!("{}{}", self.chain_pem, self.root_pem)
     }
 
-    /// The certificate that nodes trust, in PEM: what belongs into their CA bundle.
+    /// Returns the root certificate as PEM. Add this certificate to the nodes' CA bundle.
     pub fn root_pem(&self) -> &str {
         &self.root_pem
     }
 
-    /// The private key, in PEM (PKCS#8). Whoever has it can make nodes of this cluster.
+    /// Returns the private key as PKCS#8 PEM. Anyone with this key can issue certificates for any
+    /// node of the cluster.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }
@@ -248,8 +252,8 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// 128 bits for a serial number: positive, not 0, always of the same length, and 126 of the bits
-/// random, so that nobody can guess the next one.
+/// Generates a 128-bit serial number that is positive, nonzero and of fixed length. 126 bits are
+/// random, so the number is unpredictable.
 fn random_serial() -> [u8; 16] {
     let mut serial: [u8; 16] = rand::random();
     serial[0] = (serial[0] & 0x3f) | 0x40;
@@ -265,7 +269,7 @@ fn date(time: UnixTime) -> Result<OffsetDateTime, AuthorityError> {
         })
 }
 
-/// The first and the last date of a certificate or a list.
+/// Validates and converts the start and end dates of a certificate or CRL.
 fn dates(
     first: UnixTime,
     last: UnixTime,
@@ -290,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn serial_numbers_are_positive_and_differ() {
+    fn serial_numbers_are_positive_and_unique() {
         let first = random_serial();
         assert_eq!(first[0] & 0xc0, 0x40);
         assert_ne!(first, random_serial());

@@ -1,4 +1,4 @@
-//! What a node gets from its authority, and how it is written to disk.
+//! The certificate and key issued to a node, and writing them to disk.
 
 use std::fmt;
 use std::fs;
@@ -12,8 +12,8 @@ use crate::{
     NodeIdentity, Overwrite, PeerCertificate, Serial, StagedFiles, WallClock, WriteError,
 };
 
-/// The certificate of a node, as its authority issued it: without the key, which the node may
-/// never have shown to anybody.
+/// A newly issued node certificate. It does not include the private key, which may never have left
+/// the node.
 #[derive(Clone, Debug)]
 pub struct NodeCertificate {
     pub(super) certificate: PeerCertificate,
@@ -22,46 +22,47 @@ pub struct NodeCertificate {
 }
 
 impl NodeCertificate {
-    /// Whom the certificate names.
+    /// Returns the node identity in the certificate.
     pub const fn identity(&self) -> &NodeIdentity {
         self.certificate.identity()
     }
 
-    /// The serial number, for a CRL. Keep it: it is needed to revoke the certificate.
+    /// Returns the serial number. Keep a record of it, because it is needed to revoke the
+    /// certificate.
     pub const fn serial(&self) -> &Serial {
         self.certificate.serial()
     }
 
-    /// The first second of validity, since 1970.
+    /// Returns the first second in which the certificate is valid, as a Unix timestamp.
     pub const fn not_before(&self) -> u64 {
         self.certificate.not_before()
     }
 
-    /// The last second of validity, since 1970.
+    /// Returns the last second in which the certificate is valid, as a Unix timestamp.
     pub const fn not_after(&self) -> u64 {
         self.certificate.not_after()
     }
 
-    /// SHA-256 of the public key, as [`PeerCertificate::key_hash`](crate::PeerCertificate::key_hash):
-    /// what a roster pins.
+    /// Returns the SHA-256 hash of the public key, which a roster can pin. See
+    /// [`PeerCertificate::key_hash`](crate::PeerCertificate::key_hash).
     pub const fn key_hash(&self) -> [u8; 32] {
         self.certificate.key_hash()
     }
 
-    /// The certificate and after it its intermediates, in PEM.
+    /// Returns the certificate followed by any intermediates, as PEM.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// The certificate that nodes trust, in PEM.
+    /// Returns the root CA certificate that nodes should trust, as PEM.
     pub fn root_pem(&self) -> &str {
         &self.root_pem
     }
 }
 
-/// The certificate and the key of a node, as its authority issued them.
+/// A newly issued node certificate together with its private key.
 ///
-/// The key is wiped from memory when this is dropped. `Debug` does not show it.
+/// The key is zeroed on drop and omitted from the `Debug` output.
 pub struct IssuedNode {
     pub(super) certificate: NodeCertificate,
     pub(super) key_pem: Zeroizing<String>,
@@ -69,48 +70,51 @@ pub struct IssuedNode {
 }
 
 impl IssuedNode {
-    /// Whom the certificate names.
+    /// Returns the node identity in the certificate.
     pub const fn identity(&self) -> &NodeIdentity {
         self.certificate.identity()
     }
 
-    /// The serial number, for a CRL. Keep it: it is needed to revoke the certificate.
+    /// Returns the serial number. Keep a record of it, because it is needed to revoke the
+    /// certificate.
     pub const fn serial(&self) -> &Serial {
         self.certificate.serial()
     }
 
-    /// The certificate without the key: its dates, its key hash.
+    /// Returns the certificate, which provides the validity period and the key hash.
     pub const fn certificate(&self) -> &NodeCertificate {
         &self.certificate
     }
 
-    /// The certificate and after it its intermediates, in PEM.
+    /// Returns the certificate followed by any intermediates, as PEM.
     pub fn certificate_pem(&self) -> &str {
         self.certificate.certificate_pem()
     }
 
-    /// The private key, in PEM (PKCS#8).
+    /// Returns the private key as PKCS#8 PEM.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }
 
-    /// The credentials of the node, with `authority` as its only trusted CA and no CRL: for tests
-    /// and examples, where nothing is written to disk.
+    /// Builds credentials for the node that trust only `authority` and use no CRL. This is useful
+    /// in tests and examples that write nothing to disk.
     ///
     /// # Errors
     ///
-    /// [`CredentialError`] if the node was issued by another authority, or outside its dates.
+    /// Returns a [`CredentialError`] if the certificate was issued by another authority or is
+    /// outside its validity period.
     pub fn credentials(&self, authority: &Authority) -> Result<Credentials, CredentialError> {
         let mut settings = CredentialSettings::default();
         settings.clock = self.clock.clone();
         self.credentials_with(authority.root_pem(), "", &settings)
     }
 
-    /// The credentials of the node, with a CA bundle, CRLs (or an empty text) and settings.
+    /// Builds credentials for the node with the given CA bundle, CRLs and settings. Pass an empty
+    /// `crl_pem` to disable revocation checks.
     ///
     /// # Errors
     ///
-    /// [`CredentialError`], as [`Credentials::from_pem`].
+    /// See [`Credentials::from_pem`].
     pub fn credentials_with(
         &self,
         ca_pem: &str,
@@ -125,17 +129,18 @@ impl IssuedNode {
         Credentials::from_pem(&pem.with_crl(crl_pem.as_bytes()), settings)
     }
 
-    /// Writes `ca.crt`, `node-<id>.crt` and `node-<id>.key` into a folder, and returns where they
-    /// are.
+    /// Writes `ca.crt`, `node-<id>.crt` and `node-<id>.key` to a directory and returns their paths.
     ///
-    /// The folder is created if needed. Nothing is overwritten; a `ca.crt` with the same content
-    /// is left as it is, so that several nodes can share a folder. The key file is private to its
-    /// owner (0600) from the moment that it exists. A crash leaves each file complete or not
-    /// there; if something fails, the files that this call had created are removed again.
+    /// The directory is created if needed. Existing files are never overwritten. An existing
+    /// `ca.crt` with the same content is not an error, so several nodes can share a directory. The
+    /// key file is created with mode 0600.
+    ///
+    /// After a crash, each file is either complete or absent. On error, the files created by this
+    /// call are removed.
     ///
     /// # Errors
     ///
-    /// [`WriteError`] names the file.
+    /// Returns a [`WriteError`] that names the file.
     pub fn write(&self, folder: &Path) -> Result<CredentialFiles, WriteError> {
         let name = format!("node-{}", self.identity().node());
         let files = CredentialFiles::new(

@@ -1,5 +1,5 @@
-//! Requests: how a node asks for a certificate without showing its key, and how little of the
-//! request is believed.
+//! Certificate signing requests (CSRs), which let a node obtain a certificate without revealing its
+//! private key. The authority uses only the public key in a request.
 
 use std::fmt;
 
@@ -16,10 +16,9 @@ use super::own::read_key_pair;
 use crate::internal::sha256;
 use crate::{NodeIdentity, read_pem};
 
-/// A node's wish for a certificate: its key, and the request (CSR) that it sends to its authority.
+/// A node's private key and the certificate signing request (CSR) to send to its authority.
 ///
-/// The key stays on the node. It is wiped from memory when this is dropped; `Debug` does not show
-/// it.
+/// The key stays on the node. It is zeroed on drop and omitted from the `Debug` output.
 pub struct NodeRequest {
     identity: NodeIdentity,
     request_pem: String,
@@ -28,34 +27,34 @@ pub struct NodeRequest {
 }
 
 impl NodeRequest {
-    /// Makes a new P-256 key and a request for it.
+    /// Generates a P-256 key and a signing request for it.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::Crypto`] if the cryptographic provider fails.
+    /// Returns [`AuthorityError::Crypto`] if the crypto provider fails.
     pub fn new(identity: &NodeIdentity) -> Result<Self, AuthorityError> {
         Self::for_key(identity, &KeyPair::generate()?)
     }
 
-    /// Makes a request for a key that the node has already: PKCS#8 in PEM, ECDSA P-256 or P-384,
-    /// or Ed25519.
+    /// Creates a signing request for an existing key. The key must be ECDSA P-256, ECDSA P-384 or
+    /// Ed25519, in PKCS#8 PEM format.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::BadRequestKey`] if the text is no such key, and
-    /// [`AuthorityError::Crypto`].
+    /// Returns [`AuthorityError::BadRequestKey`] if `key_pem` is not such a key, and
+    /// [`AuthorityError::Crypto`] if the crypto provider fails.
     pub fn with_key(identity: &NodeIdentity, key_pem: &str) -> Result<Self, AuthorityError> {
         let unusable = |detail| AuthorityError::BadRequestKey { detail };
         let key = read_key_pair(key_pem.as_bytes()).map_err(unusable)?;
-        // The authority would refuse the request.
+        // Fail early if the authority would refuse this type of key.
         read_key(&key.subject_public_key_info())
-            .map_err(|_| unusable("it is of another kind".to_owned()))?;
+            .map_err(|_| unusable("unsupported key type".to_owned()))?;
         Self::for_key(identity, &key)
     }
 
     fn for_key(identity: &NodeIdentity, key: &KeyPair) -> Result<Self, AuthorityError> {
-        // Its names are for the eyes of the operator, and against files that were mixed up. The authority
-        // takes the identity from its operator.
+        // The names in the request only inform the operator and help to detect mixed-up files. The
+        // authority gets the identity from its operator.
         let request = node_params(identity)?.serialize_request(key)?;
         Ok(Self {
             identity: identity.clone(),
@@ -65,22 +64,22 @@ impl NodeRequest {
         })
     }
 
-    /// For whom the certificate is to be.
+    /// Returns the identity for which the certificate is requested.
     pub const fn identity(&self) -> &NodeIdentity {
         &self.identity
     }
 
-    /// The request, in PEM (PKCS#10): what the authority gets.
+    /// Returns the request to send to the authority, as PKCS#10 PEM.
     pub fn request_pem(&self) -> &str {
         &self.request_pem
     }
 
-    /// The private key, in PEM (PKCS#8): what nobody gets.
+    /// Returns the private key as PKCS#8 PEM. The key should never leave the node.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }
 
-    /// SHA-256 of the public key, as a roster pins it.
+    /// Returns the SHA-256 hash of the public key, which a roster can pin.
     pub const fn key_hash(&self) -> [u8; 32] {
         self.key_hash
     }
@@ -95,10 +94,10 @@ impl fmt::Debug for NodeRequest {
     }
 }
 
-/// A request that an authority has read: its sender has the private key of its public key.
+/// A parsed signing request whose signature shows that the sender holds the private key.
 ///
-/// Nothing else of it is believed. Names, usages and whether it is to be an authority are what the
-/// sender wishes; the authority takes none of it into a certificate.
+/// Only the public key is trusted. The authority ignores the requested names, usages and CA flag
+/// when it issues the certificate.
 #[derive(Debug)]
 pub struct CertificateRequest {
     pub(super) key: SubjectPublicKeyInfo,
@@ -107,28 +106,28 @@ pub struct CertificateRequest {
 }
 
 impl CertificateRequest {
-    /// Reads a request (PKCS#10 in PEM) and verifies its signature.
+    /// Parses a PKCS#10 PEM request and verifies its signature.
     ///
     /// # Errors
     ///
-    /// [`AuthorityError::BadRequest`] if the text is no request, is not signed by its own key, or
-    /// its key is not ECDSA P-256 or P-384, or Ed25519.
+    /// Returns [`AuthorityError::BadRequest`] if the input is not a request, is not signed by its
+    /// own key, or has a key other than ECDSA P-256, ECDSA P-384 or Ed25519.
     pub fn from_pem(pem: &[u8]) -> Result<Self, AuthorityError> {
         let requests: Vec<CertificateSigningRequestDer<'_>> =
             read_pem(pem).map_err(|error| bad(error.to_string()))?;
-        let der = requests
-            .first()
-            .ok_or_else(|| bad("it holds none (BEGIN CERTIFICATE REQUEST)".to_owned()))?;
+        let der = requests.first().ok_or_else(|| {
+            bad("it contains no signing request (BEGIN CERTIFICATE REQUEST)".to_owned())
+        })?;
         let (rest, request) =
             X509CertificationRequest::from_der(der).map_err(|error| bad(error.to_string()))?;
         let info = &request.certification_request_info;
         if !rest.is_empty() || info.version != X509Version::V1 {
-            return Err(bad("it is no request of PKCS#10".to_owned()));
+            return Err(bad("it is not a valid PKCS#10 request".to_owned()));
         }
         let key = read_key(info.subject_pki.raw)?;
         request
             .verify_signature()
-            .map_err(|_| bad("it is not signed by the key that it names".to_owned()))?;
+            .map_err(|_| bad("it is not signed by the key that it contains".to_owned()))?;
         Ok(Self {
             key_hash: sha256(info.subject_pki.raw),
             claimed: claimed_identity(&request),
@@ -136,22 +135,23 @@ impl CertificateRequest {
         })
     }
 
-    /// Whom the sender says that it is, if it says so in our way. It proves nothing; it helps to
-    /// notice files that were mixed up.
+    /// Returns the identity that the sender claims, if the request contains exactly one node URI.
+    /// The claim is not authenticated, but helps to detect mixed-up files.
     pub const fn claimed(&self) -> Option<&NodeIdentity> {
         self.claimed.as_ref()
     }
 
-    /// SHA-256 of the public key, as a roster pins it.
+    /// Returns the SHA-256 hash of the public key, which a roster can pin.
     pub const fn key_hash(&self) -> [u8; 32] {
         self.key_hash
     }
 }
 
-/// Reads a public key (SPKI in DER) that we are asked to certify.
+/// Parses a public key (DER `SubjectPublicKeyInfo`) that is to be certified.
 ///
-/// The algorithm is read from the key itself and not from the signature of whoever sent it, and
-/// what would be written into the certificate must be what was read.
+/// The algorithm is taken from the key itself rather than from the sender's signature. Re-encoding
+/// the key must reproduce the input, so that the certificate contains exactly the key that was
+/// read.
 pub(super) fn read_key(spki: &[u8]) -> Result<SubjectPublicKeyInfo, AuthorityError> {
     let key = SubjectPublicKeyInfo::from_der(spki).map_err(|error| bad(error.to_string()))?;
     let known = [

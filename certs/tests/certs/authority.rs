@@ -1,4 +1,4 @@
-//! What our own authority issues, and how it is written to disk.
+//! Tests for the certificates that `Authority` issues and the files that it writes.
 
 use std::fs;
 
@@ -28,7 +28,7 @@ fn seconds(time: i64) -> u64 {
 }
 
 #[test]
-fn the_certificate_of_an_authority() {
+fn ca_certificate_has_the_expected_fields() {
     let authority = authority();
     let der = CertificateDer::from_pem_slice(authority.certificate_pem().as_bytes()).unwrap();
     let (_, certificate) = X509Certificate::from_der(&der).unwrap();
@@ -47,7 +47,7 @@ fn the_certificate_of_an_authority() {
 }
 
 #[test]
-fn the_certificate_of_a_node() {
+fn node_certificate_has_the_expected_fields() {
     let authority = authority();
     let issued = authority.issue(node()).unwrap();
     let der = CertificateDer::from_pem_slice(issued.certificate_pem().as_bytes()).unwrap();
@@ -82,7 +82,7 @@ fn the_certificate_of_a_node() {
 }
 
 #[test]
-fn options_are_followed() {
+fn issue_options_are_applied_and_validated() {
     let authority = authority();
     let mut options = IssueOptions::default();
     options.not_before = Some(at(NOW - 10));
@@ -123,7 +123,7 @@ fn options_are_followed() {
 }
 
 #[test]
-fn every_authority_has_its_own_name() {
+fn every_authority_has_a_unique_name() {
     let issuer = |authority: &Authority| {
         let issued = authority.issue(node()).unwrap();
         let credentials = issued.credentials(authority).unwrap();
@@ -142,7 +142,7 @@ fn the_longest_cluster_name_is_certified() {
 }
 
 #[test]
-fn an_authority_survives_its_pem() {
+fn authority_round_trips_through_pem() {
     let made = Authority::new(cluster()).unwrap();
     let read = Authority::from_pem(&made.certificate_pem(), made.key_pem()).unwrap();
     assert_eq!(read.cluster(), made.cluster());
@@ -155,7 +155,7 @@ fn an_authority_survives_its_pem() {
     let issued = read.issue(node()).unwrap();
     assert_eq!(issued.credentials(&made).unwrap().chain().len(), 2);
     assert!(matches!(read.intermediate(), Err(AuthorityError::TooDeep)));
-    // The CRL of a read authority is accepted too.
+    // A CRL issued by a restored authority is accepted too.
     let crl = format!("{}{}", read.crl(&[]).unwrap(), made.crl(&[]).unwrap());
     issued
         .credentials_with(made.root_pem(), &crl, &Default::default())
@@ -163,7 +163,7 @@ fn an_authority_survives_its_pem() {
 }
 
 #[test]
-fn a_foreign_key_is_refused() {
+fn from_pem_refuses_invalid_or_mismatched_input() {
     let (one, two) = (authority(), authority());
     assert!(matches!(
         Authority::from_pem(&one.certificate_pem(), two.key_pem()),
@@ -182,7 +182,7 @@ fn a_foreign_key_is_refused() {
         Authority::from_pem(issued.certificate_pem(), issued.key_pem()),
         Err(AuthorityError::BadCertificate { .. })
     ));
-    // A CA that is bound to no cluster.
+    // A CA without a name constraint for a cluster is refused.
     let free = Ca::root(ca_params("free"));
     assert!(matches!(
         Authority::from_pem(&free.pem(), &free.issuer.key().serialize_pem()),
@@ -191,7 +191,7 @@ fn a_foreign_key_is_refused() {
 }
 
 #[test]
-fn the_dates_of_a_crl_are_in_order() {
+fn crl_next_update_must_follow_this_update() {
     let authority = authority();
     assert!(authority.crl_with(&[], at(NOW), at(NOW + 1)).is_ok());
     assert!(matches!(
@@ -201,7 +201,7 @@ fn the_dates_of_a_crl_are_in_order() {
 }
 
 #[test]
-fn the_files_of_a_node() {
+fn write_creates_node_files_without_overwriting() {
     let folder = tempfile::tempdir().unwrap();
     let inside = folder.path().join("deep/certs");
     let authority = Authority::new(cluster()).unwrap();
@@ -214,10 +214,11 @@ fn the_files_of_a_node() {
     assert_eq!(credentials.identity(), issued.identity());
     assert_eq!(credentials.certificate().serial(), issued.serial());
 
-    // A second node shares the folder and its ca.crt.
+    // A second node can share the directory and its ca.crt.
     let other = authority.issue(NodeId::new(8).unwrap()).unwrap();
     other.write(&inside).unwrap();
-    // Nothing is overwritten, whoever issued it, and nothing new is left behind.
+    // Existing files are not overwritten, whichever CA issued them, and no new files are left
+    // behind.
     let before = fs::read(&files.key).unwrap();
     let again = authority.issue(node()).unwrap().write(&inside);
     assert!(matches!(again, Err(WriteError::Exists { file }) if file == files.cert));
@@ -230,7 +231,7 @@ fn the_files_of_a_node() {
     assert!(matches!(ninth, Err(WriteError::Exists { file }) if file == files.ca));
     assert_eq!(fs::read_dir(&inside).unwrap().count(), 5);
 
-    // A key without its certificate in the way: the new certificate is removed again.
+    // If only the key already exists, the new certificate is not left behind.
     fs::remove_file(&files.cert).unwrap();
     let again = authority.issue(node()).unwrap().write(&inside);
     assert!(matches!(again, Err(WriteError::Exists { file }) if file == files.key));
@@ -240,7 +241,7 @@ fn the_files_of_a_node() {
 
 #[cfg(unix)]
 #[test]
-fn a_key_is_private_from_the_start() {
+fn key_file_is_created_with_owner_only_permissions() {
     use std::os::unix::fs::PermissionsExt;
 
     let folder = tempfile::tempdir().unwrap();
@@ -253,12 +254,12 @@ fn a_key_is_private_from_the_start() {
 }
 
 #[test]
-fn the_key_hash_is_that_of_the_public_key() {
+fn key_hash_is_sha256_of_the_spki() {
     let authority = authority();
     let issued = authority.issue(node()).unwrap();
     let der = CertificateDer::from_pem_slice(issued.certificate_pem().as_bytes()).unwrap();
     let read = PeerCertificate::from_chain(std::slice::from_ref(&der)).unwrap();
-    // The SPKI of a P-256 key is a fixed header of 26 bytes and a point of 65.
+    // The SPKI of a P-256 key consists of a fixed 26-byte header and a 65-byte point.
     let (_, certificate) = X509Certificate::from_der(&der).unwrap();
     let spki = certificate.public_key().raw;
     assert_eq!(spki.len(), 91);

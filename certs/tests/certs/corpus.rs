@@ -1,5 +1,5 @@
-//! Writes the corpus of the fuzz target `identity`. Only here can odd certificates be made; the keys
-//! are thrown away, so the CA of the corpus can never issue anything else.
+//! Generates the corpus for the `identity` fuzz target, using this crate's helpers for unusual
+//! certificates. The keys are discarded, so the corpus CA can never issue anything else.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, SerialNum
 
 use crate::odd::*;
 
-/// The serial number on the CRL.
+/// The serial number that the CRL revokes.
 const REVOKED: &[u8] = &[0x42; 16];
 
 fn tests(path: &str) -> PathBuf {
@@ -110,8 +110,8 @@ fn bad_params() -> Vec<(&'static str, CertificateParams)> {
 }
 
 #[test]
-#[ignore = "writes the committed corpus anew, with other keys"]
-fn write_the_corpus_of_the_identity_parser() {
+#[ignore = "regenerates the committed corpus with new keys"]
+fn write_identity_fuzz_corpus() {
     let ca = Ca::root(ca_params("corpus"));
     let below = ca.below(ca_params("below"));
     let crl = [&ca, &below]
@@ -152,7 +152,7 @@ fn write_the_corpus_of_the_identity_parser() {
     write("invalid-the-ca-itself".to_owned(), &[ca.der()], false);
     let cut = good[..good.len() - 1].to_vec();
     write("invalid-cut".to_owned(), &[cut.into()], false);
-    // What is no certificate takes no part in a path.
+    // Trailing data that is not a certificate is ignored when the path is built.
     let chain = [good.clone(), vec![0].into()];
     write("valid-garbage-behind".to_owned(), &chain, true);
     let chain = vec![good; quicraft_certs::MAX_PRESENTED + 1];

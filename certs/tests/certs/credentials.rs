@@ -1,4 +1,4 @@
-//! Loading credentials: everything that can be wrong with files, each with its own error.
+//! Tests that each problem with the credential files produces a specific error.
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,30 +21,30 @@ fn settings() -> CredentialSettings {
     settings
 }
 
-/// Good files, to be spoiled one at a time.
-struct Folder {
-    folder: TempDir,
+/// A directory of valid credential files, which tests corrupt one at a time.
+struct Fixture {
+    dir: TempDir,
     authority: Authority,
     files: CredentialFiles,
 }
 
-impl Folder {
+impl Fixture {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let cluster = ClusterName::new(CLUSTER).unwrap();
         let clock = WallClock::manual(at(NOW));
         let authority = Authority::with_clock(cluster, clock).unwrap();
         let issued = authority.issue(NodeId::new(7).unwrap()).unwrap();
-        let files = issued.write(folder.path()).unwrap();
+        let files = issued.write(dir.path()).unwrap();
         Self {
-            folder,
+            dir,
             authority,
             files,
         }
     }
 
     fn put(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.dir.path().join(name);
         fs::write(&path, text).unwrap();
         path
     }
@@ -53,7 +53,7 @@ impl Folder {
         Credentials::load(&self.files, &settings())
     }
 
-    /// The error of loading; its text names the file.
+    /// Returns the error from loading, after asserting that its message names `file`.
     #[track_caller]
     fn error(&self, file: &str) -> Bad {
         let error = self.load().unwrap_err();
@@ -63,9 +63,9 @@ impl Folder {
 }
 
 #[test]
-fn good_files_are_loaded() {
-    let folder = Folder::new();
-    let credentials = folder.load().unwrap();
+fn valid_files_are_loaded() {
+    let fixture = Fixture::new();
+    let credentials = fixture.load().unwrap();
     assert_eq!(credentials.identity().uri(), URI);
     assert_eq!(credentials.chain().len(), 1);
     assert_eq!(credentials.trust().authorities(), 1);
@@ -74,25 +74,25 @@ fn good_files_are_loaded() {
 }
 
 #[test]
-fn a_missing_file_and_one_that_is_none() {
-    let mut folder = Folder::new();
-    folder.files.ca = folder.folder.path().join("nowhere.crt");
-    assert!(matches!(folder.error("nowhere.crt"), Bad::Read { .. }));
-    folder.files.ca = folder.folder.path().to_path_buf();
-    let name = folder.folder.path().display().to_string();
-    assert!(matches!(folder.error(&name), Bad::NotAFile { .. }));
+fn missing_or_non_regular_file_is_refused() {
+    let mut fixture = Fixture::new();
+    fixture.files.ca = fixture.dir.path().join("nowhere.crt");
+    assert!(matches!(fixture.error("nowhere.crt"), Bad::Read { .. }));
+    fixture.files.ca = fixture.dir.path().to_path_buf();
+    let name = fixture.dir.path().display().to_string();
+    assert!(matches!(fixture.error(&name), Bad::NotAFile { .. }));
 }
 
 #[test]
-fn a_file_ends_at_the_limit() {
-    let folder = Folder::new();
-    let key = fs::read_to_string(&folder.files.key).unwrap();
+fn file_over_the_size_limit_is_refused() {
+    let fixture = Fixture::new();
+    let key = fs::read_to_string(&fixture.files.key).unwrap();
     let limit = 64 * 1024;
     let fill = |bytes: usize| format!("{}{key}", "#".repeat(bytes - key.len() - 1) + "\n");
-    fs::write(&folder.files.key, fill(limit)).unwrap();
-    folder.load().unwrap();
-    fs::write(&folder.files.key, fill(limit + 1)).unwrap();
-    let error = folder.error("node-7.key");
+    fs::write(&fixture.files.key, fill(limit)).unwrap();
+    fixture.load().unwrap();
+    fs::write(&fixture.files.key, fill(limit + 1)).unwrap();
+    let error = fixture.error("node-7.key");
     assert!(
         matches!(error, Bad::FileTooLarge { limit: 65_536, .. }),
         "{error:?}"
@@ -101,68 +101,68 @@ fn a_file_ends_at_the_limit() {
 
 #[cfg(unix)]
 #[test]
-fn a_key_that_others_can_reach() {
+fn key_accessible_to_other_users_is_refused_unless_allowed() {
     use std::os::unix::fs::PermissionsExt;
 
-    let mut folder = Folder::new();
+    let mut fixture = Fixture::new();
     for mode in [0o640, 0o604, 0o620, 0o602, 0o601, 0o666] {
-        fs::set_permissions(&folder.files.key, fs::Permissions::from_mode(mode)).unwrap();
-        let error = folder.error("node-7.key");
+        fs::set_permissions(&fixture.files.key, fs::Permissions::from_mode(mode)).unwrap();
+        let error = fixture.error("node-7.key");
         assert!(error.to_string().contains("chmod 600"));
         assert!(matches!(error, Bad::ExposedKey { mode: found, .. } if found == mode));
     }
-    folder.files = folder.files.clone().allow_insecure_key_permissions(true);
-    folder.load().unwrap();
-    folder.files = folder.files.clone().allow_insecure_key_permissions(false);
+    fixture.files = fixture.files.clone().allow_insecure_key_permissions(true);
+    fixture.load().unwrap();
+    fixture.files = fixture.files.clone().allow_insecure_key_permissions(false);
     for mode in [0o600, 0o400] {
-        fs::set_permissions(&folder.files.key, fs::Permissions::from_mode(mode)).unwrap();
-        folder.load().unwrap();
+        fs::set_permissions(&fixture.files.key, fs::Permissions::from_mode(mode)).unwrap();
+        fixture.load().unwrap();
     }
 }
 
 #[test]
-fn what_is_no_key() {
-    let folder = Folder::new();
-    let good = fs::read_to_string(&folder.files.key).unwrap();
-    let spoil = |text: &str| fs::write(&folder.files.key, text).unwrap();
+fn invalid_key_files_are_refused() {
+    let fixture = Fixture::new();
+    let good = fs::read_to_string(&fixture.files.key).unwrap();
+    let spoil = |text: &str| fs::write(&fixture.files.key, text).unwrap();
     spoil("");
-    assert!(matches!(folder.error("node-7.key"), Bad::NoKey { .. }));
+    assert!(matches!(fixture.error("node-7.key"), Bad::NoKey { .. }));
     spoil(&good.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY"));
     assert!(matches!(
-        folder.error("node-7.key"),
+        fixture.error("node-7.key"),
         Bad::EncryptedKey { .. }
     ));
     spoil(&format!("{good}{good}"));
     assert!(matches!(
-        folder.error("node-7.key"),
+        fixture.error("node-7.key"),
         Bad::ManyKeys { found: 2, .. }
     ));
     spoil(&good.replace("-----END", "----END"));
-    assert!(matches!(folder.error("node-7.key"), Bad::BadPem { .. }));
+    assert!(matches!(fixture.error("node-7.key"), Bad::BadPem { .. }));
     spoil("-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n");
-    assert!(matches!(folder.error("node-7.key"), Bad::BadKey { .. }));
+    assert!(matches!(fixture.error("node-7.key"), Bad::BadKey { .. }));
     spoil(&KeyPair::generate().unwrap().serialize_pem());
-    let error = folder.error("node-7.key");
+    let error = fixture.error("node-7.key");
     assert!(matches!(error, Bad::KeyMismatch { .. }));
     assert!(error.to_string().contains("node-7.crt"));
     spoil(&good);
-    folder.load().unwrap();
+    fixture.load().unwrap();
 }
 
 #[test]
-fn what_is_no_certificate() {
-    let folder = Folder::new();
-    let good = fs::read_to_string(&folder.files.cert).unwrap();
-    let spoil = |text: &str| fs::write(&folder.files.cert, text).unwrap();
+fn invalid_certificate_files_are_refused() {
+    let fixture = Fixture::new();
+    let good = fs::read_to_string(&fixture.files.cert).unwrap();
+    let spoil = |text: &str| fs::write(&fixture.files.cert, text).unwrap();
     spoil("");
     assert!(matches!(
-        folder.error("node-7.crt"),
+        fixture.error("node-7.crt"),
         Bad::NoCertificate { .. }
     ));
     spoil(&good.replace("-----END", "----END"));
-    assert!(matches!(folder.error("node-7.crt"), Bad::BadPem { .. }));
+    assert!(matches!(fixture.error("node-7.crt"), Bad::BadPem { .. }));
     spoil("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
-    let error = folder.error("node-7.crt");
+    let error = fixture.error("node-7.crt");
     assert!(
         matches!(
             &error,
@@ -173,9 +173,9 @@ fn what_is_no_certificate() {
         ),
         "{error:?}"
     );
-    // The CA's own certificate in the place of the node's.
-    spoil(folder.authority.root_pem());
-    let error = folder.error("node-7.crt");
+    // Use the CA's certificate in place of the node's.
+    spoil(fixture.authority.root_pem());
+    let error = fixture.error("node-7.crt");
     assert!(
         matches!(
             &error,
@@ -189,12 +189,12 @@ fn what_is_no_certificate() {
 }
 
 #[test]
-fn what_is_no_ca_bundle() {
-    let folder = Folder::new();
-    let good = folder.authority.root_pem();
-    let node = fs::read_to_string(&folder.files.cert).unwrap();
-    let spoil = |text: &str| fs::write(&folder.files.ca, text).unwrap();
-    let problem = || match folder.error("ca.crt") {
+fn invalid_ca_bundles_are_refused() {
+    let fixture = Fixture::new();
+    let good = fixture.authority.root_pem();
+    let node = fs::read_to_string(&fixture.files.cert).unwrap();
+    let spoil = |text: &str| fs::write(&fixture.files.ca, text).unwrap();
+    let problem = || match fixture.error("ca.crt") {
         Bad::Trust { problem, .. } => problem,
         other => panic!("{other:?}"),
     };
@@ -202,7 +202,7 @@ fn what_is_no_ca_bundle() {
     assert_eq!(problem(), InvalidTrust::NoAuthority);
     spoil(&good.replace("-----END", "----END"));
     assert!(matches!(problem(), InvalidTrust::CaPem { .. }));
-    // A node's certificate as a CA would let that node's key speak for anybody.
+    // Trusting a node's certificate as a CA would let that node impersonate any other.
     spoil(&format!("{good}{node}"));
     assert!(matches!(
         problem(),
@@ -229,9 +229,9 @@ fn what_is_no_ca_bundle() {
             fault: AuthorityFault::Malformed { .. }
         }
     ));
-    // Another CA: the own certificate is not below it.
+    // The bundle contains only a CA that did not issue the node's certificate.
     spoil(&Ca::root(ca_params("other")).pem());
-    let error = folder.error("node-7.crt");
+    let error = fixture.error("node-7.crt");
     assert!(
         matches!(
             &error,
@@ -243,12 +243,12 @@ fn what_is_no_ca_bundle() {
         "{error:?}"
     );
     spoil(&format!("{}{good}", Ca::root(ca_params("other")).pem()));
-    assert_eq!(folder.load().unwrap().trust().authorities(), 2);
+    assert_eq!(fixture.load().unwrap().trust().authorities(), 2);
 }
 
-/// rcgen writes no URI constraints, so the extension is written by hand: permitted, one URI.
+/// rcgen cannot write URI constraints, so the extension is encoded manually with one permitted URI.
 #[test]
-fn a_ca_with_a_uri_constraint() {
+fn ca_with_a_uri_constraint_is_refused() {
     let mut params = ca_params("ca");
     let mut subtree = vec![0x30, 14, 0xa0, 12, 0x30, 10, 0x86, 8];
     subtree.extend_from_slice(b".example");
@@ -276,10 +276,11 @@ fn a_ca_with_a_uri_constraint() {
     );
 }
 
-/// The path verifier refuses every chain below such a CA, so it is refused itself, also beside others.
+/// The path verifier refuses every chain that leads to such a CA, so loading fails even if the
+/// bundle also contains valid CAs.
 #[test]
-fn a_ca_with_a_constraint_on_directory_names() {
-    let folder = Folder::new();
+fn ca_with_a_directory_name_constraint_is_refused() {
+    let fixture = Fixture::new();
     let subtrees = vec![GeneralSubtree::DirectoryName(named("node-7"))];
     let constraints = |permitted_subtrees, excluded_subtrees| NameConstraints {
         permitted_subtrees,
@@ -293,11 +294,11 @@ fn a_ca_with_a_constraint_on_directory_names() {
         params.name_constraints = Some(constraints);
         let ca = Ca::root(params);
         fs::write(
-            &folder.files.ca,
-            format!("{}{}", folder.authority.root_pem(), ca.pem()),
+            &fixture.files.ca,
+            format!("{}{}", fixture.authority.root_pem(), ca.pem()),
         )
         .unwrap();
-        let error = folder.error("ca.crt");
+        let error = fixture.error("ca.crt");
         assert!(
             matches!(
                 &error,
@@ -315,14 +316,17 @@ fn a_ca_with_a_constraint_on_directory_names() {
 }
 
 #[test]
-fn the_crl_of_files() {
-    let mut folder = Folder::new();
-    let good = folder.authority.crl(&[]).unwrap();
-    folder.files = folder.files.clone().with_crl(folder.put("crl.pem", &good));
-    assert_eq!(folder.load().unwrap().trust().crls(), 1);
+fn crl_file_is_loaded_and_validated() {
+    let mut fixture = Fixture::new();
+    let good = fixture.authority.crl(&[]).unwrap();
+    fixture.files = fixture
+        .files
+        .clone()
+        .with_crl(fixture.put("crl.pem", &good));
+    assert_eq!(fixture.load().unwrap().trust().crls(), 1);
     for text in ["", "nothing"] {
-        folder.put("crl.pem", text);
-        let error = folder.error("crl.pem");
+        fixture.put("crl.pem", text);
+        let error = fixture.error("crl.pem");
         assert!(
             matches!(
                 &error,
@@ -334,24 +338,24 @@ fn the_crl_of_files() {
             "{error:?}"
         );
     }
-    folder.put(
+    fixture.put(
         "crl.pem",
         "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n",
     );
     assert!(matches!(
-        folder.error("crl.pem"),
+        fixture.error("crl.pem"),
         Bad::Trust {
             problem: InvalidTrust::Crl { entry: 1, .. },
             ..
         }
     ));
-    // A CRL that does not cover our own chain would refuse every peer.
-    folder.put(
+    // A CRL that does not cover the node's own chain would cause every peer to be refused.
+    fixture.put(
         "crl.pem",
         &Ca::root(ca_params("other")).crl(&[], NOW, NOW + DAY),
     );
     assert!(matches!(
-        folder.error("node-7.crt"),
+        fixture.error("node-7.crt"),
         Bad::Refused {
             refusal: Refusal::UnknownRevocationStatus,
             ..
@@ -360,25 +364,25 @@ fn the_crl_of_files() {
 }
 
 #[test]
-fn a_stale_crl_is_taken_within_its_grace() {
-    let mut folder = Folder::new();
+fn stale_crl_is_accepted_within_the_grace_period() {
+    let mut fixture = Fixture::new();
     let grace = TrustLimits::default().crl_grace.as_secs();
     let crl = |next_update| {
-        folder
+        fixture
             .authority
             .crl_with(&[], at(NOW - 30 * DAY), at(next_update))
             .unwrap()
     };
     let (within, past) = (crl(NOW - grace + 1), crl(NOW - grace));
-    folder.files = folder
+    fixture.files = fixture
         .files
         .clone()
-        .with_crl(folder.put("crl.pem", &within));
-    let credentials = folder.load().unwrap();
+        .with_crl(fixture.put("crl.pem", &within));
+    let credentials = fixture.load().unwrap();
     let stale = credentials.trust().crl_staleness(at(NOW)).unwrap();
     assert!(!stale.refusing);
-    folder.put("crl.pem", &past);
-    let error = folder.error("node-7.crt");
+    fixture.put("crl.pem", &past);
+    let error = fixture.error("node-7.crt");
     assert!(
         error.to_string().contains("fetch the current CRL"),
         "{error}"
@@ -386,7 +390,7 @@ fn a_stale_crl_is_taken_within_its_grace() {
 }
 
 #[test]
-fn the_own_certificate_is_judged_in_both_roles() {
+fn own_certificate_must_be_valid_in_both_roles() {
     let ca = Ca::root(ca_params("ca"));
     let load = |params: &rcgen::CertificateParams| {
         let (certificate, key) = ca.issue_pem(params);
@@ -439,28 +443,28 @@ fn the_own_certificate_is_judged_in_both_roles() {
 }
 
 #[test]
-fn another_node_or_cluster_than_expected() {
-    let folder = Folder::new();
+fn unexpected_node_or_cluster_is_refused() {
+    let fixture = Fixture::new();
     let mut settings = settings();
     settings.expected_node = NodeId::new(7).ok();
     settings.expected_cluster = ClusterName::new(CLUSTER).ok();
-    Credentials::load(&folder.files, &settings).unwrap();
+    Credentials::load(&fixture.files, &settings).unwrap();
     settings.expected_node = NodeId::new(8).ok();
-    let error = Credentials::load(&folder.files, &settings).unwrap_err();
+    let error = Credentials::load(&fixture.files, &settings).unwrap_err();
     assert!(matches!(error, Bad::OtherNode { .. }), "{error:?}");
     settings.expected_cluster = ClusterName::new("other.example").ok();
-    let error = Credentials::load(&folder.files, &settings).unwrap_err();
+    let error = Credentials::load(&fixture.files, &settings).unwrap_err();
     assert!(matches!(error, Bad::OtherCluster { .. }), "{error:?}");
 }
 
 #[test]
-fn the_number_of_intermediates_ends_at_the_limit() {
-    let folder = Folder::new();
+fn max_intermediates_over_the_limit_is_refused() {
+    let fixture = Fixture::new();
     let mut settings = settings();
     settings.limits.max_intermediates = TrustLimits::MAX_INTERMEDIATES;
-    Credentials::load(&folder.files, &settings).unwrap();
+    Credentials::load(&fixture.files, &settings).unwrap();
     settings.limits.max_intermediates += 1;
-    let error = Credentials::load(&folder.files, &settings).unwrap_err();
+    let error = Credentials::load(&fixture.files, &settings).unwrap_err();
     assert!(matches!(
         error,
         Bad::Trust {

@@ -1,4 +1,4 @@
-//! Real handshakes of both ends, over buffers in memory.
+//! Tests that run real TLS handshakes over in-memory buffers.
 
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -37,7 +37,7 @@ pub(crate) fn store(authority: &Authority, id: u64) -> Arc<CredentialStore> {
     CredentialStore::new(issued.credentials(authority).unwrap())
 }
 
-/// Both ends after a handshake, or after it failed.
+/// The state of both ends after a handshake has completed or failed.
 pub(crate) struct Handshake {
     client: Connection,
     server: Connection,
@@ -93,7 +93,8 @@ impl Handshake {
     }
 }
 
-/// Carries all bytes of one end to the other, flight by flight; whether there were any.
+/// Delivers all pending handshake flights from one end to the other, and returns whether there were
+/// any.
 fn carry(from: &mut Connection, to: &mut Connection, error: &mut Option<Error>) -> bool {
     let mut any = false;
     loop {
@@ -109,9 +110,9 @@ fn carry(from: &mut Connection, to: &mut Connection, error: &mut Option<Error>) 
     }
 }
 
-/// T2, T3: both ends show who they are, over TLS 1.3.
+/// T2, T3: both ends authenticate each other over TLS 1.3.
 #[test]
-fn each_end_proves_itself_to_the_other() {
+fn both_ends_authenticate_each_other() {
     let authority = authority(&WallClock::system());
     let (one, two) = (store(&authority, 1), store(&authority, 2));
     let ends = Handshake::between(&one, &two);
@@ -133,22 +134,22 @@ fn each_end_proves_itself_to_the_other() {
         ),
         (version, version)
     );
-    // The same two the other way round.
+    // The handshake also succeeds with the roles reversed.
     Handshake::between(&two, &one).done();
 }
 
 #[test]
-fn an_intermediate_is_carried_along() {
+fn handshake_succeeds_with_an_intermediate() {
     let root = authority(&WallClock::system());
     let below = root.intermediate().unwrap();
     Handshake::between(&store(&below, 1), &store(&root, 2)).done();
     Handshake::between(&store(&root, 2), &store(&below, 1)).done();
 }
 
-/// Which node answered is decided after TLS, where the refusal has a code of its own.
-/// T3: the URI decides who answered.
+/// The acceptor's identity is checked after TLS, where a mismatch has its own close code.
+/// T3: the URI identifies the acceptor.
 #[test]
-fn the_name_that_is_asked_for_proves_nothing() {
+fn server_name_is_not_used_for_authentication() {
     let authority = authority(&WallClock::system());
     let (one, two) = (store(&authority, 1), store(&authority, 2));
     let ends = Handshake::run(
@@ -173,7 +174,7 @@ fn a_dialer_of_another_ca_is_refused() {
     let refusal = Error::InvalidCertificate(CertificateError::UnknownIssuer);
     assert_eq!(ends.server_error, Some(refusal));
     assert_eq!(ends.server.alert(), Some(AlertDescription::UnknownCA));
-    // The dialer had finished on its side: TLS 1.3 does not tell it in time.
+    // In TLS 1.3, the dialer completes its handshake before it learns of the refusal.
     assert_eq!(ends.client_error, None);
     assert!(!ends.client.is_handshaking());
 }
@@ -190,9 +191,9 @@ fn an_acceptor_of_another_ca_is_refused() {
 }
 
 #[derive(Debug)]
-struct Shows(Option<Arc<CertifiedKey>>, Arc<Mutex<Vec<usize>>>);
+struct FixedResolver(Option<Arc<CertifiedKey>>, Arc<Mutex<Vec<usize>>>);
 
-impl ResolvesClientCert for Shows {
+impl ResolvesClientCert for FixedResolver {
     fn resolve(&self, hints: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.1.lock().unwrap().push(hints.len());
         self.0.clone()
@@ -203,14 +204,14 @@ impl ResolvesClientCert for Shows {
     }
 }
 
-impl ResolvesServerCert for Shows {
+impl ResolvesServerCert for FixedResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.0.clone()
     }
 }
 
-/// The certificate of one node with the key of another: what somebody has who recorded a
-/// certificate, or copied it without its key.
+/// Pairs a node's certificate with an unrelated key, like an attacker who has copied the
+/// certificate but not its key.
 fn stolen(authority: &Authority, id: u64) -> Arc<CertifiedKey> {
     let certificate = store(authority, id).current().chain().to_vec();
     let key = rcgen::KeyPair::generate().unwrap().serialize_der();
@@ -225,9 +226,9 @@ fn a_certificate_without_its_key_is_refused() {
     let (one, two) = (store(&authority, 1), store(&authority, 2));
     let bad = Error::InvalidCertificate(CertificateError::BadSignature);
 
-    let thief = Arc::new(Shows(Some(stolen(&authority, 1)), Arc::default()));
+    let thief = Arc::new(FixedResolver(Some(stolen(&authority, 1)), Arc::default()));
     let mut client = client_config(&one).unwrap();
-    client.client_auth_cert_resolver = Arc::<Shows>::clone(&thief);
+    client.client_auth_cert_resolver = Arc::<FixedResolver>::clone(&thief);
     let name = server_name(&cluster(), node(2));
     let ends = Handshake::run(client, server_config(&two).unwrap(), name.clone());
     assert_eq!(ends.server_error.as_ref(), Some(&bad));
@@ -238,15 +239,15 @@ fn a_certificate_without_its_key_is_refused() {
     assert_eq!(ends.client_error, Some(bad));
 }
 
-/// T2: a dialer shows a certificate.
+/// T2: a dialer must present a certificate.
 #[test]
-fn a_dialer_without_a_certificate_is_refused_and_learns_no_ca() {
+fn dialer_without_a_certificate_is_refused_and_gets_no_ca_hints() {
     let authority = authority(&WallClock::system());
     let (one, two) = (store(&authority, 1), store(&authority, 2));
     let hints = Arc::new(Mutex::new(Vec::new()));
     let mut client = client_config(&one).unwrap();
-    client.client_auth_cert_resolver = Arc::new(Shows(None, Arc::clone(&hints)));
-    // rustls asks a resolver only if it says that it has certificates.
+    client.client_auth_cert_resolver = Arc::new(FixedResolver(None, Arc::clone(&hints)));
+    // rustls only calls a resolver that reports having certificates.
     let ends = Handshake::run(
         client,
         server_config(&two).unwrap(),
@@ -260,7 +261,7 @@ fn a_dialer_without_a_certificate_is_refused_and_learns_no_ca() {
 
     let mut client = client_config(&one).unwrap();
     let own = Some(stolen(&authority, 1));
-    client.client_auth_cert_resolver = Arc::new(Shows(own, Arc::clone(&hints)));
+    client.client_auth_cert_resolver = Arc::new(FixedResolver(own, Arc::clone(&hints)));
     drop(Handshake::run(
         client,
         server_config(&two).unwrap(),
@@ -269,9 +270,9 @@ fn a_dialer_without_a_certificate_is_refused_and_learns_no_ca() {
     assert_eq!(hints.lock().unwrap().last(), Some(&0));
 }
 
-/// T2: the protocol name.
+/// T2: both ends must use the expected ALPN protocol.
 #[test]
-fn the_protocol_name_is_needed() {
+fn missing_or_wrong_alpn_is_refused() {
     let authority = authority(&WallClock::system());
     let (one, two) = (store(&authority, 1), store(&authority, 2));
     let name = || server_name(&cluster(), node(2));
@@ -292,9 +293,9 @@ fn the_protocol_name_is_needed() {
     }
 }
 
-/// The provider that this crate was built with decides, and prefers the strongest that it has.
+/// The handshake uses the strongest key exchange of the provider that this crate was built with.
 #[test]
-fn the_key_exchange_is_that_of_the_provider() {
+fn key_exchange_matches_the_crypto_provider() {
     let authority = authority(&WallClock::system());
     let ends = Handshake::between(&store(&authority, 1), &store(&authority, 2));
     let group = ends.done().client.negotiated_key_exchange_group();
@@ -308,34 +309,34 @@ fn the_key_exchange_is_that_of_the_provider() {
     assert!(CryptoProvider::get_default().is_none());
 }
 
-/// Who looks at packets in a laboratory sets SSLKEYLOGFILE; a build that was not made for that does
-/// not listen to it. The variable is of a process, so the handshake runs in one of its own.
+/// `SSLKEYLOGFILE` must be ignored unless the `dangerous-key-log` feature is enabled. Environment
+/// variables are process-wide, so the handshake runs in a child process.
 #[test]
-fn a_key_log_is_written_only_behind_its_feature() {
+fn key_log_is_written_only_with_the_feature_enabled() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("keys");
-    let test = "handshake::each_end_proves_itself_to_the_other";
+    let test = "handshake::both_ends_authenticate_each_other";
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test])
         .env("SSLKEYLOGFILE", &file)
         .output()
         .unwrap();
-    let told = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(
-        output.status.success() && told.contains("1 passed"),
-        "{told}"
+        output.status.success() && stdout.contains("1 passed"),
+        "{stdout}"
     );
     let secrets = std::fs::read_to_string(&file).unwrap_or_default();
     assert_eq!(!secrets.is_empty(), cfg!(feature = "dangerous-key-log"));
 }
 
-/// T2: no tickets, no resumption, no 0-RTT.
+/// T2: session tickets, resumption and 0-RTT are disabled.
 #[test]
 fn nothing_is_resumed() {
     let authority = authority(&WallClock::system());
     let (one, two) = (store(&authority, 1), store(&authority, 2));
     let server = server_config(&two).unwrap();
-    // Even for a dialer that wishes to resume, and asks for tickets.
+    // This holds even for a dialer that enables resumption and requests tickets.
     let mut eager = client_config(&one).unwrap();
     eager.resumption = Resumption::in_memory_sessions(8);
     eager.enable_early_data = true;
@@ -349,7 +350,7 @@ fn nothing_is_resumed() {
             let ends = Handshake::run(client.clone(), server.clone(), name);
             ends.done();
             let Connection::Client(client) = &ends.client else {
-                panic!("the client end")
+                panic!("expected the client connection")
             };
             assert_eq!(client.tls13_tickets_received(), 0);
             assert!(!client.is_early_data_accepted());
@@ -368,7 +369,7 @@ fn nothing_is_resumed() {
     );
 }
 
-/// An acceptor that hands out tickets gets nothing back: our dialer keeps none.
+/// The dialer does not resume a session, even if the acceptor issues tickets.
 #[test]
 fn a_dialer_keeps_no_ticket() {
     let authority = authority(&WallClock::system());
@@ -414,9 +415,9 @@ fn a_replaced_certificate_is_used_by_the_next_handshake() {
     assert_eq!(run(), after);
 }
 
-/// Old and new CA: both in the bundles, then new certificates, then the old CA leaves.
+/// The nodes first trust both CAs, then get new certificates, and finally drop the old CA.
 #[test]
-fn a_ca_is_replaced_without_a_gap() {
+fn handshakes_succeed_throughout_a_ca_rotation() {
     let clock = WallClock::system();
     let (old, new) = (authority(&clock), authority(&clock));
     let (one, two) = (store(&old, 1), store(&old, 2));
@@ -441,9 +442,9 @@ fn a_ca_is_replaced_without_a_gap() {
     assert!(ends.client_error.or(ends.server_error).is_some());
 }
 
-/// The verifiers judge by the clock of the store, and by its trust at that moment.
+/// The verifiers use the store's clock and its current CAs and CRLs.
 #[test]
-fn a_certificate_expires_and_is_revoked_for_the_next_handshake() {
+fn expiry_and_revocation_apply_to_the_next_handshake() {
     let clock = WallClock::manual(at(NOW));
     let authority = authority(&clock);
     let (one, two) = (store(&authority, 1), store(&authority, 2));

@@ -1,4 +1,4 @@
-//! What a test says about a chain: accepted or refused, in both roles, for exactly one reason.
+//! Assertions that a chain is accepted, or refused for a specific reason, in both roles.
 
 use quicraft_certs::{
     CertificateDer, CertificateRefusal as Refusal, PeerRole, Trust, check, recheck,
@@ -9,7 +9,7 @@ use crate::odd::*;
 
 pub(crate) const ROLES: [PeerRole; 2] = [PeerRole::Dialer, PeerRole::Acceptor];
 
-/// Checks a chain in one role, and that a sweep of live links says the same.
+/// Validates a chain in one role, and asserts that `check` and `recheck` agree.
 #[track_caller]
 pub(crate) fn judge(
     role: PeerRole,
@@ -19,7 +19,7 @@ pub(crate) fn judge(
 ) -> Result<(), Refusal> {
     let verdict = check(role, &chain[0], &chain[1..], trust, at(now));
     let again = recheck(role, chain, trust, at(now));
-    assert_eq!(verdict, again, "a sweep judges like a handshake");
+    assert_eq!(verdict, again, "recheck must agree with check");
     let identity = verdict?;
     assert_eq!(identity.uri(), URI);
     Ok(())
@@ -43,8 +43,7 @@ pub(crate) fn refused(chain: &[CertificateDer<'_>], trust: &Trust, reason: &Refu
     }
 }
 
-/// A certificate with one thing spoiled is refused for that thing, and the same certificate
-/// without it is accepted.
+/// Asserts that a certificate is accepted without `change`, and refused for `reason` with it.
 #[track_caller]
 pub(crate) fn refused_if(change: impl FnOnce(&mut CertificateParams), reason: &Refusal) {
     let ca = Ca::root(ca_params("ca"));

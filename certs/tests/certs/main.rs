@@ -1,8 +1,8 @@
-//! What the certificates of nodes must be, seen from outside the crate.
+//! Tests for issuing and validating node certificates through the public API.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a step of a test that fails ends the test, also outside its own function"
+    reason = "test helpers should panic on failure, like the tests that call them"
 )]
 
 mod authority;

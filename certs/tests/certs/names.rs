@@ -1,4 +1,4 @@
-//! The names of a certificate: exactly one identity, in exactly one spelling.
+//! Tests that a certificate must contain exactly one identity, in its canonical spelling.
 
 use quicraft_certs::{
     CertificateRefusal as Refusal, ClusterName, InvalidClusterName, InvalidNodeId, InvalidUri,
@@ -17,14 +17,14 @@ fn malformed(text: &str, reason: InvalidUri) -> Refusal {
 }
 
 #[test]
-fn another_cluster() {
+fn certificate_of_another_cluster_is_refused() {
     refused_if(
         |params| params.subject_alt_names = vec![uri("spiffe://other.example/node/7"), dns(DNS)],
         &Refusal::WrongCluster {
             found: ClusterName::new("other.example").unwrap(),
         },
     );
-    // A cluster below ours is another one, though our name constraint permits its names.
+    // A subdomain is a different cluster, even though our name constraint permits it.
     refused_if(
         |params| params.subject_alt_names = vec![uri("spiffe://a.prod.example/node/7")],
         &Refusal::WrongCluster {
@@ -34,7 +34,7 @@ fn another_cluster() {
 }
 
 #[test]
-fn a_dns_name_is_no_identity() {
+fn certificate_without_a_uri_is_refused() {
     refused_if(
         |params| params.subject_alt_names = vec![dns(DNS)],
         &Refusal::NoUri,
@@ -43,14 +43,14 @@ fn a_dns_name_is_no_identity() {
 }
 
 #[test]
-fn the_own_dns_name_is_not_needed() {
+fn certificate_without_a_dns_name_is_accepted() {
     let ca = Ca::root(ca_params("ca"));
     let chain = [ca.issue(&spoiled(|params| params.subject_alt_names = vec![uri(URI)]))];
     accepted(&chain, &ca.trust());
 }
 
 #[test]
-fn two_identities() {
+fn certificate_with_two_uris_is_refused() {
     let two = |second| {
         move |params: &mut CertificateParams| {
             params.subject_alt_names = vec![uri(URI), uri(second)];
@@ -62,10 +62,10 @@ fn two_identities() {
     refused_if(two("https://prod.example/"), &reason);
 }
 
-/// The path verifier's list of URIs leaves out those that are not UTF-8, and ends at a broken
-/// name. Neither may hide a second identity.
+/// webpki's list of URIs omits those that are not UTF-8 and stops at a malformed name. Neither
+/// behavior may hide a second identity.
 #[test]
-fn a_second_identity_does_not_hide() {
+fn malformed_names_cannot_hide_a_second_identity() {
     refused_if(
         |params| {
             params.subject_alt_names.clear();
@@ -85,7 +85,7 @@ fn a_second_identity_does_not_hide() {
     let ca = Ca::root(ca_params("ca"));
     let hidden = ca.issue(&spoiled(|params| {
         params.subject_alt_names.clear();
-        // Tag 31 is no name, and the parsers stop there in different ways.
+        // Tag 31 is not a valid name type, and the two parsers stop at it in different ways.
         params.custom_extensions = vec![raw_names(&[(6, URI.as_bytes()), (31, b"x"), (6, b"y")])];
     }));
     for role in ROLES {
@@ -101,7 +101,7 @@ fn a_second_identity_does_not_hide() {
 }
 
 #[test]
-fn malformed_uris() {
+fn malformed_uris_are_refused() {
     use InvalidUri as Bad;
     for (text, reason) in [
         (
@@ -155,9 +155,10 @@ fn malformed_uris() {
     }
 }
 
-/// DNS names prove nothing, so a wildcard may stand beside the URI, and does not stand for it.
+/// DNS names are not used for authentication, so a wildcard may accompany the URI but cannot
+/// replace it.
 #[test]
-fn a_wildcard_name() {
+fn wildcard_name_is_accepted_only_with_a_uri() {
     let ca = Ca::root(ca_params("ca"));
     for name in ["*.prod.example", "*", "node-*.prod.example"] {
         let beside = spoiled(|params| params.subject_alt_names = vec![uri(URI), dns(name)]);
@@ -170,7 +171,7 @@ fn a_wildcard_name() {
 }
 
 #[test]
-fn what_is_read_is_what_was_written() {
+fn peer_certificate_reports_the_issued_fields() {
     let ca = Ca::root(ca_params("ca"));
     let leaf = ca.issue(&node_params());
     let read = PeerCertificate::from_chain(&[leaf.clone(), ca.der()]).unwrap();

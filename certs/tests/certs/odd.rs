@@ -1,4 +1,4 @@
-//! Certificates that our own authority would never issue.
+//! Helpers for building unusual or invalid certificates that `Authority` would never issue.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
-/// 2027-01-15: the date of all these tests.
+/// The current time in these tests, 2027-01-15.
 pub(crate) const NOW: u64 = 1_800_000_000;
 pub(crate) const DAY: u64 = 24 * 60 * 60;
 
@@ -32,7 +32,7 @@ pub(crate) fn named(name: &str) -> DistinguishedName {
     names
 }
 
-/// A CA, trusted or below another one.
+/// A root or intermediate CA.
 pub(crate) struct Ca {
     pub(crate) certificate: Certificate,
     pub(crate) issuer: Issuer<'static, KeyPair>,
@@ -73,13 +73,13 @@ impl Ca {
         self.certificate.pem()
     }
 
-    /// Issues a node's certificate; nobody needs its key to check it.
+    /// Issues a node certificate and discards the key, which validation does not need.
     pub(crate) fn issue(&self, params: &CertificateParams) -> CertificateDer<'static> {
         let key = KeyPair::generate().unwrap();
         params.signed_by(&key, &self.issuer).unwrap().der().clone()
     }
 
-    /// Issues a node's certificate with its key, both in PEM.
+    /// Issues a node certificate and returns it with its key, both as PEM.
     pub(crate) fn issue_pem(&self, params: &CertificateParams) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
@@ -122,7 +122,7 @@ pub(crate) fn limits(change: impl FnOnce(&mut TrustLimits)) -> TrustLimits {
     limits
 }
 
-/// A good node's certificate; each test spoils one thing in it.
+/// Returns the parameters of a valid node certificate, for tests to modify.
 pub(crate) fn node_params() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = named("node-7");
@@ -153,7 +153,7 @@ pub(crate) fn dns(text: &str) -> SanType {
     SanType::DnsName(text.try_into().unwrap())
 }
 
-/// The names of a certificate as raw bytes: rcgen writes only well-formed ones.
+/// Encodes subject alternative names from raw bytes, because rcgen only writes well-formed names.
 pub(crate) fn raw_names(names: &[(u8, &[u8])]) -> CustomExtension {
     let mut content = Vec::new();
     for (tag, value) in names {
@@ -161,7 +161,10 @@ pub(crate) fn raw_names(names: &[(u8, &[u8])]) -> CustomExtension {
         content.push(u8::try_from(value.len()).unwrap());
         content.extend_from_slice(value);
     }
-    assert!(content.len() < 128, "the short form of a length");
+    assert!(
+        content.len() < 128,
+        "the content must fit a short-form DER length"
+    );
     let mut sequence = vec![0x30, u8::try_from(content.len()).unwrap()];
     sequence.append(&mut content);
     CustomExtension::from_oid_content(&[2, 5, 29, 17], sequence)

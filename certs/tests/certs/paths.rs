@@ -1,4 +1,4 @@
-//! The path to a trusted CA: signatures, usages, dates, constraints and length.
+//! Tests for path validation: signatures, usages, validity periods, constraints and chain length.
 
 use quicraft_certs::{
     CertificateDer, CertificateRefusal as Refusal, MAX_PRESENTED, PeerCertificate, PeerRole,
@@ -13,12 +13,12 @@ use crate::judge::{ROLES, accepted, judge, refused, refused_if};
 use crate::odd::*;
 
 #[test]
-fn another_ca() {
+fn certificate_from_an_untrusted_ca_is_refused() {
     let ca = Ca::root(ca_params("ca"));
     let other = Ca::root(ca_params("other"));
     let chain = [other.issue(&node_params())];
     refused(&chain, &ca.trust(), &Refusal::UnknownIssuer);
-    // Its certificate sent along changes nothing.
+    // Including the untrusted CA's certificate in the chain makes no difference.
     refused(
         &[chain[0].clone(), other.der()],
         &ca.trust(),
@@ -27,7 +27,7 @@ fn another_ca() {
 }
 
 #[test]
-fn another_ca_with_our_name() {
+fn untrusted_ca_with_the_same_name_is_refused() {
     let ca = Ca::root(ca_params("ca"));
     let other = Ca::root(ca_params("ca"));
     let chain = [other.issue(&node_params())];
@@ -35,7 +35,7 @@ fn another_ca_with_our_name() {
 }
 
 #[test]
-fn several_cas_are_trusted_at_once() {
+fn every_ca_in_a_bundle_is_trusted() {
     let old = Ca::root(ca_params("old"));
     let new = Ca::root(ca_params("new"));
     let bundle = format!("{}{}", old.pem(), new.pem());
@@ -68,9 +68,9 @@ fn both_usages_are_needed_in_both_roles() {
     }
 }
 
-/// Most CAs write no usages into their intermediates; one that does must permit both.
+/// Most intermediates have no extended key usages. One that has any must permit both.
 #[test]
-fn usages_of_an_intermediate() {
+fn intermediate_must_permit_both_usages_or_list_none() {
     let root = Ca::root(ca_params("root"));
     let silent = root.below(ca_params("silent"));
     accepted(&[silent.issue(&node_params()), silent.der()], &root.trust());
@@ -90,7 +90,7 @@ fn usages_of_an_intermediate() {
 }
 
 #[test]
-fn dates_end_at_their_second() {
+fn validity_period_includes_its_first_and_last_second() {
     let ca = Ca::root(ca_params("ca"));
     let trust = ca.trust();
     let chain = [ca.issue(&node_params())];
@@ -115,9 +115,9 @@ fn dates_end_at_their_second() {
     }
 }
 
-/// The path verifier does not look at the dates of a trusted CA.
+/// The path verifier ignores the validity period of a trusted CA, so we check it ourselves.
 #[test]
-fn a_trusted_ca_has_dates_too() {
+fn trusted_ca_outside_its_validity_period_is_refused() {
     let mut params = ca_params("old");
     params.not_before = date(NOW - 100 * DAY);
     params.not_after = date(NOW - 1);
@@ -141,7 +141,7 @@ fn a_trusted_ca_has_dates_too() {
             now: NOW,
         },
     );
-    // An expired CA may stay in the bundle beside a valid one.
+    // An expired CA may remain in a bundle that also contains a valid one.
     let valid = Ca::root(ca_params("valid"));
     let bundle = format!("{}{}", expired.pem(), valid.pem());
     accepted(
@@ -150,9 +150,9 @@ fn a_trusted_ca_has_dates_too() {
     );
 }
 
-/// Whoever owns live links looks at them again when one more has ended.
+/// The owner of established links revalidates them whenever this count increases.
 #[test]
-fn trusted_cas_that_have_ended_are_counted() {
+fn expired_trusted_cas_are_counted() {
     let ending = |name: &str, last: u64| {
         let mut params = ca_params(name);
         params.not_after = date(last);
@@ -165,9 +165,9 @@ fn trusted_cas_that_have_ended_are_counted() {
     assert_eq!(ended, [0, 1, 2], "the last second is valid");
 }
 
-/// A CA that was renewed under its name and key: one valid certificate of it is enough.
+/// If a CA was renewed with the same name and key, one valid certificate for it is enough.
 #[test]
-fn a_renewed_ca_beside_its_expired_self() {
+fn renewed_ca_is_trusted_despite_its_expired_certificate() {
     let key = KeyPair::generate().unwrap();
     let mut old = ca_params("ca");
     old.not_after = date(NOW - 1);
@@ -189,11 +189,11 @@ fn a_renewed_ca_beside_its_expired_self() {
 }
 
 #[test]
-fn a_ca_as_leaf() {
+fn ca_certificate_is_refused_as_a_leaf() {
     let ca = Ca::root(ca_params("ca"));
     let leaf = spoiled(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained));
     refused(&[ca.issue(&leaf)], &ca.trust(), &Refusal::LeafIsAuthority);
-    // The trusted CA itself, and a leaf that may sign without being a CA.
+    // Also refuse the trusted CA itself, and a non-CA leaf with signing key usages.
     for role in ROLES {
         let own = [ca.der()];
         assert_eq!(
@@ -210,23 +210,23 @@ fn a_ca_as_leaf() {
 }
 
 #[test]
-fn self_signed() {
+fn self_signed_certificate_is_refused() {
     let ca = Ca::root(ca_params("ca"));
     let key = KeyPair::generate().unwrap();
     let own = node_params().self_signed(&key).unwrap().der().clone();
     refused(&[own], &ca.trust(), &Refusal::UnknownIssuer);
 }
 
-/// A node that makes certificates for others.
+/// A node must not be able to issue certificates for other nodes.
 #[test]
-fn a_node_is_no_issuer() {
+fn certificate_issued_by_a_node_is_refused() {
     let ca = Ca::root(ca_params("ca"));
     let node = ca.below(node_params());
     refused(
         &[node.issue(&node_params()), node.der()],
         &ca.trust(),
         &Refusal::ConstraintViolated {
-            detail: "an issuer is no CA",
+            detail: "an issuer is not a CA",
         },
     );
 }
@@ -237,9 +237,9 @@ fn with_path_length(name: &str, length: u8) -> CertificateParams {
     params
 }
 
-/// The path verifier ignores the path length of a trusted CA, so our own limit must hold.
+/// The path verifier ignores the path length of a trusted CA, so our own limit must apply.
 #[test]
-fn the_chain_ends_at_the_limit() {
+fn path_with_too_many_intermediates_is_refused() {
     let root = Ca::root(with_path_length("root", 0));
     let first = root.below(ca_params("first"));
     let second = first.below(ca_params("second"));
@@ -265,7 +265,7 @@ fn the_chain_ends_at_the_limit() {
 }
 
 #[test]
-fn the_path_length_of_an_intermediate() {
+fn path_length_of_an_intermediate_is_enforced() {
     let root = Ca::root(ca_params("root"));
     let first = root.below(with_path_length("first", 0));
     let second = first.below(ca_params("second"));
@@ -285,7 +285,7 @@ fn the_path_length_of_an_intermediate() {
 }
 
 #[test]
-fn what_is_presented_ends_at_the_limit() {
+fn presenting_too_many_certificates_is_refused() {
     let root = Ca::root(ca_params("root"));
     let stranger = Ca::root(ca_params("stranger")).der();
     let chain_of = |length: usize| {
@@ -302,7 +302,7 @@ fn what_is_presented_ends_at_the_limit() {
 }
 
 #[test]
-fn a_name_constraint() {
+fn name_constraint_is_enforced() {
     let mut params = ca_params("ca");
     params.name_constraints = Some(NameConstraints {
         permitted_subtrees: vec![GeneralSubtree::DnsName(CLUSTER.to_owned())],
@@ -321,7 +321,7 @@ fn a_name_constraint() {
 }
 
 #[test]
-fn bytes_that_are_no_certificate() {
+fn malformed_or_missing_certificate_is_refused() {
     let ca = Ca::root(ca_params("ca"));
     let good = ca.issue(&node_params());
     for role in ROLES {
@@ -348,8 +348,7 @@ fn bytes_that_are_no_certificate() {
     );
 }
 
-/// A byte changed anywhere must neither pass nor panic, not in the check and not where the
-/// certificate is only read.
+/// Changing any byte must cause a refusal, and must not panic during validation or parsing.
 #[test]
 fn every_changed_byte_is_refused() {
     let ca = Ca::root(ca_params("ca"));

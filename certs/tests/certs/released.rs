@@ -1,6 +1,7 @@
-//! What programs of the first release take from this crate is there, wherever it is declared now: this compiles.
+//! Checks at compile time that the items which programs written for `25a1ee9` import from this
+//! crate are still exported.
 
-#[expect(unused_imports, reason = "there is nothing to do with them")]
+#[expect(unused_imports, reason = "the imports only need to compile")]
 use quicraft_certs::{
     ALPN, AuthorityFault, CRL_NOTICE, CertificateRefusal, ClusterName, CredentialError,
     CredentialFiles, CredentialPem, CredentialSettings, CredentialStore, Credentials, CrlDue,

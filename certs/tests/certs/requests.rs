@@ -1,5 +1,5 @@
-//! Certificates for keys that the authority never sees, second certificates, and lists with
-//! numbers: what the command builds on.
+//! Tests for the library features that the command builds on: signing requests, renewals and
+//! numbered CRLs.
 
 use std::fs;
 
@@ -51,40 +51,40 @@ fn load(
 }
 
 #[test]
-fn a_key_is_certified_without_being_shown() {
+fn request_is_signed_without_revealing_the_private_key() {
     let authority = authority();
-    let wish = NodeRequest::new(&identity()).unwrap();
-    assert!(!wish.request_pem().contains("PRIVATE"));
-    assert!(!format!("{wish:?}").contains("PRIVATE"));
-    let request = CertificateRequest::from_pem(wish.request_pem().as_bytes()).unwrap();
+    let node_request = NodeRequest::new(&identity()).unwrap();
+    assert!(!node_request.request_pem().contains("PRIVATE"));
+    assert!(!format!("{node_request:?}").contains("PRIVATE"));
+    let request = CertificateRequest::from_pem(node_request.request_pem().as_bytes()).unwrap();
     assert_eq!(request.claimed(), Some(&identity()));
-    assert_eq!(request.key_hash(), wish.key_hash());
-    // The node is who the authority says, whatever the request claims.
+    assert_eq!(request.key_hash(), node_request.key_hash());
+    // The authority chooses the node ID, regardless of what the request claims.
     let other = NodeId::new(8).unwrap();
     let signed = authority
         .sign(other, &request, &IssueOptions::default())
         .unwrap();
     assert_eq!(signed.identity().node(), other);
-    assert_eq!(signed.key_hash(), wish.key_hash());
+    assert_eq!(signed.key_hash(), node_request.key_hash());
     assert_eq!(
         (signed.not_before(), signed.not_after()),
         (NOW - 300, NOW + 90 * DAY)
     );
-    let credentials = load(&authority, signed.certificate_pem(), wish.key_pem()).unwrap();
+    let credentials = load(&authority, signed.certificate_pem(), node_request.key_pem()).unwrap();
     assert_eq!(credentials.identity().node(), other);
     assert_eq!(credentials.certificate().key_hash(), signed.key_hash());
     assert_eq!(credentials.certificate().serial(), signed.serial());
     assert_eq!(
-        private_key_hash(wish.key_pem().as_bytes(), "key").unwrap(),
-        wish.key_hash()
+        private_key_hash(node_request.key_pem().as_bytes(), "key").unwrap(),
+        node_request.key_hash()
     );
-    // A request for the same key again.
-    let again = NodeRequest::with_key(&identity(), wish.key_pem()).unwrap();
-    assert_eq!(again.key_hash(), wish.key_hash());
+    // A second request can reuse the key.
+    let again = NodeRequest::with_key(&identity(), node_request.key_pem()).unwrap();
+    assert_eq!(again.key_hash(), node_request.key_hash());
 }
 
 #[test]
-fn what_is_no_request() {
+fn invalid_requests_are_refused() {
     let node = authority().issue(NodeId::new(1).unwrap()).unwrap();
     for text in ["", "nonsense", node.certificate_pem(), node.key_pem()] {
         let refused = CertificateRequest::from_pem(text.as_bytes());
@@ -100,7 +100,7 @@ fn what_is_no_request() {
 }
 
 #[test]
-fn a_second_certificate_for_a_key() {
+fn reissue_keeps_the_identity_and_key() {
     let authority = authority();
     let first = authority.issue(NodeId::new(7).unwrap()).unwrap();
     let second = authority
@@ -111,7 +111,7 @@ fn a_second_certificate_for_a_key() {
     assert_ne!(second.serial(), first.serial());
     load(&authority, second.certificate_pem(), first.key_pem()).unwrap();
 
-    // Not for the certificate of somebody else, of the authority itself, or of another cluster.
+    // Renewal is refused for another authority's certificate, and for the authority's own.
     let refused =
         |certificate: &str| authority.reissue(&der(certificate), &IssueOptions::default());
     let foreign = self::authority().issue(NodeId::new(7).unwrap()).unwrap();
@@ -132,7 +132,7 @@ fn a_second_certificate_for_a_key() {
 }
 
 #[test]
-fn two_authorities_are_no_chain() {
+fn bundle_of_two_roots_is_refused_as_an_authority() {
     let (one, two) = (authority(), authority());
     let bundle = format!("{}{}", one.root_pem(), two.root_pem());
     assert!(matches!(
@@ -142,14 +142,14 @@ fn two_authorities_are_no_chain() {
 }
 
 #[test]
-fn the_life_of_an_authority() {
+fn authority_expiry_is_applied_and_validated() {
     let made = |last: u64| {
         let mut options = AuthorityOptions::default();
         options.clock = clock();
         options.not_after = Some(at(last));
         Authority::with_options(cluster(), options)
     };
-    // It begins 300 seconds before now, so that is the first end that is too early.
+    // Validity starts 300 seconds in the past, so this is the latest expiry date that is too early.
     assert!(matches!(made(NOW - 300), Err(AuthorityError::Dates { .. })));
     let short = made(NOW - 299).unwrap();
     assert_eq!(
@@ -194,7 +194,7 @@ fn an_authority_is_read_from_files() {
 }
 
 #[test]
-fn a_list_has_its_number_and_its_dates() {
+fn crl_has_the_requested_number_and_dates() {
     let authority = authority();
     let serials = [1, 2].map(|id| {
         let issued = authority.issue(NodeId::new(id).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! Revocation lists: what they refuse, how old they may be, and which CA they speak for.
+//! Tests for CRLs: revocation, staleness, and matching each CRL to its CA.
 
 use quicraft_certs::{
     CRL_NOTICE, CertificateDer, CertificateRefusal as Refusal, ClusterName, CrlStage, InvalidTrust,
@@ -14,7 +14,12 @@ const NEXT: u64 = NOW + 7 * DAY;
 const SERIAL: &[u8] = &[0x41; 16];
 
 #[track_caller]
-fn judged(chain: &[CertificateDer<'_>], trust: &Trust, now: u64, expected: Result<(), Refusal>) {
+fn assert_check(
+    chain: &[CertificateDer<'_>],
+    trust: &Trust,
+    now: u64,
+    expected: Result<(), Refusal>,
+) {
     for role in ROLES {
         let verdict = check(role, &chain[0], &chain[1..], trust, at(now)).map(|_| ());
         assert_eq!(verdict, expected, "{role}");
@@ -22,7 +27,12 @@ fn judged(chain: &[CertificateDer<'_>], trust: &Trust, now: u64, expected: Resul
 }
 
 #[track_caller]
-fn sweeps(chain: &[CertificateDer<'_>], trust: &Trust, now: u64, expected: Result<(), Refusal>) {
+fn assert_recheck(
+    chain: &[CertificateDer<'_>],
+    trust: &Trust,
+    now: u64,
+    expected: Result<(), Refusal>,
+) {
     for role in ROLES {
         let verdict = recheck(role, chain, trust, at(now)).map(|_| ());
         assert_eq!(verdict, expected, "{role}");
@@ -34,34 +44,34 @@ fn with_crl(ca: &Ca, crl: &str) -> Trust {
 }
 
 #[test]
-fn a_revoked_certificate_and_its_neighbour() {
+fn only_the_revoked_certificate_is_refused() {
     let ca = Ca::root(ca_params("ca"));
     let trust = with_crl(&ca, &ca.crl(&[SERIAL], NOW, NEXT));
     assert_eq!(trust.crls(), 1);
     let revoked = [ca.issue(&node_params())];
-    judged(&revoked, &trust, NOW, Err(Refusal::Revoked));
-    sweeps(&revoked, &trust, NOW, Err(Refusal::Revoked));
+    assert_check(&revoked, &trust, NOW, Err(Refusal::Revoked));
+    assert_recheck(&revoked, &trust, NOW, Err(Refusal::Revoked));
     let neighbour = spoiled(|params| {
         params.serial_number = Some(SerialNumber::from_slice(&[0x42; 16]));
     });
-    judged(&[ca.issue(&neighbour)], &trust, NOW, Ok(()));
+    assert_check(&[ca.issue(&neighbour)], &trust, NOW, Ok(()));
 }
 
 #[test]
-fn a_stale_list_lets_in_until_its_grace_ends() {
+fn stale_crl_allows_handshakes_until_the_grace_period_ends() {
     let ca = Ca::root(ca_params("ca"));
     let trust = with_crl(&ca, &ca.crl(&[], NOW, NEXT));
     let chain = [ca.issue(&node_params())];
     assert_eq!(trust.crl_next_update(), Some(NEXT));
 
     assert_eq!(trust.crl_staleness(at(NEXT - 1)), None);
-    judged(&chain, &trust, NEXT - 1, Ok(()));
+    assert_check(&chain, &trust, NEXT - 1, Ok(()));
 
     let stale = trust.crl_staleness(at(NEXT)).unwrap();
     assert_eq!((stale.next_update, stale.refusing), (NEXT, false));
     assert_eq!(stale.issuer, r#""CN=ca""#);
-    judged(&chain, &trust, NEXT, Ok(()));
-    judged(&chain, &trust, NEXT + GRACE - 1, Ok(()));
+    assert_check(&chain, &trust, NEXT, Ok(()));
+    assert_check(&chain, &trust, NEXT + GRACE - 1, Ok(()));
 
     let end = NEXT + GRACE;
     let stale = trust.crl_staleness(at(end)).unwrap();
@@ -70,9 +80,9 @@ fn a_stale_list_lets_in_until_its_grace_ends() {
         next_update: NEXT,
         now: end,
     };
-    judged(&chain, &trust, end, Err(too_old));
-    // It never ends a live link.
-    sweeps(&chain, &trust, end, Ok(()));
+    assert_check(&chain, &trust, end, Err(too_old));
+    // A stale CRL never closes an established link.
+    assert_recheck(&chain, &trust, end, Ok(()));
 
     let notice = NEXT - CRL_NOTICE.as_secs();
     for (now, stage) in [
@@ -86,52 +96,52 @@ fn a_stale_list_lets_in_until_its_grace_ends() {
         let due = trust.crl_due(at(now)).unwrap();
         assert_eq!((due.next_update, due.stage), (NEXT, stage), "{now}");
     }
-    sweeps(&chain, &trust, NEXT + 50 * DAY, Ok(()));
+    assert_recheck(&chain, &trust, NEXT + 50 * DAY, Ok(()));
 }
 
 #[test]
-fn what_a_stale_list_names_is_refused_for_ever() {
+fn stale_crl_still_revokes_its_certificates() {
     let ca = Ca::root(ca_params("ca"));
     let trust = with_crl(&ca, &ca.crl(&[SERIAL], NOW, NEXT));
     let chain = [ca.issue(&node_params())];
     for now in [NEXT, NEXT + GRACE, NEXT + 10 * GRACE] {
-        judged(&chain, &trust, now, Err(Refusal::Revoked));
-        sweeps(&chain, &trust, now, Err(Refusal::Revoked));
+        assert_check(&chain, &trust, now, Err(Refusal::Revoked));
+        assert_recheck(&chain, &trust, now, Err(Refusal::Revoked));
     }
 }
 
 #[test]
-fn the_grace_is_a_setting() {
+fn grace_period_is_configurable() {
     let ca = Ca::root(ca_params("ca"));
     let crl = ca.crl(&[], NOW, NEXT);
     let chain = [ca.issue(&node_params())];
     let none = limits(|limits| limits.crl_grace = std::time::Duration::ZERO);
     let strict = trust(&ca.pem(), &crl, none);
-    judged(&chain, &strict, NEXT - 1, Ok(()));
+    assert_check(&chain, &strict, NEXT - 1, Ok(()));
     let too_old = Refusal::StaleCrl {
         next_update: NEXT,
         now: NEXT,
     };
-    judged(&chain, &strict, NEXT, Err(too_old));
+    assert_check(&chain, &strict, NEXT, Err(too_old));
     assert_eq!(TrustLimits::default().crl_grace.as_secs(), GRACE);
 }
 
 #[test]
-fn the_list_of_another_ca_says_nothing() {
+fn crl_of_another_ca_leaves_the_status_unknown() {
     let ca = Ca::root(ca_params("ca"));
     let other = Ca::root(ca_params("other"));
     let trust = with_crl(&ca, &other.crl(&[], NOW, NEXT));
     let chain = [ca.issue(&node_params())];
-    judged(&chain, &trust, NOW, Err(Refusal::UnknownRevocationStatus));
+    assert_check(&chain, &trust, NOW, Err(Refusal::UnknownRevocationStatus));
 }
 
-/// The name is ours, the key is not: somebody forged a list that revokes nobody.
+/// An attacker forges an empty CRL with our CA's name but a different key.
 #[test]
-fn a_forged_list() {
+fn forged_crl_is_refused() {
     let ca = Ca::root(ca_params("ca"));
     let forger = Ca::root(ca_params("ca"));
     let trust = with_crl(&ca, &forger.crl(&[], NOW, NEXT));
-    judged(
+    assert_check(
         &[ca.issue(&node_params())],
         &trust,
         NOW,
@@ -140,21 +150,21 @@ fn a_forged_list() {
 }
 
 #[test]
-fn every_ca_of_the_path_needs_a_list() {
+fn every_ca_in_the_path_needs_a_crl() {
     let root = Ca::root(ca_params("root"));
     let below = root.below(ca_params("below"));
     let chain = [below.issue(&node_params()), below.der()];
     let below_list = below.crl(&[], NOW, NEXT);
     let root_list = root.crl(&[], NOW, NEXT);
     let unknown = Err(Refusal::UnknownRevocationStatus);
-    judged(&chain, &with_crl(&root, &below_list), NOW, unknown.clone());
-    judged(&chain, &with_crl(&root, &root_list), NOW, unknown);
+    assert_check(&chain, &with_crl(&root, &below_list), NOW, unknown.clone());
+    assert_check(&chain, &with_crl(&root, &root_list), NOW, unknown);
     let both = format!("{below_list}{root_list}");
-    judged(&chain, &with_crl(&root, &both), NOW, Ok(()));
+    assert_check(&chain, &with_crl(&root, &both), NOW, Ok(()));
 }
 
 #[test]
-fn a_revoked_intermediate() {
+fn revoked_intermediate_is_refused() {
     let root = Ca::root(ca_params("root"));
     let mut params = ca_params("below");
     params.serial_number = Some(SerialNumber::from_slice(&[0x55; 16]));
@@ -165,11 +175,11 @@ fn a_revoked_intermediate() {
         root.crl(&[&[0x55; 16]], NOW, NEXT)
     );
     let chain = [below.issue(&node_params()), below.der()];
-    judged(&chain, &with_crl(&root, &lists), NOW, Err(Refusal::Revoked));
+    assert_check(&chain, &with_crl(&root, &lists), NOW, Err(Refusal::Revoked));
 }
 
 #[test]
-fn the_age_of_every_list_of_the_path_counts() {
+fn any_stale_crl_in_the_path_causes_a_refusal() {
     let root = Ca::root(ca_params("root"));
     let below = root.below(ca_params("below"));
     let chain = [below.issue(&node_params()), below.der()];
@@ -180,18 +190,18 @@ fn the_age_of_every_list_of_the_path_counts() {
             root.crl(&[], NOW, root_next)
         );
         let trust = with_crl(&root, &lists);
-        judged(&chain, &trust, NOW + 9 + GRACE - 1, Ok(()));
+        assert_check(&chain, &trust, NOW + 9 + GRACE - 1, Ok(()));
         let too_old = Refusal::StaleCrl {
             next_update: NOW + 9,
             now: NOW + 9 + GRACE,
         };
-        judged(&chain, &trust, NOW + 9 + GRACE, Err(too_old));
+        assert_check(&chain, &trust, NOW + 9 + GRACE, Err(too_old));
     }
 }
 
-/// The list of a CA that has nothing to do with a chain does not refuse it, but is reported.
+/// A stale CRL of an unrelated CA is reported, but does not cause the chain to be refused.
 #[test]
-fn a_stale_list_of_another_ca_refuses_nobody_here() {
+fn stale_crl_of_an_unrelated_ca_causes_no_refusal() {
     let old = Ca::root(ca_params("old"));
     let new = Ca::root(ca_params("new"));
     let bundle = format!("{}{}", old.pem(), new.pem());
@@ -202,13 +212,14 @@ fn a_stale_list_of_another_ca_refuses_nobody_here() {
     );
     let trust = trust(&bundle, &lists, TrustLimits::default());
     let late = NOW + 30 * DAY;
-    judged(&[new.issue(&node_params())], &trust, late, Ok(()));
+    assert_check(&[new.issue(&node_params())], &trust, late, Ok(()));
     assert!(trust.crl_staleness(at(late)).unwrap().refusing);
 }
 
-/// An operator appends each new list to the file: only the newest counts, wherever it stands.
+/// Operators may append each new CRL to the file. Only the newest is used, regardless of its
+/// position.
 #[test]
-fn the_newest_list_of_a_ca_counts() {
+fn newest_crl_of_a_ca_is_used() {
     let ca = Ca::root(ca_params("ca"));
     let old = ca.crl(&[], NOW, NEXT);
     let new = ca.crl(&[SERIAL], NOW + DAY, NEXT + DAY);
@@ -217,17 +228,17 @@ fn the_newest_list_of_a_ca_counts() {
         let trust = with_crl(&ca, &lists);
         assert_eq!(trust.crls(), 1);
         assert_eq!(trust.crl_next_update(), Some(NEXT + DAY));
-        judged(&chain, &trust, NOW + DAY, Err(Refusal::Revoked));
+        assert_check(&chain, &trust, NOW + DAY, Err(Refusal::Revoked));
     }
 }
 
 #[test]
-fn an_intermediate_that_may_not_sign_lists() {
+fn crl_from_an_intermediate_without_crl_sign_is_refused() {
     let root = Ca::root(ca_params("root"));
     let mut params = ca_params("below");
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let below = root.below(params.clone());
-    // The same key with the right to sign lists makes the list that the real one must not make.
+    // Issue the CRL with a copy of the CA that has the same key but is allowed to sign CRLs.
     params.key_usages.push(KeyUsagePurpose::CrlSign);
     let key = rcgen::KeyPair::from_pem(&below.issuer.key().serialize_pem()).unwrap();
     let signer = Ca {
@@ -236,7 +247,7 @@ fn an_intermediate_that_may_not_sign_lists() {
     };
     let lists = format!("{}{}", signer.crl(&[], NOW, NEXT), root.crl(&[], NOW, NEXT));
     let chain = [below.issue(&node_params()), below.der()];
-    judged(
+    assert_check(
         &chain,
         &with_crl(&root, &lists),
         NOW,
@@ -245,7 +256,7 @@ fn an_intermediate_that_may_not_sign_lists() {
 }
 
 #[test]
-fn lists_that_cannot_be_used_are_refused_when_they_are_loaded() {
+fn unusable_crls_are_refused_on_load() {
     let cluster = ClusterName::new(CLUSTER).unwrap();
     let ca = Ca::root(ca_params("ca"));
     let twin = Ca::root(ca_params("ca"));
@@ -274,18 +285,18 @@ fn lists_that_cannot_be_used_are_refused_when_they_are_loaded() {
     );
 }
 
-/// A list comes from a file that somebody else wrote. A bit changed anywhere is refused when it
-/// is loaded, or refuses everybody afterwards; it neither panics nor lets anybody in.
+/// CRL files come from an external source. Any corruption must either fail loading or cause every
+/// certificate to be refused, and must not panic.
 #[test]
-fn every_changed_part_of_a_list_is_refused() {
+fn any_corruption_of_a_crl_is_refused() {
     let ca = Ca::root(ca_params("ca"));
     let good = ca.crl(&[&[0x42; 16]], NOW, NEXT);
     let chain = [ca.issue(&node_params())];
-    judged(&chain, &with_crl(&ca, &good), NOW, Ok(()));
-    // The last four letters may hold bits that are no part of the list.
+    assert_check(&chain, &with_crl(&ca, &good), NOW, Ok(()));
+    // Skip the last four base64 characters, which may contain padding bits.
     let body = good.find('\n').unwrap() + 1..good.rfind("-----END").unwrap() - 5;
     for position in body {
-        // Another letter of base64 changes some of six bits of the list.
+        // Replacing a base64 character changes up to six bits of the CRL.
         let letter = match &good[position..=position] {
             "\n" | "=" => continue,
             "A" => "B",

@@ -1,5 +1,5 @@
-//! Credentials as people save them: a text is taken whole, or refused by the line that is wrong.
-//! None of several CAs, lists or certificates is ever passed over.
+//! Tests for PEM files as editors and tools save them. Input is either parsed completely or refused
+//! with a line number, and no CA, CRL or certificate is ever silently skipped.
 
 use quicraft_certs::{
     Authority, CertificateDer, ClusterName, CredentialError, CredentialPem, CredentialSettings,
@@ -9,7 +9,7 @@ use rustls_pki_types::pem::{PemObject, SectionKind};
 
 use crate::odd::*;
 
-/// A node's texts, with two CAs and the lists of both.
+/// A node's PEM inputs, with two CAs and a CRL for each.
 struct Texts {
     ca: String,
     cert: String,
@@ -46,7 +46,7 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(bytes).collect()
 }
 
-/// A text in every form in which editors, shells and other tools leave it.
+/// Returns `text` in each of the forms that editors, shells and other tools produce.
 fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let lines = |start: &str, end: &str| -> Vec<u8> {
         let lines = text.lines().map(|line| format!("{start}{line}{end}"));
@@ -59,7 +59,7 @@ fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         ("as it is", text.into()),
         ("byte order mark", marked.clone().into()),
         (
-            "a mark in each file of a joined one",
+            "byte order mark in each concatenated file",
             text.replace("-----BEGIN", "\u{feff}-----BEGIN").into(),
         ),
         ("UTF-16 of Windows", utf16(&marked, u16::to_le_bytes)),
@@ -80,12 +80,12 @@ fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
             "with a comment in an older code page",
             [b"Schl\xfcssel\n", text.as_bytes()].concat(),
         ),
-        ("with the end of a C string", format!("{text}\0").into()),
+        ("with a trailing NUL", format!("{text}\0").into()),
     ]
 }
 
 #[test]
-fn every_form_of_every_text_is_taken_whole() {
+fn credentials_load_completely_in_every_encoding_and_layout() {
     let texts = Texts::new();
     let [ca, cert, key, crl] = [&texts.ca, &texts.cert, &texts.key, &texts.crl].map(|it| saved(it));
     for (((ca, cert), key), crl) in ca.into_iter().zip(cert).zip(key).zip(crl) {
@@ -99,7 +99,7 @@ fn every_form_of_every_text_is_taken_whole() {
 }
 
 #[test]
-fn an_authority_is_read_in_every_form() {
+fn authority_loads_in_every_encoding_and_layout() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new(ClusterName::new(CLUSTER).unwrap()).unwrap();
     let [certificate, key] = ["ca.crt", "ca.key"].map(|name| folder.path().join(name));
@@ -119,11 +119,11 @@ fn an_authority_is_read_in_every_form() {
 }
 
 #[test]
-fn what_would_be_lost_is_refused_with_its_line() {
+fn damaged_section_is_refused_with_its_line_number() {
     let ca = Texts::new().ca;
     let second = ca.rfind("-----BEGIN").unwrap();
     let line = ca[..second].lines().count() + 1;
-    // The same text with something else at the second marker.
+    // Replaces the second begin marker with `text`.
     let at_second = |text: &str| format!("{}{text}{}", &ca[..second], &ca[second + 27..]);
     let cases = [
         (
@@ -181,7 +181,7 @@ fn what_would_be_lost_is_refused_with_its_line() {
 }
 
 #[test]
-fn what_is_cut_off_mixed_or_no_text_is_refused() {
+fn truncated_mixed_or_binary_input_is_refused() {
     let ca = Texts::new().ca;
     let second = ca.rfind("-----BEGIN").unwrap();
     let line = ca[..second].lines().count() + 1;
@@ -193,7 +193,7 @@ fn what_is_cut_off_mixed_or_no_text_is_refused() {
             label: r#""CERTIFICATE""#.to_owned()
         })
     );
-    // A marker that is gone leaves the other one.
+    // Removing a begin marker leaves an unmatched end marker.
     let end = ca[..second].lines().count();
     assert_eq!(
         read_pem::<CertificateDer<'_>>(ca.replace("-----BEGIN CERTIFICATE-----", "").as_bytes()),
@@ -212,7 +212,7 @@ fn what_is_cut_off_mixed_or_no_text_is_refused() {
 }
 
 #[test]
-fn a_ca_that_is_commented_out_stays_out() {
+fn commented_out_ca_is_ignored() {
     let texts = Texts::new();
     let second = texts.ca.rfind("-----BEGIN").unwrap();
     let (old, new) = texts.ca.split_at(second);
@@ -230,7 +230,7 @@ fn a_ca_that_is_commented_out_stays_out() {
 }
 
 #[test]
-fn other_sections_and_older_labels() {
+fn parameter_sections_and_legacy_labels_are_accepted() {
     let texts = Texts::new();
     let parameters =
         "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
@@ -245,9 +245,9 @@ fn other_sections_and_older_labels() {
     );
 }
 
-/// The texts of openssl are shortened: what tells them is their first lines.
+/// These are shortened openssl keys. Only their first lines are needed to detect encryption.
 #[test]
-fn an_encrypted_key_is_called_encrypted() {
+fn encrypted_key_is_reported_as_encrypted() {
     let texts = Texts::new();
     for key in [
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n",
@@ -255,7 +255,7 @@ fn an_encrypted_key_is_called_encrypted() {
          AAAA\n-----END EC PRIVATE KEY-----\n",
     ] {
         for (form, key) in saved(key) {
-            // Its headers need lines.
+            // The legacy format's headers require line breaks.
             if form == "in one line" {
                 continue;
             }
@@ -269,7 +269,7 @@ fn an_encrypted_key_is_called_encrypted() {
 }
 
 #[test]
-fn a_broken_list_is_told_from_a_broken_bundle() {
+fn malformed_crl_is_not_reported_as_a_malformed_bundle() {
     let texts = Texts::new();
     let crl = texts.crl.replacen("-----END", "--END", 1);
     let refused = load(

@@ -1,4 +1,4 @@
-//! Replacing credentials.
+//! Tests for replacing the credentials in a `CredentialStore`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use quicraft_certs::{
 
 use crate::odd::{CLUSTER, DAY, NOW, at};
 
-struct House {
+struct Fixture {
     clock: WallClock,
     authority: Authority,
 }
 
-impl House {
+impl Fixture {
     fn new(cluster: &str) -> Self {
         let clock = WallClock::manual(at(NOW));
         let cluster = ClusterName::new(cluster).unwrap();
@@ -31,15 +31,15 @@ impl House {
 }
 
 #[test]
-fn only_the_same_node_of_the_same_cluster_takes_the_place() {
-    let house = House::new(CLUSTER);
-    let store = CredentialStore::new(house.credentials(7));
+fn replacement_must_have_the_same_identity() {
+    let fixture = Fixture::new(CLUSTER);
+    let store = CredentialStore::new(fixture.credentials(7));
     let first = store.current();
     assert_eq!(store.generation(), 1);
 
     for other in [
-        house.credentials(8),
-        House::new("other.example").credentials(7),
+        fixture.credentials(8),
+        Fixture::new("other.example").credentials(7),
     ] {
         let found = other.identity().clone();
         match store.replace(other) {
@@ -50,23 +50,23 @@ fn only_the_same_node_of_the_same_cluster_takes_the_place() {
         }
         assert!(
             Arc::ptr_eq(&store.current(), &first),
-            "the former ones stay"
+            "the previous credentials must remain in use"
         );
         assert_eq!(store.generation(), 1);
     }
 
-    store.replace(house.credentials(7)).unwrap();
+    store.replace(fixture.credentials(7)).unwrap();
     assert_eq!(store.generation(), 2);
     assert_ne!(store.current().not_after(), 0);
     assert!(!Arc::ptr_eq(&store.current(), &first));
 }
 
 #[test]
-fn credentials_that_expired_since_they_were_loaded_do_not_take_the_place() {
-    let house = House::new(CLUSTER);
-    let store = CredentialStore::new(house.credentials(7));
-    let loaded_long_ago = house.credentials(7);
-    house.clock.advance(Duration::from_secs(90 * DAY + 1));
+fn replacement_that_expired_after_loading_is_refused() {
+    let fixture = Fixture::new(CLUSTER);
+    let store = CredentialStore::new(fixture.credentials(7));
+    let loaded_long_ago = fixture.credentials(7);
+    fixture.clock.advance(Duration::from_secs(90 * DAY + 1));
     assert_eq!(store.now(), at(NOW + 90 * DAY + 1));
     let refused = store.replace(loaded_long_ago);
     assert!(
@@ -74,14 +74,14 @@ fn credentials_that_expired_since_they_were_loaded_do_not_take_the_place() {
         "{refused:?}"
     );
     assert_eq!(store.generation(), 1);
-    store.replace(house.credentials(7)).unwrap();
+    store.replace(fixture.credentials(7)).unwrap();
 }
 
 #[test]
-fn replacements_at_once_all_count() {
-    let house = House::new(CLUSTER);
-    let store = CredentialStore::new(house.credentials(7));
-    let renewed: Vec<Credentials> = (0..8).map(|_| house.credentials(7)).collect();
+fn concurrent_replacements_each_increment_the_generation() {
+    let fixture = Fixture::new(CLUSTER);
+    let store = CredentialStore::new(fixture.credentials(7));
+    let renewed: Vec<Credentials> = (0..8).map(|_| fixture.credentials(7)).collect();
     std::thread::scope(|scope| {
         for credentials in renewed {
             let store = &store;
@@ -92,9 +92,9 @@ fn replacements_at_once_all_count() {
 }
 
 #[test]
-fn renewal_is_due_after_two_thirds_of_the_life() {
-    let house = House::new(CLUSTER);
-    let credentials = house.credentials(7);
+fn renewal_is_due_after_two_thirds_of_the_validity_period() {
+    let fixture = Fixture::new(CLUSTER);
+    let credentials = fixture.credentials(7);
     let begin = NOW - 5 * 60;
     let end = NOW + 90 * DAY;
     assert_eq!(credentials.not_after(), end);
@@ -102,14 +102,14 @@ fn renewal_is_due_after_two_thirds_of_the_life() {
 }
 
 #[test]
-fn no_key_is_shown() {
-    let house = House::new(CLUSTER);
-    let issued = house.authority.issue(NodeId::new(7).unwrap()).unwrap();
+fn debug_output_omits_private_keys() {
+    let fixture = Fixture::new(CLUSTER);
+    let issued = fixture.authority.issue(NodeId::new(7).unwrap()).unwrap();
     let key: Vec<&str> = issued.key_pem().lines().collect();
     let shown = format!(
         "{:?}{issued:?}{:?}",
-        house.authority,
-        issued.credentials(&house.authority).unwrap()
+        fixture.authority,
+        issued.credentials(&fixture.authority).unwrap()
     );
     assert!(!shown.contains(key[1]), "{shown}");
     assert!(shown.contains("[elided]"));

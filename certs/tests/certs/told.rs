@@ -1,4 +1,5 @@
-//! What is told about a refused certificate: little to the peer, all to the log and the observer.
+//! Tests that the details of a refused certificate reach the log and the observer, but not the
+//! peer.
 
 use std::cell::RefCell;
 use std::fmt::Write;
@@ -15,15 +16,15 @@ use crate::handshake::{Handshake, authority, node, store};
 use crate::odd::{NOW, at};
 
 thread_local! {
-    /// What this thread has logged.
+    /// The log output of the current thread.
     static LOGGED: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Collects what each thread logs, for the whole process: a subscriber of one scope only would lose
-/// lines whenever another test's thread makes tracing forget who is interested.
+/// A global subscriber that collects each thread's log output. A scoped subscriber would lose lines
+/// whenever another test's thread resets tracing's interest cache.
 struct Log;
 
-/// Runs `work` and returns what it logged in this thread.
+/// Runs `work` and returns its result along with the lines that it logged on this thread.
 fn logged<T>(work: impl FnOnce() -> T) -> (T, String) {
     static INSTALL: Once = Once::new();
     INSTALL.call_once(|| tracing::subscriber::set_global_default(Log).unwrap());
@@ -64,10 +65,10 @@ impl Subscriber for Log {
     fn exit(&self, _: &span::Id) {}
 }
 
-/// QUIC copies the error's text into the frame that closes the connection. It must not show our
-/// clock or the dates of our CRL, which the local log has.
+/// QUIC copies the error text into the frame that closes the connection. That text must not reveal
+/// the local time or the CRL's dates, which belong only in the local log.
 #[test]
-fn the_peer_learns_no_detail_and_the_log_has_it() {
+fn refusal_details_are_logged_but_not_sent_to_the_peer() {
     let clock = WallClock::manual(at(NOW));
     let authority = authority(&clock);
     let mut settings = quicraft_certs::CredentialSettings::default();
@@ -104,26 +105,29 @@ fn the_peer_learns_no_detail_and_the_log_has_it() {
 }
 
 #[test]
-fn every_refusal_is_told_to_the_observer() {
+fn observer_is_notified_of_every_refusal() {
     let clock = WallClock::system();
     let (ours, theirs) = (authority(&clock), authority(&clock));
     let (one, two) = (store(&ours, 1), store(&theirs, 2));
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let sink = Arc::clone(&told);
+    let observed = Arc::new(Mutex::new(Vec::new()));
+    let sink = Arc::clone(&observed);
     assert!(one.on_refusal(move |role, refusal| {
         sink.lock().unwrap().push((role, refusal.label()));
     }));
-    assert!(!one.on_refusal(|_, _| {}), "there is one only");
+    assert!(
+        !one.on_refusal(|_, _| {}),
+        "only one observer can be registered"
+    );
     for _ in 0..12 {
         drop(Handshake::between(&one, &two));
     }
     let expected = vec![(PeerRole::Acceptor, "unknown_issuer"); 12];
-    assert_eq!(*told.lock().unwrap(), expected);
+    assert_eq!(*observed.lock().unwrap(), expected);
 }
 
-/// Whoever can reach the socket can cause refusals, but not fill a disk with them.
+/// Anyone who can reach the socket can cause refusals, but must not be able to fill the disk.
 #[test]
-fn refusals_are_logged_within_bounds() {
+fn refusal_logging_is_rate_limited() {
     let clock = WallClock::manual(at(NOW));
     let (ours, theirs) = (authority(&clock), authority(&clock));
     let (one, two) = (store(&ours, 1), store(&theirs, 2));

@@ -1,12 +1,12 @@
-//! The questions: inspect, verify, needs-renewal, fingerprint; and `--json` of every command.
+//! Tests for `inspect`, `verify`, `needs-renewal` and `fingerprint`, and for `--json` output.
 
 use quicraft_certs::NodeId;
 
-use crate::desk::{CA, DAY, Desk, authority_of, issued, now};
+use crate::desk::{CA, DAY, Workdir, authority_of, issued, now};
 
 #[track_caller]
-fn refused(desk: &Desk, words: &str, rule: &str, text: &str) {
-    let (exit, object) = desk.json(words);
+fn refused(dir: &Workdir, words: &str, rule: &str, text: &str) {
+    let (exit, object) = dir.json(words);
     assert_eq!(exit, 1, "{words}: {object}");
     assert_eq!(object["ok"], false, "{words}");
     assert_eq!(object["rule"], rule, "{words}: {object}");
@@ -15,64 +15,64 @@ fn refused(desk: &Desk, words: &str, rule: &str, text: &str) {
 }
 
 #[test]
-fn verify_names_the_rule_that_fails() {
-    let desk = Desk::with_node();
+fn verify_reports_the_violated_rule() {
+    let dir = Workdir::with_node();
     let verify = "verify --cert one/node-1.crt --ca certs";
-    desk.ok(verify);
+    dir.ok(verify);
     refused(
-        &desk,
+        &dir,
         &format!("{verify} --id 2"),
         "wrong_node",
-        "of node 1, not 2",
+        "belongs to node 1, not 2",
     );
     refused(
-        &desk,
+        &dir,
         &format!("{verify} --cluster test.example"),
         "wrong_cluster",
         "prod.example",
     );
-    desk.ok("node csr --cluster prod.example --id 2 --out two");
+    dir.ok("node csr --cluster prod.example --id 2 --out two");
     refused(
-        &desk,
+        &dir,
         &format!("{verify} --key two/node-2.key"),
         "key_mismatch",
         "not its key",
     );
     refused(
-        &desk,
+        &dir,
         "verify --cert certs/ca.crt --ca certs",
         "leaf_is_authority",
         "CA",
     );
 
-    let authority = desk.authority();
-    desk.write(
+    let authority = dir.authority();
+    dir.write(
         "late.crt",
         issued(&authority, now() - 200, now() - 100).certificate_pem(),
     );
     refused(
-        &desk,
+        &dir,
         "verify --cert late.crt --ca certs",
         "expired",
         " seconds ago",
     );
-    desk.write(
+    dir.write(
         "early.crt",
         issued(&authority, now() + DAY, now() + 9 * DAY).certificate_pem(),
     );
     refused(
-        &desk,
+        &dir,
         "verify --cert early.crt --ca certs",
         "not_yet_valid",
         "clock",
     );
     let foreign = authority_of(now());
-    desk.write(
+    dir.write(
         "other.crt",
         issued(&foreign, now() - 10, now() + DAY).certificate_pem(),
     );
     refused(
-        &desk,
+        &dir,
         "verify --cert other.crt --ca certs",
         "unknown_issuer",
         "CA bundle",
@@ -80,23 +80,23 @@ fn verify_names_the_rule_that_fails() {
 }
 
 #[test]
-fn verify_asks_the_list() {
-    let desk = Desk::with_node();
+fn verify_checks_the_crl() {
+    let dir = Workdir::with_node();
     let verify = "verify --cert one/node-1.crt --ca certs";
-    let (authority, foreign) = (desk.authority(), authority_of(now()));
-    desk.ok(&format!("revoke --id 1 {CA}"));
-    refused(&desk, verify, "revoked", "new key");
-    desk.ok("verify --cert one/node-1.crt --ca certs/ca.crt");
-    // A list that was not written to its end is not the wish to ask none.
-    desk.write("empty.pem", "");
-    desk.fails(
+    let (authority, foreign) = (dir.authority(), authority_of(now()));
+    dir.ok(&format!("revoke --id 1 {CA}"));
+    refused(&dir, verify, "revoked", "new key");
+    dir.ok("verify --cert one/node-1.crt --ca certs/ca.crt");
+    // An empty CRL file indicates an incomplete write and must not disable revocation checks.
+    dir.write("empty.pem", "");
+    dir.fails(
         &format!("{verify} --crl empty.pem"),
         1,
         "empty.pem: the CRL",
     );
-    desk.write("foreign.pem", &foreign.crl(&[]).unwrap());
+    dir.write("foreign.pem", &foreign.crl(&[]).unwrap());
     refused(
-        &desk,
+        &dir,
         &format!("{verify} --crl foreign.pem"),
         "unknown_revocation_status",
         "one CRL for every CA",
@@ -108,51 +108,52 @@ fn verify_asks_the_list() {
             crate::desk::at(now() - 2 * DAY),
         )
         .unwrap();
-    desk.write("old.pem", &old);
+    dir.write("old.pem", &old);
     refused(
-        &desk,
+        &dir,
         &format!("{verify} --crl old.pem"),
         "stale_crl",
         "fetch the current CRL",
     );
-    // What cannot be asked is a failure, not an answer.
-    desk.fails("verify --cert none.crt --ca certs", 1, "none.crt");
-    desk.fails("verify --cert one/node-1.crt --ca none", 1, "none");
-    desk.fails(
+    // Unusable input is reported as an error rather than as a refused certificate.
+    dir.fails("verify --cert none.crt --ca certs", 1, "none.crt");
+    dir.fails("verify --cert one/node-1.crt --ca none", 1, "none");
+    dir.fails(
         "verify --cert one/node-1.crt --ca one/node-1.crt",
         1,
-        "no CA",
+        "not a CA",
     );
 }
 
 #[test]
-fn verify_prints_an_answer_for_people() {
-    let desk = Desk::with_node();
+fn verify_prints_a_readable_result() {
+    let dir = Workdir::with_node();
     assert_eq!(
-        desk.ok("verify --cert one/node-1.crt --ca certs"),
+        dir.ok("verify --cert one/node-1.crt --ca certs"),
         "revocation is not checked, because no CRL was given\n\
          one/node-1.crt is accepted: node 1 of prod.example\n"
     );
-    let told = desk.run("verify --cert one/node-1.crt --ca certs --id 3");
-    assert_eq!((told.exit, told.err.as_str()), (Some(1), ""));
+    let outcome = dir.run("verify --cert one/node-1.crt --ca certs --id 3");
+    assert_eq!((outcome.exit, outcome.err.as_str()), (Some(1), ""));
     assert!(
-        told.out
-            .ends_with("one/node-1.crt is refused: it is of node 1, not 3\n")
+        outcome
+            .out
+            .ends_with("one/node-1.crt is refused: it belongs to node 1, not 3\n")
     );
 }
 
 #[test]
-fn needs_renewal_answers_by_its_exit_code() {
-    let desk = Desk::with_node();
-    let asked = |words: &str| desk.json(&format!("needs-renewal {words}"));
+fn needs_renewal_reports_through_its_exit_code() {
+    let dir = Workdir::with_node();
+    let asked = |words: &str| dir.json(&format!("needs-renewal {words}"));
     assert_eq!(asked("--cert one/node-1.crt").0, 1);
     assert_eq!(asked("--cert one/node-1.crt --within 89").0, 1);
     assert_eq!(asked("--cert one/node-1.crt --within 90").0, 0);
-    let authority = desk.authority();
+    let authority = dir.authority();
     let after = |name: &str, life: (u64, u64)| {
-        desk.write(name, issued(&authority, life.0, life.1).certificate_pem());
+        dir.write(name, issued(&authority, life.0, life.1).certificate_pem());
     };
-    // A minute on either side of two thirds, so that the test may take its time.
+    // Stay a minute away from the two-thirds mark, so that a slow test still passes.
     after("almost.crt", (now() - 540, now() + 360));
     after("due.crt", (now() - 660, now() + 240));
     after("past.crt", (now() - 900, now() - 10));
@@ -178,11 +179,11 @@ fn needs_renewal_answers_by_its_exit_code() {
     }
 }
 
-/// A script would take 1 for "not yet", also where the certificate is due.
+/// A script would interpret exit code 1 as "not yet", even if the certificate is due.
 #[cfg(target_os = "linux")]
 #[test]
-fn needs_renewal_does_not_say_not_yet_when_it_cannot_answer() {
-    let desk = Desk::with_node();
+fn needs_renewal_exits_2_if_output_cannot_be_written() {
+    let dir = Workdir::with_node();
     for within in ["1", "90"] {
         let full = std::fs::File::options()
             .write(true)
@@ -191,7 +192,7 @@ fn needs_renewal_does_not_say_not_yet_when_it_cannot_answer() {
         let status = std::process::Command::new(crate::desk::command())
             .args(["needs-renewal", "--cert", "one/node-1.crt"])
             .args(["--within", within])
-            .current_dir(desk.folder())
+            .current_dir(dir.root())
             .stdout(full)
             .status()
             .unwrap();
@@ -200,36 +201,36 @@ fn needs_renewal_does_not_say_not_yet_when_it_cannot_answer() {
 }
 
 #[test]
-fn a_fingerprint_is_that_of_the_public_key() {
-    let desk = Desk::with_ca();
-    desk.ok("node csr --cluster prod.example --id 1 --out one");
-    desk.ok(&format!(
+fn fingerprint_depends_only_on_the_public_key() {
+    let dir = Workdir::with_ca();
+    dir.ok("node csr --cluster prod.example --id 1 --out one");
+    dir.ok(&format!(
         "node sign --csr one/node-1.csr --cluster prod.example --id 1 {CA} --out one"
     ));
     let hashes =
-        ["crt", "key", "csr"].map(|kind| desk.ok(&format!("fingerprint one/node-1.{kind}")));
-    assert_eq!(hashes[0].len(), 65, "64 digits and the end of the line");
+        ["crt", "key", "csr"].map(|kind| dir.ok(&format!("fingerprint one/node-1.{kind}")));
+    assert_eq!(hashes[0].len(), 65, "64 hex digits and a newline");
     assert_eq!(hashes[0], hashes[1]);
     assert_eq!(hashes[0], hashes[2]);
-    let (_, shown) = desk.json("inspect one/node-1.crt");
+    let (_, shown) = dir.json("inspect one/node-1.crt");
     assert_eq!(shown["entries"][0]["key_hash"], hashes[0].trim_end());
-    // It survives a renewal that keeps the key.
-    desk.ok(&format!("renew --cert one/node-1.crt {CA} --out new"));
-    assert_eq!(desk.ok("fingerprint new/node-1.crt"), hashes[0]);
-    desk.ok(&format!("crl {CA}"));
-    desk.fails("fingerprint certs/crl.pem", 1, "holds no key");
-    desk.write("text", "hello");
-    desk.fails("fingerprint text", 1, "holds nothing that is known");
+    // The fingerprint is unchanged by a renewal that keeps the key.
+    dir.ok(&format!("renew --cert one/node-1.crt {CA} --out new"));
+    assert_eq!(dir.ok("fingerprint new/node-1.crt"), hashes[0]);
+    dir.ok(&format!("crl {CA}"));
+    dir.fails("fingerprint certs/crl.pem", 1, "contains no key");
+    dir.write("text", "hello");
+    dir.fails("fingerprint text", 1, "contains no recognized PEM section");
 }
 
 #[test]
-fn inspect_shows_what_is_in_a_file() {
-    let desk = Desk::with_ca();
-    desk.ok("node csr --cluster prod.example --id 1 --out one");
-    desk.ok(&format!(
+fn inspect_lists_every_section_and_hides_private_keys() {
+    let dir = Workdir::with_ca();
+    dir.ok("node csr --cluster prod.example --id 1 --out one");
+    dir.ok(&format!(
         "node sign --csr one/node-1.csr --cluster prod.example --id 1 {CA} --out one"
     ));
-    desk.ok(&format!("revoke --id 1 {CA}"));
+    dir.ok(&format!("revoke --id 1 {CA}"));
     let all: String = [
         "one/node-1.crt",
         "certs/ca.crt",
@@ -237,10 +238,10 @@ fn inspect_shows_what_is_in_a_file() {
         "certs/crl.pem",
         "one/node-1.key",
     ]
-    .map(|name| desk.read(name))
+    .map(|name| dir.read(name))
     .concat();
-    desk.write("all.pem", &all);
-    let (exit, shown) = desk.json("inspect all.pem");
+    dir.write("all.pem", &all);
+    let (exit, shown) = dir.json("inspect all.pem");
     assert_eq!(exit, 0);
     let entries = shown["entries"].as_array().unwrap();
     let kinds: Vec<&str> = entries
@@ -255,38 +256,38 @@ fn inspect_shows_what_is_in_a_file() {
     assert_eq!(entries[1]["permitted_dns"][0], "prod.example");
     assert_eq!(entries[2]["claimed"], "spiffe://prod.example/node/1");
     assert_eq!(entries[3]["revoked"][0], entries[0]["serial"]);
-    // No part of the key is shown.
-    let told = desk.ok("inspect all.pem");
-    assert!(told.contains("private key: not shown"));
-    let key = desk.read("one/node-1.key");
+    // The output contains no part of the private key.
+    let outcome = dir.ok("inspect all.pem");
+    assert!(outcome.contains("private key: not shown"));
+    let key = dir.read("one/node-1.key");
     let body = key.lines().nth(1).unwrap();
-    assert!(!told.contains(body) && !shown.to_string().contains(body));
-    desk.write("torn.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n");
-    desk.fails("inspect torn.pem", 1, "torn.pem");
-    desk.fails("inspect certs", 1, "certs is no regular file");
+    assert!(!outcome.contains(body) && !shown.to_string().contains(body));
+    dir.write("torn.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n");
+    dir.fails("inspect torn.pem", 1, "torn.pem");
+    dir.fails("inspect certs", 1, "certs is not a regular file");
 }
 
 #[test]
-fn a_certificate_of_no_node_is_named_so() {
-    let desk = Desk::empty();
+fn certificate_without_a_node_identity_is_reported() {
+    let dir = Workdir::empty();
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(vec!["node-1.prod.example".to_owned()]).unwrap();
     params
         .distinguished_name
         .push(rcgen::DnType::CommonName, "evil\u{1b}[2J\nname");
-    desk.write("web.crt", &params.self_signed(&key).unwrap().pem());
-    let told = desk.ok("inspect web.crt");
+    dir.write("web.crt", &params.self_signed(&key).unwrap().pem());
+    let outcome = dir.ok("inspect web.crt");
     assert!(
-        told.starts_with("certificate of no node: the certificate has no URI name\n"),
-        "{told}"
+        outcome.starts_with("not a node certificate: the certificate has no URI name\n"),
+        "{outcome}"
     );
     assert!(
-        !told.contains('\u{1b}'),
-        "a name must not move the cursor: {told:?}"
+        !outcome.contains('\u{1b}'),
+        "control characters in a name must be escaped: {outcome:?}"
     );
-    desk.ok("ca init --cluster prod.example --out certs --ca-key safe/ca.key");
+    dir.ok("ca init --cluster prod.example --out certs --ca-key safe/ca.key");
     refused(
-        &desk,
+        &dir,
         "verify --cert web.crt --ca certs",
         "no_uri",
         "spiffe://<cluster>/node/<id>",
@@ -294,27 +295,27 @@ fn a_certificate_of_no_node_is_named_so() {
 }
 
 #[test]
-fn what_a_foreign_ca_is_bound_to_does_not_move_the_cursor() {
-    let desk = Desk::empty();
+fn inspect_escapes_name_constraints() {
+    let dir = Workdir::empty();
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    // The second is as long as the name of a cluster may be.
+    // The second name has the maximum length of a cluster name.
     let names = ["evil\u{1b}[2J\nname".to_owned(), "a".repeat(180)];
     let subtrees = names.clone().map(rcgen::GeneralSubtree::DnsName);
     params.name_constraints = Some(rcgen::NameConstraints {
         permitted_subtrees: subtrees.into(),
         excluded_subtrees: Vec::new(),
     });
-    desk.write("ca.crt", &params.self_signed(&key).unwrap().pem());
-    let told = desk.ok("inspect ca.crt");
-    let bound = format!(r"bound to evil\u{{1b}}[2J\nname, {}", names[1]);
-    assert!(told.contains(&bound), "{told:?}");
+    dir.write("ca.crt", &params.self_signed(&key).unwrap().pem());
+    let outcome = dir.ok("inspect ca.crt");
+    let bound = format!(r"constrained to evil\u{{1b}}[2J\nname, {}", names[1]);
+    assert!(outcome.contains(&bound), "{outcome:?}");
 }
 
 #[test]
-fn every_command_answers_in_json() {
-    let desk = Desk::empty();
+fn every_command_supports_json_output() {
+    let dir = Workdir::empty();
     let id = NodeId::new(1).unwrap();
     for (words, field) in [
         (
@@ -348,7 +349,7 @@ fn every_command_answers_in_json() {
         ("fingerprint one/node-1.crt".to_owned(), "key_hash"),
         ("doctor two".to_owned(), "findings"),
     ] {
-        let (exit, object) = desk.json(&words);
+        let (exit, object) = dir.json(&words);
         assert_eq!(
             (exit, &object["ok"]),
             (0, &true.into()),

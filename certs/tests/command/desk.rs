@@ -1,4 +1,4 @@
-//! A folder to work in, and the command in it.
+//! A temporary working directory with helpers for running the command in it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,29 +13,29 @@ use tempfile::TempDir;
 
 pub(crate) const DAY: u64 = 24 * 60 * 60;
 
-/// How most commands name the CA of these tests.
+/// The arguments that select the default test CA.
 pub(crate) const CA: &str = "--ca certs --ca-key safe/ca.key";
 
-/// The CA that follows it in a rotation.
+/// The arguments that select the new CA in a rotation.
 pub(crate) const NEW_CA: &str = "--ca certs-new --ca-key safe/ca-new.key";
 
-/// The folder of the command itself.
+/// Returns the path of the `quicraft-certs` binary.
 pub(crate) fn command() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_quicraft-certs"))
 }
 
-/// A new folder, in which commands run.
-pub(crate) struct Desk(TempDir);
+/// A temporary directory in which commands run.
+pub(crate) struct Workdir(TempDir);
 
-/// What a command said.
+/// The exit code and output of a command.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct Outcome {
     pub(crate) exit: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl From<Output> for Told {
+impl From<Output> for Outcome {
     fn from(output: Output) -> Self {
         Self {
             exit: output.status.code(),
@@ -45,37 +45,37 @@ impl From<Output> for Told {
     }
 }
 
-impl Desk {
+impl Workdir {
     pub(crate) fn empty() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// With a CA for `prod.example`, in `certs` and `safe`.
+    /// Creates a directory with a CA for `prod.example` in `certs`, and its key in `safe`.
     pub(crate) fn with_ca() -> Self {
-        let desk = Self::empty();
-        desk.ok("ca init --cluster prod.example --out certs --ca-key safe/ca.key");
-        desk
+        let dir = Self::empty();
+        dir.ok("ca init --cluster prod.example --out certs --ca-key safe/ca.key");
+        dir
     }
 
-    /// With a CA, and node 1 in `one`.
+    /// Creates a directory with a CA, and with node 1's files in `one`.
     pub(crate) fn with_node() -> Self {
-        let desk = Self::with_ca();
-        desk.ok(&format!(
+        let dir = Self::with_ca();
+        dir.ok(&format!(
             "node issue --cluster prod.example --id 1 {CA} --out one"
         ));
-        desk
+        dir
     }
 
-    /// In the middle of a CA rotation: node 1 in `one` has a certificate of the old CA, and trusts
-    /// both with their lists.
+    /// Creates a directory in the middle of a CA rotation. Node 1 in `one` has a certificate from
+    /// the old CA, and trusts both CAs with their CRLs.
     pub(crate) fn in_rotation() -> Self {
-        let desk = Self::with_node();
-        desk.ok("ca init --cluster prod.example --out certs-new --ca-key safe/ca-new.key");
+        let dir = Self::with_node();
+        dir.ok("ca init --cluster prod.example --out certs-new --ca-key safe/ca-new.key");
         for ca in [CA, NEW_CA] {
-            desk.ok(&format!("crl {ca}"));
+            dir.ok(&format!("crl {ca}"));
         }
-        desk.bring_both_lists();
-        desk
+        dir.bring_both_lists();
+        dir
     }
 
     pub(crate) fn bring_both_lists(&self) {
@@ -93,7 +93,7 @@ impl Desk {
         self.0.path().join(name)
     }
 
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         self.0.path()
     }
 
@@ -107,7 +107,7 @@ impl Desk {
         fs::write(path, text).unwrap();
     }
 
-    /// The names of the files in a folder.
+    /// Returns the sorted file names in a directory.
     pub(crate) fn names(&self, folder: &str) -> Vec<String> {
         let mut names: Vec<String> = fs::read_dir(self.path(folder))
             .unwrap()
@@ -129,75 +129,77 @@ impl Desk {
         fs::set_permissions(self.path(name), fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    /// Runs the command with these words.
-    pub(crate) fn run(&self, words: &str) -> Told {
+    /// Runs the command with whitespace-separated arguments.
+    pub(crate) fn run(&self, words: &str) -> Outcome {
         Command::new(command())
             .args(words.split_whitespace())
-            .current_dir(self.folder())
+            .current_dir(self.root())
             .output()
             .unwrap()
             .into()
     }
 
-    /// Runs the command, which must work without a warning.
+    /// Runs the command, asserts that it succeeds without warnings, and returns its stdout.
     #[track_caller]
     pub(crate) fn ok(&self, words: &str) -> String {
-        let told = self.run(words);
+        let outcome = self.run(words);
         assert_eq!(
-            (told.exit, told.err.as_str()),
+            (outcome.exit, outcome.err.as_str()),
             (Some(0), ""),
-            "{words}: {told:?}"
+            "{words}: {outcome:?}"
         );
-        told.out
+        outcome.out
     }
 
-    /// Runs the command, which must work with one warning that holds `text`.
-    #[track_caller]
-    pub(crate) fn warned(&self, words: &str, text: &str) -> String {
-        let told = self.run(words);
-        assert_eq!(told.exit, Some(0), "{words}: {told:?}");
-        let lines: Vec<&str> = told.err.lines().collect();
-        assert!(
-            matches!(lines[..], [line] if line.starts_with("quicraft-certs: warning: ") && line.contains(text)),
-            "{words}: {told:?}"
-        );
-        told.out
-    }
-
-    /// Runs the command, which must fail with an exit code and one line on stderr that holds
+    /// Runs the command and asserts that it succeeds with exactly one warning, which contains
     /// `text`.
     #[track_caller]
-    pub(crate) fn fails(&self, words: &str, exit: i32, text: &str) {
-        let told = self.run(words);
-        assert_eq!(
-            (told.exit, told.out.as_str()),
-            (Some(exit), ""),
-            "{words}: {told:?}"
+    pub(crate) fn warned(&self, words: &str, text: &str) -> String {
+        let outcome = self.run(words);
+        assert_eq!(outcome.exit, Some(0), "{words}: {outcome:?}");
+        let lines: Vec<&str> = outcome.err.lines().collect();
+        assert!(
+            matches!(lines[..], [line] if line.starts_with("quicraft-certs: warning: ") && line.contains(text)),
+            "{words}: {outcome:?}"
         );
-        let lines: Vec<&str> = told.err.lines().collect();
+        outcome.out
+    }
+
+    /// Runs the command and asserts that it exits with `exit` and prints one line on stderr, which
+    /// contains `text`.
+    #[track_caller]
+    pub(crate) fn fails(&self, words: &str, exit: i32, text: &str) {
+        let outcome = self.run(words);
+        assert_eq!(
+            (outcome.exit, outcome.out.as_str()),
+            (Some(exit), ""),
+            "{words}: {outcome:?}"
+        );
+        let lines: Vec<&str> = outcome.err.lines().collect();
         assert!(
             matches!(lines[..], [line] if line.starts_with("quicraft-certs: ") && line.contains(text)),
-            "{words}: {told:?}"
+            "{words}: {outcome:?}"
         );
     }
 
-    /// Runs the command with `--json`: its exit code, and the one object that it prints.
+    /// Runs the command with `--json`, and returns its exit code and the single object that it
+    /// prints.
     #[track_caller]
     pub(crate) fn json(&self, words: &str) -> (i32, Value) {
-        let told = self.run(&format!("{words} --json"));
-        assert_eq!(told.err, "", "{words}");
-        assert_eq!(told.out.lines().count(), 1, "{words}: {told:?}");
-        let object: Value = serde_json::from_str(&told.out).unwrap();
-        assert!(object.is_object(), "{words}: {told:?}");
-        (told.exit.unwrap(), object)
+        let outcome = self.run(&format!("{words} --json"));
+        assert_eq!(outcome.err, "", "{words}");
+        assert_eq!(outcome.out.lines().count(), 1, "{words}: {outcome:?}");
+        let object: Value = serde_json::from_str(&outcome.out).unwrap();
+        assert!(object.is_object(), "{words}: {outcome:?}");
+        (outcome.exit.unwrap(), object)
     }
 
-    /// The CA of this desk, as the library reads it.
+    /// Loads the default test CA with the library.
     pub(crate) fn authority(&self) -> Authority {
         Authority::load(&self.path("certs/ca.crt"), &self.path("safe/ca.key")).unwrap()
     }
 
-    /// Writes a CA that the library has made, where `--ca` and `--ca-key` of [`CA`] look.
+    /// Writes a CA created with the library to the paths that [`CA`] selects.
     pub(crate) fn put_authority(&self, authority: &Authority) {
         self.write("certs/ca.crt", &authority.certificate_pem());
         self.write("safe/ca.key", authority.key_pem());
@@ -218,12 +220,12 @@ pub(crate) fn at(seconds: u64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))
 }
 
-/// A CA for `prod.example` that was made at another time.
+/// Creates a CA for `prod.example` whose clock is fixed at `time`.
 pub(crate) fn authority_of(time: u64) -> Authority {
     Authority::with_clock(prod(), WallClock::manual(at(time))).unwrap()
 }
 
-/// A certificate for node 1 with dates of our own.
+/// Issues a certificate for node 1 with the given validity period.
 pub(crate) fn issued(authority: &Authority, not_before: u64, not_after: u64) -> IssuedNode {
     let mut options = IssueOptions::default();
     options.not_before = Some(at(not_before));

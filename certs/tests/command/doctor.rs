@@ -1,12 +1,13 @@
-//! What `doctor` finds, and what it says to type.
+//! Tests for the problems that `doctor` detects and the fixes that it suggests.
 
 use serde_json::Value;
 
-use crate::desk::{CA, DAY, Desk, NEW_CA, at, authority_of, issued, now};
+use crate::desk::{CA, DAY, NEW_CA, Workdir, at, authority_of, issued, now};
 
-/// The exit code, and the findings as `level: what; type: remedy`.
-fn asked(desk: &Desk, words: &str) -> (i32, Vec<String>) {
-    let (exit, object) = desk.json(&format!("doctor {words}"));
+/// Runs `doctor` and returns the exit code and the findings, formatted as
+/// `level: what; fix: remedy`.
+fn run_doctor(dir: &Workdir, words: &str) -> (i32, Vec<String>) {
+    let (exit, object) = dir.json(&format!("doctor {words}"));
     let text = |finding: &Value, name: &str| finding[name].as_str().unwrap().to_owned();
     let findings: Vec<String> = object["findings"]
         .as_array()
@@ -14,7 +15,7 @@ fn asked(desk: &Desk, words: &str) -> (i32, Vec<String>) {
         .iter()
         .map(|finding| {
             format!(
-                "{}: {}; type: {}",
+                "{}: {}; fix: {}",
                 text(finding, "level"),
                 text(finding, "what"),
                 text(finding, "type")
@@ -22,74 +23,65 @@ fn asked(desk: &Desk, words: &str) -> (i32, Vec<String>) {
         })
         .collect();
     assert_eq!(object["ok"], exit == 0);
-    // People are told the same, but for a clock that may have ticked since.
-    let told = desk.run(&format!("doctor {words}"));
-    assert_eq!(told.exit, Some(exit));
-    let lines = told.out.lines();
-    let said: Vec<&str> = lines.filter(|line| line.contains("; type: ")).collect();
-    assert_eq!(said.len(), findings.len(), "{told:?}");
+    // The text output has the same findings. Compare only the fixes, since the clock may have
+    // advanced.
+    let outcome = dir.run(&format!("doctor {words}"));
+    assert_eq!(outcome.exit, Some(exit));
+    let lines = outcome.out.lines();
+    let said: Vec<&str> = lines.filter(|line| line.contains("; fix: ")).collect();
+    assert_eq!(said.len(), findings.len(), "{outcome:?}");
     for (line, finding) in said.iter().zip(&findings) {
-        let (_, remedy) = finding.split_once("; type: ").unwrap();
-        assert!(line.ends_with(remedy), "{told:?}");
+        let (_, remedy) = finding.split_once("; fix: ").unwrap();
+        assert!(line.ends_with(remedy), "{outcome:?}");
     }
     (exit, findings)
 }
 
 #[track_caller]
-fn finds(desk: &Desk, words: &str, exit: i32, expected: &[&str]) {
-    let (code, findings) = asked(desk, words);
+fn finds(dir: &Workdir, words: &str, exit: i32, expected: &[&str]) {
+    let (code, findings) = run_doctor(dir, words);
     assert_eq!(code, exit, "{findings:?}");
     assert_eq!(findings.len(), expected.len(), "{findings:?}");
     for (finding, text) in findings.iter().zip(expected) {
-        assert!(finding.contains(text), "{finding} should hold {text}");
+        assert!(finding.contains(text), "{finding} should contain {text}");
     }
 }
 
 #[test]
-fn a_healthy_folder() {
-    let desk = Desk::with_node();
-    finds(&desk, "one", 0, &[]);
-    finds(&desk, "one --id 1 --cluster prod.example", 0, &[]);
-    let told = desk.ok("doctor one");
+fn healthy_directory_has_no_findings() {
+    let dir = Workdir::with_node();
+    finds(&dir, "one", 0, &[]);
+    finds(&dir, "one --id 1 --cluster prod.example", 0, &[]);
+    let outcome = dir.ok("doctor one");
     assert!(
-        told.contains("spiffe://prod.example/node/1: until 20"),
-        "{told}"
+        outcome.contains("spiffe://prod.example/node/1: valid until 20"),
+        "{outcome}"
     );
     assert!(
-        told.ends_with("a node can start with this folder\n"),
-        "{told}"
+        outcome.ends_with("a node can start with this directory\n"),
+        "{outcome}"
     );
 }
 
 #[test]
-fn what_is_missing_or_of_somebody_else() {
-    let desk = Desk::with_node();
+fn missing_or_mismatched_files_are_errors() {
+    let dir = Workdir::with_node();
     finds(
-        &desk,
+        &dir,
         "one --cluster test.example",
         1,
         &["--cluster prod.example"],
     );
-    finds(
-        &desk,
-        "one --id 2",
-        1,
-        &["node issue --cluster NAME --id 2"],
-    );
-    finds(&desk, "certs", 1, &["no certificate of a node"]);
-    desk.fails("doctor none", 1, "is no folder");
-    desk.ok("node csr --cluster prod.example --id 2 --out two");
-    std::fs::copy(desk.path("two/node-2.key"), desk.path("one/node-1.key")).unwrap();
-    finds(
-        &desk,
-        "one",
-        1,
-        &["does not belong to the first certificate"],
-    );
-    std::fs::remove_file(desk.path("one/node-1.key")).unwrap();
-    finds(&desk, "one", 1, &["node-1.key cannot be read"]);
-    std::fs::remove_file(desk.path("one/ca.crt")).unwrap();
-    let (exit, findings) = asked(&desk, "one");
+    finds(&dir, "one --id 2", 1, &["node issue --cluster NAME --id 2"]);
+    finds(&dir, "certs", 1, &["no node certificate"]);
+    dir.fails("doctor none", 1, "is not a directory");
+    dir.ok("node csr --cluster prod.example --id 2 --out two");
+    std::fs::copy(dir.path("two/node-2.key"), dir.path("one/node-1.key")).unwrap();
+    finds(&dir, "one", 1, &["does not match the first certificate"]);
+    std::fs::remove_file(dir.path("one/node-1.key")).unwrap();
+    finds(&dir, "one", 1, &["node-1.key cannot be read"]);
+    std::fs::remove_file(dir.path("one/ca.crt")).unwrap();
+    let (exit, findings) = run_doctor(&dir, "one");
     assert_eq!(exit, 1);
     assert!(
         findings[0].contains("one/ca.crt is missing"),
@@ -97,199 +89,200 @@ fn what_is_missing_or_of_somebody_else() {
     );
 }
 
-/// `cat` joins two files as they are, and some have no newline at their end.
+/// `cat` joins files verbatim, and some files lack a trailing newline.
 #[test]
-fn both_cas_of_a_joined_bundle_are_trusted() {
-    let desk = Desk::in_rotation();
+fn both_cas_of_a_concatenated_bundle_are_trusted() {
+    let dir = Workdir::in_rotation();
     for name in ["ca.crt", "crl.pem"] {
-        let [old, new] = ["certs", "certs-new"].map(|ca| desk.read(&format!("{ca}/{name}")));
-        desk.write(&format!("one/{name}"), &format!("{}{new}", old.trim_end()));
+        let [old, new] = ["certs", "certs-new"].map(|ca| dir.read(&format!("{ca}/{name}")));
+        dir.write(&format!("one/{name}"), &format!("{}{new}", old.trim_end()));
     }
-    finds(&desk, "one", 0, &[]);
-    desk.ok(&format!(
+    finds(&dir, "one", 0, &[]);
+    dir.ok(&format!(
         "node issue --cluster prod.example --id 2 {NEW_CA} --out two"
     ));
-    desk.ok("verify --cert two/node-2.crt --ca one");
+    dir.ok("verify --cert two/node-2.crt --ca one");
 }
 
 #[test]
-fn an_encrypted_key() {
-    let desk = Desk::with_node();
-    let key = desk.read("one/node-1.key");
-    desk.write(
+fn encrypted_key_is_an_error() {
+    let dir = Workdir::with_node();
+    let key = dir.read("one/node-1.key");
+    dir.write(
         "one/node-1.key",
         &key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY"),
     );
-    finds(&desk, "one", 1, &["type: openssl pkey -in one/node-1.key"]);
+    finds(&dir, "one", 1, &["fix: openssl pkey -in one/node-1.key"]);
 }
 
 #[cfg(unix)]
 #[test]
-fn permissions() {
-    let desk = Desk::with_node();
-    desk.set_mode("one/node-1.key", 0o644);
-    finds(&desk, "one", 1, &["type: chmod 600 one/node-1.key"]);
-    // As a Secret with `fsGroup` is mounted in a pod.
-    desk.set_mode("one", 0o1777);
+fn insecure_permissions_are_errors() {
+    let dir = Workdir::with_node();
+    dir.set_mode("one/node-1.key", 0o644);
+    finds(&dir, "one", 1, &["fix: chmod 600 one/node-1.key"]);
+    // These are the modes of a Secret mounted in a pod with `fsGroup`.
+    dir.set_mode("one", 0o1777);
     for mode in [0o440, 0o640] {
-        desk.set_mode("one/node-1.key", mode);
-        finds(&desk, "one", 1, &["set allow-insecure-key-permissions"]);
-        finds(&desk, "one --allow-insecure-key-permissions", 0, &[]);
+        dir.set_mode("one/node-1.key", mode);
+        finds(&dir, "one", 1, &["set allow-insecure-key-permissions"]);
+        finds(&dir, "one --allow-insecure-key-permissions", 0, &[]);
     }
-    desk.set_mode("one/node-1.key", 0o400);
-    desk.set_mode("one", 0o755);
-    finds(&desk, "one", 0, &[]);
-    desk.set_mode("one", 0o775);
-    finds(&desk, "one", 1, &["type: chmod go-w one"]);
+    dir.set_mode("one/node-1.key", 0o400);
+    dir.set_mode("one", 0o755);
+    finds(&dir, "one", 0, &[]);
+    dir.set_mode("one", 0o775);
+    finds(&dir, "one", 1, &["fix: chmod go-w one"]);
 }
 
 #[test]
-fn dates_of_certificates() {
-    let desk = Desk::with_node();
-    let authority = desk.authority();
+fn expiring_and_expired_certificates_are_reported() {
+    let dir = Workdir::with_node();
+    let authority = dir.authority();
     let put = |not_before: u64, not_after: u64| {
         let node = issued(&authority, not_before, not_after);
-        desk.write("one/node-1.crt", node.certificate_pem());
-        desk.write("one/node-1.key", node.key_pem());
+        dir.write("one/node-1.crt", node.certificate_pem());
+        dir.write("one/node-1.key", node.key_pem());
     };
     put(now() - 540, now() + 360);
-    finds(&desk, "one", 0, &[]);
+    finds(&dir, "one", 0, &[]);
     put(now() - 660, now() + 240);
     finds(
-        &desk,
+        &dir,
         "one",
         0,
-        &["warning: node 1: the certificate ends in"],
+        &["warning: node 1: the certificate expires in"],
     );
     put(now() - 660, now() - 10);
     finds(
-        &desk,
+        &dir,
         "one",
         1,
-        &["type: quicraft-certs renew --cert one/node-1.crt"],
+        &["fix: quicraft-certs renew --cert one/node-1.crt"],
     );
     put(now() + DAY, now() + 2 * DAY);
-    finds(&desk, "one", 1, &["set the clock"]);
-    // The CA itself: three quarters of a year before its end, and a quarter.
+    finds(&dir, "one", 1, &["set the clock"]);
+    // Check the CA's own expiry on both sides of the 180-day warning threshold.
     let long_ago = |days: u64| {
         let authority = authority_of(now() - (3650 - days) * DAY);
         let node = issued(&authority, now() - 10, now() + DAY);
-        desk.write("one/ca.crt", authority.root_pem());
-        desk.write("one/node-1.crt", node.certificate_pem());
-        desk.write("one/node-1.key", node.key_pem());
+        dir.write("one/ca.crt", authority.root_pem());
+        dir.write("one/node-1.crt", node.certificate_pem());
+        dir.write("one/node-1.key", node.key_pem());
     };
     long_ago(182);
-    finds(&desk, "one", 0, &[]);
+    finds(&dir, "one", 0, &[]);
     long_ago(179);
-    finds(&desk, "one", 0, &["warning: the CA"]);
-    // An expired CA may stay in a bundle, but is told.
+    finds(&dir, "one", 0, &["warning: the CA"]);
+    // An expired CA may remain in a bundle, but causes a warning.
     let expired = authority_of(now() - 3651 * DAY);
     let valid = authority_of(now());
     let node = issued(&valid, now() - 10, now() + DAY);
-    desk.write(
+    dir.write(
         "one/ca.crt",
         &format!("{}{}", expired.root_pem(), valid.root_pem()),
     );
-    desk.write("one/node-1.crt", node.certificate_pem());
-    desk.write("one/node-1.key", node.key_pem());
-    finds(&desk, "one", 0, &["quicraft-certs bundle, without it"]);
+    dir.write("one/node-1.crt", node.certificate_pem());
+    dir.write("one/node-1.key", node.key_pem());
+    finds(&dir, "one", 0, &["quicraft-certs bundle, omitting this CA"]);
 }
 
 #[test]
-fn lists() {
-    let desk = Desk::with_node();
-    let authority = desk.authority();
+fn stale_or_unusable_crls_are_reported() {
+    let dir = Workdir::with_node();
+    let authority = dir.authority();
     let put = |next_update: u64| {
         let list = authority
             .crl_with(&[], at(now() - 9 * DAY), at(next_update))
             .unwrap();
-        desk.write("one/crl.pem", &list);
+        dir.write("one/crl.pem", &list);
     };
     put(now() + DAY);
-    finds(&desk, "one", 0, &[]);
+    finds(&dir, "one", 0, &[]);
     put(now() + DAY / 2 - 60);
     finds(
-        &desk,
+        &dir,
         "one",
         0,
-        &["warning: one/crl.pem is to be replaced in 11 hours"],
+        &["warning: the next update of one/crl.pem is due in 11 hours"],
     );
     put(now() - 3600);
-    finds(&desk, "one", 0, &["60 minutes ago"]);
+    finds(&dir, "one", 0, &["60 minutes ago"]);
     put(now() - 2 * DAY);
-    finds(&desk, "one", 1, &["type: quicraft-certs crl"]);
-    // The node itself is revoked; the list is of somebody else; it is empty.
-    desk.ok(&format!("revoke --id 1 {CA} --out one/crl.pem"));
-    finds(&desk, "one", 1, &["revoked"]);
-    desk.write("one/crl.pem", &authority_of(now()).crl(&[]).unwrap());
-    finds(&desk, "one", 1, &["type: quicraft-certs crl"]);
-    desk.write("one/crl.pem", "");
-    finds(&desk, "one", 1, &["one/crl.pem"]);
+    finds(&dir, "one", 1, &["fix: quicraft-certs crl"]);
+    // Check a CRL that revokes the node, a CRL of another CA, and an empty file.
+    dir.ok(&format!("revoke --id 1 {CA} --out one/crl.pem"));
+    finds(&dir, "one", 1, &["revoked"]);
+    dir.write("one/crl.pem", &authority_of(now()).crl(&[]).unwrap());
+    finds(&dir, "one", 1, &["fix: quicraft-certs crl"]);
+    dir.write("one/crl.pem", "");
+    finds(&dir, "one", 1, &["one/crl.pem"]);
 }
 
-/// `crl.pem` of one CA in the place of both would lock out the peers of the other.
+/// Replacing the combined `crl.pem` with one CA's CRL would lock out the other CA's nodes.
 #[test]
-fn lists_of_several_cas() {
-    let desk = Desk::in_rotation();
+fn fix_for_several_cas_bundles_all_crls() {
+    let dir = Workdir::in_rotation();
     let both = "--ca FILE --crl FILE --ca FILE --crl FILE --out one --overwrite";
-    finds(&desk, "one", 0, &[]);
-    desk.copy("certs/crl.pem", "one/crl.pem");
-    finds(&desk, "one", 0, &["warning: one/crl.pem has no list of"]);
-    finds(&desk, "one", 0, &[both]);
-    desk.copy("certs-new/crl.pem", "one/crl.pem");
-    finds(&desk, "one", 1, &["warning: one/crl.pem", both]);
-    // One of them is due.
-    let due = desk
+    finds(&dir, "one", 0, &[]);
+    dir.copy("certs/crl.pem", "one/crl.pem");
+    finds(&dir, "one", 0, &["warning: one/crl.pem has no CRL for"]);
+    finds(&dir, "one", 0, &[both]);
+    dir.copy("certs-new/crl.pem", "one/crl.pem");
+    finds(&dir, "one", 1, &["warning: one/crl.pem", both]);
+    // One of the two CRLs is almost due.
+    let due = dir
         .authority()
         .crl_with(&[], at(now() - DAY), at(now() + 3600))
         .unwrap();
-    desk.write(
+    dir.write(
         "one/crl.pem",
-        &format!("{due}{}", desk.read("certs-new/crl.pem")),
+        &format!("{due}{}", dir.read("certs-new/crl.pem")),
     );
-    finds(&desk, "one", 0, &[both]);
+    finds(&dir, "one", 0, &[both]);
 }
 
 #[test]
-fn a_clock_that_is_behind() {
-    let desk = Desk::with_node();
-    let authority = desk.authority();
+fn crl_from_the_future_reveals_a_slow_clock() {
+    let dir = Workdir::with_node();
+    let authority = dir.authority();
     let made = |time: u64| {
         let list = authority
             .crl_with(&[], at(time), at(time + 30 * DAY))
             .unwrap();
-        desk.write("one/crl.pem", &list);
+        dir.write("one/crl.pem", &list);
     };
     made(now() + 240);
-    finds(&desk, "one", 0, &[]);
+    finds(&dir, "one", 0, &[]);
     made(now() + 600);
-    finds(&desk, "one", 1, &["the clock is behind"]);
+    finds(&dir, "one", 1, &["the clock is behind"]);
 }
 
 #[test]
-fn what_does_not_belong_there() {
-    let desk = Desk::with_node();
-    std::fs::copy(desk.path("safe/ca.key"), desk.path("one/spare.key")).unwrap();
-    finds(&desk, "one", 1, &["one/spare.key is the key of the CA"]);
-    std::fs::remove_file(desk.path("one/spare.key")).unwrap();
-    // As a crash between the two names of a renewal with a new key leaves it.
-    desk.ok(&format!(
+fn ca_key_and_leftover_temporary_files_are_reported() {
+    let dir = Workdir::with_node();
+    std::fs::copy(dir.path("safe/ca.key"), dir.path("one/spare.key")).unwrap();
+    finds(&dir, "one", 1, &["one/spare.key is the CA's private key"]);
+    std::fs::remove_file(dir.path("one/spare.key")).unwrap();
+    // Simulate a crash during a renewal, after the new key is committed but before its certificate
+    // is.
+    dir.ok(&format!(
         "renew --cert one/node-1.crt {CA} --new-key --out new"
     ));
-    std::fs::copy(desk.path("new/node-1.key"), desk.path("one/node-1.key")).unwrap();
+    std::fs::copy(dir.path("new/node-1.key"), dir.path("one/node-1.key")).unwrap();
     std::fs::copy(
-        desk.path("new/node-1.crt"),
-        desk.path("one/node-1.crt.0123abcd.new"),
+        dir.path("new/node-1.crt"),
+        dir.path("one/node-1.crt.0123abcd.new"),
     )
     .unwrap();
-    let (exit, findings) = asked(&desk, "one");
+    let (exit, findings) = run_doctor(&dir, "one");
     assert_eq!(exit, 1);
     let remedy = "mv one/node-1.crt.0123abcd.new one/node-1.crt";
     assert!(findings[0].contains(remedy), "{findings:?}");
     std::fs::rename(
-        desk.path("one/node-1.crt.0123abcd.new"),
-        desk.path("one/node-1.crt"),
+        dir.path("one/node-1.crt.0123abcd.new"),
+        dir.path("one/node-1.crt"),
     )
     .unwrap();
-    finds(&desk, "one", 0, &[]);
+    finds(&dir, "one", 0, &[]);
 }

@@ -1,8 +1,8 @@
-//! The command `quicraft-certs`, run as an operator runs it.
+//! End-to-end tests that run the `quicraft-certs` command as an operator would.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "a step of a test that fails ends the test, also outside its own function"
+    reason = "test helpers should panic on failure, like the tests that call them"
 )]
 
 mod asking;

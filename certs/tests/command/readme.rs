@@ -1,12 +1,12 @@
-//! The lines of README.md, and those of the project's SECURITY.md, work as they stand there.
+//! Runs the shell commands in README.md and the project's SECURITY.md exactly as written.
 
 use std::process::Command;
 
-use crate::desk::{CA, Desk, Told, command};
+use crate::desk::{CA, Outcome, Workdir, command};
 
 const README: &str = include_str!("../../README.md");
 
-/// The lines of all blocks that are marked as shell.
+/// Concatenates the contents of all `sh` code blocks.
 fn lines(text: &str) -> String {
     let blocks = text.split("```sh\n").skip(1);
     blocks
@@ -16,52 +16,53 @@ fn lines(text: &str) -> String {
 
 #[cfg(unix)]
 #[test]
-fn a_new_user_can_type_the_readme() {
+fn readme_commands_succeed() {
     let lines = lines(README);
     assert!(lines.matches("quicraft-certs ").count() >= 15, "{lines}");
-    type_in(&Desk::empty(), &lines);
+    run_in_shell(&Workdir::empty(), &lines);
 }
 
-/// They begin with a cluster of three nodes.
+/// The commands in SECURITY.md assume an existing cluster of three nodes.
 #[cfg(unix)]
 #[test]
-fn an_operator_can_type_what_security_md_says() {
+fn security_md_commands_succeed() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../SECURITY.md");
     let lines = lines(&std::fs::read_to_string(file).unwrap());
     assert!(lines.matches("quicraft-certs ").count() >= 15, "{lines}");
-    let desk = Desk::with_ca();
+    let dir = Workdir::with_ca();
     for node in 1..=3 {
-        desk.ok(&format!(
+        dir.ok(&format!(
             "node issue --cluster prod.example --id {node} {CA} --out node-{node}"
         ));
     }
-    type_in(&desk, &lines);
+    run_in_shell(&dir, &lines);
 }
 
-/// Types lines into a shell. Each must work, and none may have anything to complain about.
+/// Runs `lines` in a shell, and asserts that every command succeeds and nothing is written to
+/// stderr.
 #[cfg(unix)]
-fn type_in(desk: &Desk, lines: &str) {
+fn run_in_shell(dir: &Workdir, lines: &str) {
     let own = command();
     let path = std::env::join_paths(
         std::iter::once(own.parent().unwrap().to_path_buf())
             .chain(std::env::split_paths(&std::env::var_os("PATH").unwrap())),
     )
     .unwrap();
-    let told: Told = Command::new("sh")
+    let outcome: Outcome = Command::new("sh")
         .args(["-e", "-u", "-c", lines])
         .env("PATH", path)
-        .current_dir(desk.folder())
+        .current_dir(dir.root())
         .output()
         .unwrap()
         .into();
-    assert_eq!(told.exit, Some(0), "{told:?}");
-    assert_eq!(told.err, "", "{told:?}");
+    assert_eq!(outcome.exit, Some(0), "{outcome:?}");
+    assert_eq!(outcome.err, "", "{outcome:?}");
 }
 
 #[test]
 fn every_command_is_in_the_readme() {
-    let desk = Desk::empty();
-    let help = desk.ok("--help");
+    let dir = Workdir::empty();
+    let help = dir.ok("--help");
     let commands = help
         .split("Commands:")
         .nth(1)

@@ -1,4 +1,4 @@
-//! The subcommands and how a command line that makes no sense is answered.
+//! The subcommands, and error reporting for invalid command lines.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -14,16 +14,16 @@ use crate::failure::Failure;
 use crate::report::{Report, write_both};
 
 const EXIT_CODES: &str = "\
-Exit codes: 0 done; 1 it did not work, or the answer is no; 2 the command line makes no sense.
-`needs-renewal` answers by its exit code: 0 renew now, 1 not yet, 2 error, also if its answer cannot
-be written.
-With --json there is one JSON object on stdout, for errors too.";
+Exit codes: 0 success; 1 failure or a negative result; 2 invalid command line.
+`needs-renewal` has its own exit codes: 0 renew now, 1 not yet, 2 error (including a failure to
+write the output).
+With --json, the result or error is printed as one JSON object on stdout.";
 
-/// Certificates for the nodes of a Quicraft cluster
+/// Manage certificates for the nodes of a Quicraft cluster
 #[derive(Debug, Parser)]
 #[command(name = "quicraft-certs", version, after_help = EXIT_CODES)]
 pub(crate) struct Arguments {
-    /// Print one JSON object on stdout, for errors too
+    /// Print the result or error as one JSON object on stdout
     #[arg(long, global = true)]
     pub(crate) json: bool,
     #[command(subcommand)]
@@ -32,10 +32,10 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// The certificate authority (CA) of a cluster
+    /// Create or adopt a cluster's certificate authority (CA)
     #[command(subcommand)]
     Ca(Ca),
-    /// The certificate of a node
+    /// Issue, request or sign a node's certificate
     #[command(subcommand)]
     Node(Node),
     Renew(renew::Renew),
@@ -83,7 +83,7 @@ impl Arguments {
     }
 }
 
-/// The words of the subcommand, as they were typed.
+/// Returns the full name of the subcommand, such as `node issue`.
 pub(crate) fn name(matches: &ArgMatches) -> String {
     match matches.subcommand() {
         Some((word, below)) => format!("{word} {}", name(below)).trim_end().to_owned(),
@@ -91,8 +91,8 @@ pub(crate) fn name(matches: &ArgMatches) -> String {
     }
 }
 
-/// Answers a command line that is no command: help and version go to stdout, everything else is
-/// one line.
+/// Handles a command line that did not parse as a command. Help and version output go to stdout,
+/// and errors are printed as a single line.
 pub(crate) fn refuse(error: &clap::Error, words: &[OsString]) -> ExitCode {
     let text = error.render().to_string();
     if matches!(
@@ -110,18 +110,18 @@ pub(crate) fn refuse(error: &clap::Error, words: &[OsString]) -> ExitCode {
     Failure::usage(line).print("", json)
 }
 
-/// Where a subcommand is missing clap shows the whole help, which is not one line.
+/// Builds a one-line error for a missing subcommand, for which clap would print the whole help.
 fn no_command(help: &str) -> String {
     let usage = help
         .lines()
         .find_map(|line| line.trim().strip_prefix("Usage: "))
         .unwrap_or("quicraft-certs");
     let typed = usage.split(" [").next().unwrap_or(usage);
-    format!("there is no command in it; type `{typed} --help` to see them")
+    format!("a subcommand is required; run `{typed} --help` to list them")
 }
 
-/// clap explains over several paragraphs: what is wrong, what was meant, the usage. They become one
-/// line, without the hint to `--help` that follows.
+/// Joins the paragraphs of a clap error (problem, suggestion and usage) into one line, dropping the
+/// final hint about `--help`.
 fn one_line(text: &str) -> String {
     let wanted = text
         .lines()
@@ -148,12 +148,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definition_of_the_command_line_holds() {
+    fn clap_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn a_refusal_of_clap_becomes_one_line() {
+    fn clap_error_becomes_one_line() {
         let words = ["quicraft-certs", "node", "issue", "--id", "0"];
         let error = Arguments::try_parse_from(words).unwrap_err();
         let line = one_line(&error.render().to_string());
@@ -165,9 +165,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is typed is parsed or refused in one line; nothing panics.
+        /// Arbitrary arguments either parse or produce a one-line error, and never panic.
         #[test]
-        fn any_words_are_parsed_or_refused(words in prop::collection::vec(
+        fn arbitrary_arguments_parse_or_fail_in_one_line(words in prop::collection::vec(
             prop_oneof![
                 Just("node".to_owned()), Just("issue".to_owned()), Just("ca".to_owned()),
                 Just("--id".to_owned()), Just("--cluster".to_owned()), Just("revoke".to_owned()),

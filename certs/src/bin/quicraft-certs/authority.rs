@@ -1,5 +1,5 @@
-//! The authority that a command works with: where its parts lie, whether they can be used now, and how it
-//! certifies a node.
+//! Locating, loading and checking the CA that a command uses, and issuing node certificates with
+//! it.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -23,56 +23,56 @@ use crate::record::{Entry, Record};
 use crate::refusal::in_words;
 use crate::report::Report;
 
-/// How long a node's certificate is valid if nothing else is said.
+/// The default validity period of a node's certificate, in days.
 const NODE_DAYS: u64 = 90;
 
-/// Where the parts of an authority lie.
+/// The locations of a CA's files.
 #[derive(Debug, Args)]
 pub(crate) struct AuthorityArgs {
-    /// The folder of the CA, with ca.crt and crl.pem
+    /// The CA's directory, which contains ca.crt and crl.pem
     #[arg(long, value_name = "DIR")]
     pub(crate) ca: PathBuf,
-    /// The key of the CA
+    /// The CA's private key
     #[arg(long, value_name = "FILE")]
     ca_key: PathBuf,
-    /// The record of what the CA has issued [default: beside the key, KEY.record.json]
+    /// The CA's record of issued certificates [default: KEY.record.json next to the key]
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
 }
 
-/// How a node's certificate is to be.
+/// The validity period and additional names of a node's certificate.
 #[derive(Debug, Args)]
 pub(crate) struct LifeArgs {
-    /// How many days the certificate is valid [default: 90, or until the CA ends]
+    /// Validity period in days [default: 90, or until the CA expires]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=36_500))]
     days: Option<u64>,
-    /// One more DNS name within the cluster, for other tools; may be repeated
+    /// An additional DNS name within the cluster, for other tools (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) dns: Vec<String>,
 }
 
-/// An authority that may issue now, with its record.
+/// A currently valid CA together with its locked record.
 pub(crate) struct OpenAuthority {
     pub(crate) authority: Authority,
     pub(crate) folder: PathBuf,
     pub(crate) record: Record,
     record_path: PathBuf,
-    /// Held for its lock.
+    /// The lock file, which keeps the record locked until it is dropped.
     _lock: File,
 }
 
-/// The key that a certificate is for.
+/// The source of the key to certify.
 pub(crate) enum Key<'a> {
-    /// A new one, which the node gets too.
+    /// Generate a new key and write it along with the certificate.
     New,
-    /// That of a request.
+    /// Use the key from a signing request.
     Requested(&'a CertificateRequest),
-    /// That of a former certificate.
+    /// Use the key from an existing certificate.
     Former(&'a CertificateDer<'a>),
 }
 
 impl AuthorityArgs {
-    /// Opens the authority and locks its record.
+    /// Loads the CA, then locks and reads its record.
     pub(crate) fn open(&self) -> Result<OpenAuthority, Failure> {
         let authority = self.load()?;
         let record_path = self.record_path();
@@ -92,7 +92,7 @@ impl AuthorityArgs {
             .unwrap_or_else(|| Record::beside(&self.ca_key))
     }
 
-    /// Loads the authority, and refuses one that may not issue any more.
+    /// Loads the CA, and fails if it is outside its validity period.
     pub(crate) fn load(&self) -> Result<Authority, Failure> {
         let (certificate, key) = (self.ca.join(CA_FILE), &self.ca_key);
         let shown = certificate.display();
@@ -100,32 +100,32 @@ impl AuthorityArgs {
             return Err(Failure::at(
                 "no_ca",
                 &certificate,
-                "is missing; --ca is the folder that `quicraft-certs ca init --out` has made",
+                "is missing; --ca must be the directory created by `quicraft-certs ca init --out`",
             ));
         }
         if !key.exists() {
             return Err(Failure::at(
                 "no_ca_key",
                 key,
-                "is missing; --ca-key is the file that `ca init --ca-key` has made",
+                "is missing; --ca-key must be the file created by `ca init --ca-key`",
             ));
         }
         let authority = Authority::load(&certificate, key).map_err(|error| match error {
             AuthorityError::KeyMismatch => Failure::at(
                 "key_mismatch",
                 key,
-                format!("is not the key of {shown}; give the --ca-key of this CA"),
+                format!("does not match {shown}; pass this CA's key as --ca-key"),
             ),
             AuthorityError::BadCertificate { detail } => Failure::at(
                 "bad_ca",
                 &certificate,
                 format!(
-                    "is not the certificate of one CA ({detail}); --ca is the CA's own folder, not \
-                     one with a bundle"
+                    "is not the certificate of a single CA ({detail}); --ca must be the CA's own \
+                     directory, not one with a bundle"
                 ),
             ),
             AuthorityError::BadKey { detail } => {
-                Failure::at("bad_key", key, format!("holds no usable key: {detail}"))
+                Failure::at("bad_key", key, format!("contains no usable key: {detail}"))
             }
             error => error.into(),
         })?;
@@ -135,8 +135,8 @@ impl AuthorityArgs {
             return Err(Failure::new(
                 "expired_ca",
                 format!(
-                    "the CA in {shown} has expired ({last}); make a new one with `quicraft-certs ca \
-                     init` and trust both with `quicraft-certs bundle`"
+                    "the CA in {shown} has expired ({last}); create a new one with \
+                     `quicraft-certs ca init` and trust both with `quicraft-certs bundle`"
                 ),
             ));
         }
@@ -144,8 +144,8 @@ impl AuthorityArgs {
             return Err(Failure::new(
                 "clock",
                 format!(
-                    "the CA in {shown} is not valid before {first}, and it is {} here; set the clock \
-                     of this machine",
+                    "the CA in {shown} is not valid before {first}, but the local time is {}; \
+                     set the clock of this machine",
                     date(now)
                 ),
             ));
@@ -155,7 +155,7 @@ impl AuthorityArgs {
 }
 
 impl OpenAuthority {
-    /// Refuses a cluster that this authority does not certify.
+    /// Fails unless this CA issues certificates for `cluster`.
     pub(crate) fn expect_cluster(&self, cluster: &ClusterName) -> Result<(), Failure> {
         let own = self.authority.cluster();
         if own == cluster {
@@ -164,14 +164,15 @@ impl OpenAuthority {
         Err(Failure::new(
             "wrong_cluster",
             format!(
-                "the CA in {} is of cluster {own}, not {cluster}; type --cluster {own}, or give the \
-                 --ca of {cluster}",
+                "the CA in {} belongs to cluster {own}, not {cluster}; use --cluster {own}, or \
+                 pass the CA of {cluster} as --ca",
                 self.folder.display()
             ),
         ))
     }
 
-    /// Whom a certificate of this authority names. `or` is what else can be done about one of another.
+    /// Returns the identity in a certificate that this CA issued. If another CA issued it, `or` is
+    /// appended to the error message as an alternative fix.
     pub(crate) fn issued(
         &self,
         certificate: &CertificateDer<'_>,
@@ -184,13 +185,13 @@ impl OpenAuthority {
                 AuthorityError::NotIssuedHere => Failure::at(
                     "not_issued_here",
                     path,
-                    format!("was not issued by this CA; give the --ca that issued it{or}"),
+                    format!("was not issued by this CA; pass the CA that issued it as --ca{or}"),
                 ),
                 error => error.into(),
             })
     }
 
-    /// Refuses a key that was revoked with a certificate: it may be in wrong hands.
+    /// Fails if the key belongs to a revoked certificate, because it may be compromised.
     pub(crate) fn refuse_revoked_key(&self, key_hash: &[u8; 32]) -> Result<(), Failure> {
         let key_hash = hex(key_hash);
         let mut revoked = self.record.certificates.iter();
@@ -199,14 +200,15 @@ impl OpenAuthority {
             Some(Entry { serial, .. }) => Err(Failure::new(
                 "revoked",
                 format!(
-                    "this key was revoked with certificate {serial}; make a new one with \
+                    "this key was revoked with certificate {serial}; create a new one with \
                      `quicraft-certs node issue` or `quicraft-certs node csr`"
                 ),
             )),
         }
     }
 
-    /// Certifies a node, takes that down in the record, and then writes what the node lacks into a folder.
+    /// Issues a node certificate, adds it to the record, and then writes the files that the node
+    /// needs to `folder`.
     pub(crate) fn certify(
         &mut self,
         node: NodeId,
@@ -232,15 +234,15 @@ impl OpenAuthority {
             Key::Requested(request) => self.authority.sign(node, request, &options)?,
             Key::Former(certificate) => self.authority.reissue(certificate, &options)?,
         };
-        self.take_down(&certificate, &folder.join(CRL_FILE))?;
+        self.validate_and_record(&certificate, &folder.join(CRL_FILE))?;
 
         let mut files = StagedFiles::new(overwrite(is_overwriting));
         if lacks_ca {
             let path = folder.join(CA_FILE);
             files.add(&path, certificate.root_pem(), Audience::Everybody)?;
         }
-        // The key before its certificate: after a crash between the two, the certificate still
-        // lies beside its place, where `doctor` finds it.
+        // Commit the key before its certificate. After a crash between the two, the certificate
+        // remains as a temporary file, which `doctor` reports.
         if let Some(issued) = &issued {
             files.add(&key_path, issued.key_pem(), Audience::Owner)?;
         }
@@ -251,7 +253,7 @@ impl OpenAuthority {
         Ok(certificate)
     }
 
-    /// The dates and names of a new certificate. It ends with its authority at the latest.
+    /// Returns the dates and names for a new certificate, which never expires later than its CA.
     fn options(&self, life: &LifeArgs, report: &mut Report) -> Result<IssueOptions, Failure> {
         let now = self.authority.now().as_secs();
         let end = self.authority.not_after();
@@ -260,8 +262,8 @@ impl OpenAuthority {
             return Err(Failure::new(
                 "outlives_ca",
                 format!(
-                    "the CA ends on {}, before the certificate would; type --days {} or less, or \
-                     make a new CA with `quicraft-certs ca init`",
+                    "the CA expires on {}, before the certificate would; use --days {} or less, \
+                     or create a new CA with `quicraft-certs ca init`",
                     date(end),
                     (end - now) / DAY
                 ),
@@ -269,8 +271,8 @@ impl OpenAuthority {
         }
         if asked > end {
             report.warn(format!(
-                "the certificate ends with its CA on {}; make a new CA with `quicraft-certs ca init` \
-                 before that",
+                "the certificate expires with its CA on {}; create a new CA with `quicraft-certs \
+                 ca init` before then",
                 date(end)
             ));
         }
@@ -280,9 +282,13 @@ impl OpenAuthority {
         Ok(options)
     }
 
-    /// Judges a new certificate as nodes will, with the lists of the folder that it goes to, and
-    /// takes it down in the record: before anybody gets it.
-    fn take_down(&mut self, certificate: &NodeCertificate, crl: &Path) -> Result<(), Failure> {
+    /// Validates a new certificate as a node would, using the CRLs in its destination directory,
+    /// and adds it to the record. This happens before the certificate is written anywhere.
+    fn validate_and_record(
+        &mut self,
+        certificate: &NodeCertificate,
+        crl: &Path,
+    ) -> Result<(), Failure> {
         let lists = if crl.exists() {
             list_text(crl)?
         } else {
@@ -298,15 +304,15 @@ impl OpenAuthority {
         let chain: Vec<CertificateDer<'_>> = read_pem(certificate.certificate_pem().as_bytes())
             .map_err(|error| Failure::new("bad_pem", error.to_string()))?;
         let own = PeerCertificate::from_chain(&chain)?;
-        // How old a list is does not matter here: one that is too old refuses the former certificate as
-        // well, and a renewal must not wait for the next one.
+        // Ignore the age of the CRLs. An outdated CRL makes nodes refuse the old certificate too,
+        // and a renewal must not have to wait for the next CRL.
         let verdict = own.recheck(PeerRole::Acceptor, &trust, self.authority.now());
         verdict.map_err(|refusal| match refusal {
             CertificateRefusal::UnknownRevocationStatus | CertificateRefusal::ForeignCrl => {
                 let what = format!(
-                    "has no list of this CA, so the node would refuse the new certificate; make one \
-                     with `quicraft-certs crl`, and bring all with {BUNDLE_ALL}, or remove the file \
-                     if no node uses it"
+                    "has no CRL for this CA, so the node would refuse the new certificate; \
+                     create one with `quicraft-certs crl` and combine all CRLs using \
+                     {BUNDLE_ALL}, or remove the file if no node uses it"
                 );
                 Failure::at(refusal.label(), crl, what)
             }
@@ -320,12 +326,12 @@ impl OpenAuthority {
         self.save()
     }
 
-    /// Makes the changes of the record durable.
+    /// Durably writes the record to disk.
     pub(crate) fn save(&self) -> Result<(), Failure> {
         self.record.save(&self.record_path)
     }
 
-    /// Warns if the node has another certificate that is still accepted.
+    /// Warns if the node has another certificate that is still valid.
     pub(crate) fn warn_of_others(&self, certificate: &NodeCertificate, report: &mut Report) {
         let node = certificate.identity().node();
         let now = self.authority.now().as_secs();
@@ -334,8 +340,8 @@ impl OpenAuthority {
             let is_valid = entry.revoked.is_none() && entry.not_after >= now;
             if entry.node == node.get() && is_valid && entry.serial != own {
                 report.warn(format!(
-                    "node {node} has another valid certificate, {} until {}; if that one is lost, \
-                     type `quicraft-certs revoke --serial {}`",
+                    "node {node} has another valid certificate, {}, which expires on {}; if its \
+                     key is lost, run `quicraft-certs revoke --serial {}`",
                     entry.serial,
                     date(entry.not_after),
                     entry.serial
@@ -350,7 +356,7 @@ fn describe(certificate: &NodeCertificate, report: &mut Report) {
     let (node, cluster) = (identity.node(), identity.cluster());
     let not_after = date(certificate.not_after());
     report.line(format!(
-        "node {node} of {cluster}: certificate {serial} until {not_after}"
+        "node {node} of {cluster}: certificate {serial}, valid until {not_after}"
     ));
     report.field("identity", identity.uri());
     report.field("cluster", cluster.as_str());

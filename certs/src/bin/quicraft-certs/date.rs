@@ -1,4 +1,4 @@
-//! Dates as operators read and type them.
+//! Formats dates and time differences for operators.
 
 use std::time::Duration;
 
@@ -6,25 +6,25 @@ use quicraft_certs::UnixTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// A day, in seconds.
+/// The number of seconds in a day.
 pub(crate) const DAY: u64 = 24 * 60 * 60;
 
-/// A time in seconds since 1970, as the library takes it.
+/// Converts a Unix timestamp in seconds to a `UnixTime`.
 pub(crate) const fn time(seconds: u64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))
 }
 
-/// A time as `2026-11-23T09:07:15Z` (RFC 3339, UTC).
+/// Formats a Unix timestamp as RFC 3339 in UTC, such as `2026-11-23T09:07:15Z`.
 pub(crate) fn date(seconds: u64) -> String {
     i64::try_from(seconds)
         .ok()
         .and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok())
         .and_then(|time| time.format(&Rfc3339).ok())
-        // Past the year 9999 there is no such text.
+        // RFC 3339 cannot represent years after 9999.
         .unwrap_or_else(|| format!("@{seconds}"))
 }
 
-/// How far a time is away, as people say it: `in 12 days`, `3 hours ago`, `now`.
+/// Formats `to` relative to `from`, such as `in 12 days`, `3 hours ago` or `now`.
 pub(crate) fn distance(from: u64, to: u64) -> String {
     let seconds = from.abs_diff(to);
     if seconds == 0 {
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn distances_have_one_unit() {
+    fn relative_times_use_a_single_unit() {
         for (from, to, text) in [
             (10, 10, "now"),
             (10, 11, "in 1 second"),

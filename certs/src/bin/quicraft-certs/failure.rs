@@ -1,4 +1,4 @@
-//! Why a command did not do its work: one line that says what to type instead.
+//! Command failures, each reported as one line that explains how to fix the problem.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -12,17 +12,17 @@ use serde_json::json;
 
 use crate::report::write_both;
 
-/// Why a command did not do its work.
+/// The reason a command failed.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// A fixed word for scripts.
+    /// A stable identifier for scripts.
     reason: &'static str,
     text: String,
     exit: u8,
 }
 
 impl Failure {
-    /// It did not work.
+    /// Creates a failure with exit code 1.
     pub(crate) fn new(reason: &'static str, text: impl Into<String>) -> Self {
         Self {
             reason,
@@ -31,12 +31,12 @@ impl Failure {
         }
     }
 
-    /// It did not work because of a file or a folder; `what` goes on after its name.
+    /// Creates a failure about a file or directory. The message is the path followed by `what`.
     pub(crate) fn at(reason: &'static str, path: &Path, what: impl Display) -> Self {
         Self::new(reason, format!("{} {what}", path.display()))
     }
 
-    /// The command line makes no sense.
+    /// Creates a failure for an invalid command line, with exit code 2.
     pub(crate) fn usage(text: impl Into<String>) -> Self {
         Self {
             reason: "usage",
@@ -45,7 +45,7 @@ impl Failure {
         }
     }
 
-    /// The same, with another exit code.
+    /// Overrides the exit code.
     pub(crate) const fn exiting_with(mut self, code: u8) -> Self {
         self.exit = code;
         self
@@ -69,7 +69,7 @@ impl Failure {
     }
 }
 
-/// The text of an error and of what caused it, each said once.
+/// Formats an error and its chain of sources, omitting any that the message already includes.
 pub(crate) fn explain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -89,7 +89,7 @@ impl From<WriteError> for Failure {
             WriteError::Exists { file } => Self::at(
                 "path_exists",
                 &file,
-                "exists; give another --out, or add --overwrite to replace it",
+                "exists; use a different --out, or add --overwrite to replace it",
             ),
             error => Self::new("write", explain(&error)),
         }

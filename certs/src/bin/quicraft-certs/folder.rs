@@ -1,4 +1,4 @@
-//! The folder that a node gets: which files, and when which of them may be replaced.
+//! The files in a node's directory, and the rules for replacing them.
 
 use std::path::{Path, PathBuf};
 
@@ -9,16 +9,16 @@ use crate::failure::Failure;
 use crate::pem::certificates;
 use crate::report::Report;
 
-/// The name of the trusted CAs in every folder.
+/// The file name of the CA bundle.
 pub(crate) const CA_FILE: &str = "ca.crt";
 
-/// The name of the CRLs in every folder.
+/// The file name of the CRLs.
 pub(crate) const CRL_FILE: &str = "crl.pem";
 
-/// How a folder gets the lists of several CAs: a file with one of them would take the place of all.
+/// Advice for combining the CRLs of several CAs. Copying a single CA's file would replace them all.
 pub(crate) const BUNDLE_ALL: &str = "`quicraft-certs bundle` with one --crl for each CA";
 
-/// The folder of a file; the current one for a bare name.
+/// Returns the directory that contains `file`, which is `.` for a bare file name.
 pub(crate) fn folder_of(file: &Path) -> &Path {
     match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
@@ -42,8 +42,8 @@ pub(crate) const fn overwrite(is_asked: bool) -> Overwrite {
     }
 }
 
-/// Refuses a file that is there and may not be replaced: before anything is issued, so that no
-/// certificate is in the record that nobody has.
+/// Fails if `path` exists and may not be replaced. Call this before issuing, so that the record
+/// does not list a certificate that was never written.
 pub(crate) fn expect_free(path: &Path, overwrite: bool) -> Result<(), Failure> {
     if !overwrite && path.symlink_metadata().is_ok() {
         let file = path.to_path_buf();
@@ -52,8 +52,8 @@ pub(crate) fn expect_free(path: &Path, overwrite: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether `ca.crt` must be written into a folder. One that holds the CA stays, alone or among
-/// others: a bundle must not become smaller by a new certificate.
+/// Returns whether `ca.crt` needs to be written to the directory. An existing bundle that contains
+/// the CA is kept, because issuing a certificate must not remove other CAs from it.
 pub(crate) fn lacks_ca(folder: &Path, root_pem: &str) -> Result<bool, Failure> {
     let path = folder.join(CA_FILE);
     if !path.exists() {
@@ -67,18 +67,19 @@ pub(crate) fn lacks_ca(folder: &Path, root_pem: &str) -> Result<bool, Failure> {
     Err(Failure::at(
         "other_ca",
         &path,
-        "holds other CAs; give another --out, or trust both with `quicraft-certs bundle`",
+        "does not contain this CA; use a different --out, or trust both with `quicraft-certs \
+         bundle`",
     ))
 }
 
-/// Gives staged files their names, and says so.
+/// Commits the staged files and lists them in the report.
 pub(crate) fn commit(files: StagedFiles, report: &mut Report) -> Result<(), Failure> {
-    tell_files(files.targets(), report);
+    report_files(files.targets(), report);
     Ok(files.commit()?)
 }
 
-/// Says which files were written.
-pub(crate) fn tell_files<'a>(written: impl Iterator<Item = &'a Path>, report: &mut Report) {
+/// Lists the written files in the report.
+pub(crate) fn report_files<'a>(written: impl Iterator<Item = &'a Path>, report: &mut Report) {
     let names: Vec<String> = written.map(|path| path.display().to_string()).collect();
     report.line(format!("wrote {}", names.join(", ")));
     report.field("written", names);

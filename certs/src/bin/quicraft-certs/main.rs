@@ -1,5 +1,4 @@
-//! The command `quicraft-certs`: certificates for the nodes of a cluster, in the hands of an
-//! operator.
+//! The `quicraft-certs` command, with which operators manage the certificates of a cluster.
 
 mod arguments;
 mod authority;

@@ -1,4 +1,4 @@
-//! What lies in PEM files, section by section.
+//! Reads certificates, CRLs and other sections from PEM files.
 
 use std::path::Path;
 
@@ -11,14 +11,14 @@ use zeroize::{Zeroize, Zeroizing};
 
 use crate::failure::Failure;
 
-/// A section of a PEM file.
+/// The type and DER content of a PEM section.
 pub(crate) type Section = (SectionKind, Vec<u8>);
 
-/// The sections of a file, at least one. Of a private key only that it is there is returned, and not its
-/// bytes.
+/// Reads all sections of a file, and fails if there are none. Private key sections are returned
+/// without their content.
 pub(crate) fn sections(path: &Path) -> Result<Vec<Section>, Failure> {
     let mut sections: Vec<Section> = read_pem(&read_public(path)?)
-        .map_err(|error| Failure::at("bad_pem", path, format!("is no PEM file: {error}")))?;
+        .map_err(|error| Failure::at("bad_pem", path, format!("is not valid PEM: {error}")))?;
     for (kind, der) in &mut sections {
         if is_private_key(*kind) {
             der.zeroize();
@@ -28,13 +28,14 @@ pub(crate) fn sections(path: &Path) -> Result<Vec<Section>, Failure> {
         return Err(Failure::at(
             "bad_pem",
             path,
-            "holds nothing that is known (a PEM file has lines such as -----BEGIN CERTIFICATE-----)",
+            "contains no recognized PEM section (a PEM file has lines such as -----BEGIN \
+             CERTIFICATE-----)",
         ));
     }
     Ok(sections)
 }
 
-/// Whether a section holds a private key, in any of its forms.
+/// Returns whether a section is a private key in any format.
 pub(crate) const fn is_private_key(kind: SectionKind) -> bool {
     matches!(
         kind,
@@ -42,7 +43,7 @@ pub(crate) const fn is_private_key(kind: SectionKind) -> bool {
     )
 }
 
-/// What a file holds of one kind.
+/// Reads all sections of the `wanted` type from a file.
 fn all<T: From<Vec<u8>>>(path: &Path, wanted: SectionKind) -> Result<Vec<T>, Failure> {
     let found = sections(path)?.into_iter();
     Ok(found
@@ -50,22 +51,26 @@ fn all<T: From<Vec<u8>>>(path: &Path, wanted: SectionKind) -> Result<Vec<T>, Fai
         .collect())
 }
 
-/// All certificates of a file, at least one.
+/// Reads all certificates from a file, and fails if there are none.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
     let found = all(path, SectionKind::Certificate)?;
     if found.is_empty() {
-        return Err(Failure::at("no_certificate", path, "holds no certificate"));
+        return Err(Failure::at(
+            "no_certificate",
+            path,
+            "contains no certificate",
+        ));
     }
     Ok(found)
 }
 
-/// All revocation lists of a file.
+/// Reads all CRLs from a file.
 pub(crate) fn crls(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, Failure> {
     all(path, SectionKind::Crl)
 }
 
-/// The text of the lists that a node would use. To the library an empty text means that there are
-/// none; an empty file was not written to its end, and a node refuses it too.
+/// Reads a CRL file, and fails if it is empty. The library treats empty input as "no CRLs", but an
+/// empty file indicates an incomplete write, and a node refuses it too.
 pub(crate) fn list_text(path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let text = read_public(path)?;
     if text.is_empty() {
@@ -74,12 +79,12 @@ pub(crate) fn list_text(path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     Ok(text)
 }
 
-/// CAs or lists that a node would not load.
+/// Creates the failure for a CA bundle or CRL file that a node would not load.
 pub(crate) fn untrusted(path: &Path, error: &InvalidTrust) -> Failure {
     Failure::new("trust", format!("{}: {error}", path.display()))
 }
 
-/// The first certificate of a file and what it says: that of the node, where intermediates follow.
+/// Reads and parses the first certificate in a file. In a chain, this is the node's certificate.
 pub(crate) fn first_certificate(
     path: &Path,
 ) -> Result<(CertificateDer<'static>, CertificateFacts), Failure> {
@@ -88,7 +93,7 @@ pub(crate) fn first_certificate(
     Ok((first, facts))
 }
 
-/// What a certificate says. `path` is for errors.
+/// Parses a certificate. `path` is only used in error messages.
 pub(crate) fn facts(der: &CertificateDer<'_>, path: &Path) -> Result<CertificateFacts, Failure> {
     CertificateFacts::read(der).map_err(|refusal| {
         let text = format!("a certificate in {}: {refusal}", path.display());
@@ -96,14 +101,14 @@ pub(crate) fn facts(der: &CertificateDer<'_>, path: &Path) -> Result<Certificate
     })
 }
 
-/// The hash of the public half of the key in a file, if it holds one. Who else can read the file is
-/// not asked: the key is not used, only recognised.
+/// Returns the public key hash of the private key in a file, if it contains one. File permissions
+/// are not checked, because the key is only identified and never used.
 pub(crate) fn key_hash(path: &Path) -> Option<[u8; 32]> {
     let pem = read_public(path).ok()?;
     private_key_hash(&pem, &path.display().to_string()).ok()
 }
 
-/// A hash as text: lower-case hexadecimal.
+/// Formats bytes as lower-case hexadecimal.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,5 +1,5 @@
-//! What an authority has issued and revoked: the record beside its key. Without it nothing can be
-//! revoked by a node's id, and a new CRL would forgive what an older one had revoked.
+//! The record of certificates that a CA has issued and revoked, stored next to its key. Without it,
+//! certificates could not be revoked by node ID, and a new CRL would lose earlier revocations.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -15,28 +15,28 @@ use serde::{Deserialize, Serialize};
 use crate::failure::Failure;
 use crate::pem::hex;
 
-/// The version of the file that this command writes, and the newest that it reads.
+/// The format version that this command writes, and the newest one that it can read.
 const VERSION: u32 = 1;
 
-/// What an authority has issued and revoked.
+/// The certificates that a CA has issued and revoked.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     version: u32,
     cluster: String,
-    /// The SHA-256 of the authority's public key, so that no other authority uses this record.
+    /// The SHA-256 hash of the CA's public key, which prevents another CA from using this record.
     authority: String,
-    /// The number of the newest CRL; 0 before the first.
+    /// The number of the newest CRL, or 0 if none has been issued.
     pub(crate) crl_number: u64,
     pub(crate) certificates: Vec<Entry>,
 }
 
-/// A certificate that the authority has issued, or that it has revoked.
+/// A certificate that the CA has issued or revoked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) serial: String,
-    /// 0 where only the serial number is known.
+    /// The node ID, or 0 if only the serial number is known.
     pub(crate) node: u64,
-    /// Seconds since 1970, as all times here.
+    /// The start of the validity period. All times in the record are Unix timestamps.
     pub(crate) not_before: u64,
     pub(crate) not_after: u64,
     pub(crate) key_hash: String,
@@ -57,9 +57,9 @@ impl From<&PeerCertificate> for Entry {
 }
 
 impl Record {
-    /// Where the record of an authority lies if nothing else is said: beside its key, with which
-    /// it is kept and backed up. Only the usual end of a key's name gives way: anything else behind
-    /// a dot, such as a year, tells one CA from another.
+    /// Returns the default record path, which is next to the key so that both are stored and backed
+    /// up together. Only a `.key` or `.pem` extension is replaced, because any other suffix, such
+    /// as a year, may distinguish two CAs.
     pub(crate) fn beside(key: &Path) -> PathBuf {
         if key
             .extension()
@@ -72,7 +72,7 @@ impl Record {
         key.with_file_name(name)
     }
 
-    /// A record without certificates.
+    /// Creates an empty record.
     pub(crate) fn new(authority: &Authority) -> Self {
         Self {
             version: VERSION,
@@ -83,14 +83,14 @@ impl Record {
         }
     }
 
-    /// Reads the record of an authority, and locks it against other commands as long as the file is held.
+    /// Reads a CA's record and locks it against other commands until the returned file is dropped.
     pub(crate) fn open(path: &Path, authority: &Authority) -> Result<(Self, File), Failure> {
         if !path.exists() {
             return Err(Failure::at(
                 "no_record",
                 path,
-                "is missing, so it is not known what was issued and revoked; restore it from a \
-                 backup, give its place with --record, or start a new one from crl.pem with \
+                "is missing, so the issued and revoked certificates are unknown; restore it from \
+                 a backup, pass its path with --record, or create a new record from crl.pem with \
                  `quicraft-certs ca adopt`",
             ));
         }
@@ -102,14 +102,14 @@ impl Record {
             .map_err(|error| bad(format!("is damaged ({error}); restore it from a backup")))?;
         if record.version > VERSION {
             return Err(bad(format!(
-                "was written by a newer quicraft-certs (version {} of the record, this one knows \
-                 {VERSION}); use that one",
+                "was written by a newer quicraft-certs (record version {}, but this build \
+                 supports up to {VERSION}); use the newer quicraft-certs",
                 record.version
             )));
         }
         if record.authority != hex(&authority.key_hash()) {
             return Err(bad(format!(
-                "is the record of another CA of cluster {}; give the right one with --record",
+                "is the record of another CA of cluster {}; pass the correct record with --record",
                 record.cluster
             )));
         }
@@ -123,8 +123,8 @@ impl Record {
             .find(|entry| entry.serial == serial)
     }
 
-    /// Takes over what a list of this authority revokes and the record does not, and the number of
-    /// the list. Returns how many certificates that were.
+    /// Imports a CRL's number and any revocations that the record lacks. Returns the number of
+    /// imported revocations.
     pub(crate) fn take_over(&mut self, list: &CrlFacts) -> usize {
         self.crl_number = self.crl_number.max(list.number.unwrap_or(0));
         let mut unknown: BTreeSet<String> = list.revoked.iter().map(Serial::to_string).collect();
@@ -151,20 +151,22 @@ impl Record {
     pub(crate) fn to_text(&self) -> Result<String, Failure> {
         serde_json::to_string_pretty(self)
             .map(|text| text + "\n")
-            .map_err(|error| Failure::new("write", format!("the record: {error}")))
+            .map_err(|error| {
+                Failure::new("write", format!("failed to serialize the record: {error}"))
+            })
     }
 
-    /// Writes a new record, in one step: one that is there and knows less would forgive the rest with the
-    /// next list.
+    /// Writes a new record atomically. An incomplete record would cause the next CRL to lose
+    /// revocations.
     pub(crate) fn start(&self, path: &Path) -> Result<(), Failure> {
         let mut files = StagedFiles::new(Overwrite::Never);
         files.add(path, &self.to_text()?, Audience::Owner)?;
-        // Only now, because the folder of the lock may be as new as the record.
+        // Lock only after staging, which creates the lock file's directory if needed.
         let _lock = lock(path)?;
         Ok(files.commit()?)
     }
 
-    /// Makes the changes of an open record durable.
+    /// Durably writes a record that the caller has locked.
     pub(crate) fn save(&self, path: &Path) -> Result<(), Failure> {
         let mut files = StagedFiles::new(Overwrite::Replace);
         files.add(path, &self.to_text()?, Audience::Owner)?;
@@ -172,8 +174,8 @@ impl Record {
     }
 }
 
-/// Locks a record against other commands. The lock lies beside it, because the record itself is
-/// replaced as a whole.
+/// Locks a record against other commands. A separate lock file is used because saving replaces the
+/// record file.
 fn lock(record: &Path) -> Result<File, Failure> {
     let path = record.with_extension("lock");
     let failed =
@@ -188,7 +190,7 @@ fn lock(record: &Path) -> Result<File, Failure> {
         Ok(()) => Ok(file),
         Err(fs4::TryLockError::WouldBlock) => Err(Failure::new(
             "busy",
-            "another quicraft-certs works with this CA; try again when it has finished",
+            "another quicraft-certs process is using this CA; try again when it has finished",
         )),
         Err(fs4::TryLockError::Error(error)) => Err(failed(error)),
     }

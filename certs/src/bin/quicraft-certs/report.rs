@@ -1,4 +1,4 @@
-//! What a command says when it has done its work: lines for people, or one object for machines.
+//! The output of a completed command, as either human-readable lines or one JSON object.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use serde_json::{Map, Value};
 
-/// What a command says.
+/// The output and exit code of a command.
 #[derive(Debug)]
 pub(crate) struct Report {
     lines: Vec<String>,
@@ -14,12 +14,12 @@ pub(crate) struct Report {
     fields: Map<String, Value>,
     ok: bool,
     exit: u8,
-    /// The exit code if nobody takes what is said.
-    untold: u8,
+    /// The exit code to use if the output cannot be written.
+    write_error_exit: u8,
 }
 
 impl Report {
-    /// It was done.
+    /// Creates an empty report for a successful command.
     pub(crate) fn done() -> Self {
         Self {
             lines: Vec::new(),
@@ -27,39 +27,39 @@ impl Report {
             fields: Map::new(),
             ok: true,
             exit: 0,
-            untold: 1,
+            write_error_exit: 1,
         }
     }
 
-    /// The answer is no.
-    pub(crate) fn say_no(&mut self) {
+    /// Marks the result as negative, with exit code 1.
+    pub(crate) fn mark_failed(&mut self) {
         self.ok = false;
         self.exit = 1;
     }
 
-    /// Answers by an exit code. `untold` is that of an answer that nobody takes, which must be no
-    /// answer itself.
-    pub(crate) const fn exit_with(&mut self, code: u8, untold: u8) {
+    /// Sets the exit code. `write_error_exit` is used if the output cannot be written, and must
+    /// differ from every code that represents a result.
+    pub(crate) const fn exit_with(&mut self, code: u8, write_error_exit: u8) {
         self.exit = code;
-        self.untold = untold;
+        self.write_error_exit = write_error_exit;
     }
 
-    /// A line on stdout.
+    /// Adds a line for stdout.
     pub(crate) fn line(&mut self, line: impl Into<String>) {
         self.lines.push(line.into());
     }
 
-    /// A named value on a line of its own.
+    /// Adds a line with a name and a value.
     pub(crate) fn show(&mut self, name: &str, value: impl Display) {
         self.line(format!("  {name:<12} {value}"));
     }
 
-    /// A line on stderr that does not change the exit code.
+    /// Adds a warning for stderr, without changing the exit code.
     pub(crate) fn warn(&mut self, warning: impl Into<String>) {
         self.warnings.push(warning.into());
     }
 
-    /// A member of the JSON object.
+    /// Adds a field to the JSON object.
     pub(crate) fn field(&mut self, name: &str, value: impl Into<Value>) {
         self.fields.insert(name.to_owned(), value.into());
     }
@@ -72,25 +72,25 @@ impl Report {
             object.extend(self.fields);
             object.insert("warnings".to_owned(), self.warnings.into());
             let line = format!("{}\n", Value::Object(object));
-            return write_both(&line, "", self.exit, self.untold);
+            return write_both(&line, "", self.exit, self.write_error_exit);
         }
         let lines = self.lines.iter().map(|line| format!("{line}\n"));
         let warnings = self.warnings.iter();
         let warnings = warnings.map(|line| format!("quicraft-certs: warning: {line}\n"));
-        let (out, aside): (String, String) = (lines.collect(), warnings.collect());
-        write_both(&out, &aside, self.exit, self.untold)
+        let (out, err): (String, String) = (lines.collect(), warnings.collect());
+        write_both(&out, &err, self.exit, self.write_error_exit)
     }
 }
 
-/// Writes to stdout and stderr. If nobody takes what is said, the work does not count as done, and
-/// the exit code is `untold`: a script that lost the answer must not go on.
-pub(crate) fn write_both(out: &str, aside: &str, exit: u8, untold: u8) -> ExitCode {
-    let told = io::stdout()
+/// Writes to stdout and stderr. If a write fails, returns `write_error_exit` instead of `exit`, so
+/// that a script does not continue without the output.
+pub(crate) fn write_both(out: &str, err: &str, exit: u8, write_error_exit: u8) -> ExitCode {
+    let written = io::stdout()
         .write_all(out.as_bytes())
         .and_then(|()| io::stdout().flush())
-        .and_then(|()| io::stderr().write_all(aside.as_bytes()));
-    match told {
+        .and_then(|()| io::stderr().write_all(err.as_bytes()));
+    match written {
         Ok(()) => ExitCode::from(exit),
-        Err(_) => ExitCode::from(untold),
+        Err(_) => ExitCode::from(write_error_exit),
     }
 }

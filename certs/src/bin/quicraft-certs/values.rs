@@ -1,27 +1,27 @@
-//! Values of options, and what is said of wrong ones.
+//! Parsers for option values, with error messages that describe the valid input.
 
 use clap::Args;
 use quicraft_certs::{ClusterName, NodeId};
 
-/// The node that a certificate is for.
+/// The identity of the node that a certificate is for.
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
-    /// The cluster of the node: that of the CA
+    /// The node's cluster, which must match the CA's cluster
     #[arg(long, value_name = "NAME", value_parser = cluster_name)]
     pub(crate) cluster: ClusterName,
-    /// The node id, 1 or more; ids are never used again for another node
+    /// The node ID, 1 or greater. Never reuse an ID for another node
     #[arg(long, value_name = "N", value_parser = node_id)]
     pub(crate) id: NodeId,
 }
 
-/// Reads a node id, and says what one is.
+/// Parses a node ID. The error message gives the valid range.
 pub(crate) fn node_id(text: &str) -> Result<NodeId, String> {
     text.parse()
-        .map_err(|error| format!("{error}; type a number from 1 to {}", u64::MAX))
+        .map_err(|error| format!("{error}; use a number from 1 to {}", u64::MAX))
 }
 
-/// Reads the name of a cluster, and says what one is.
+/// Parses a cluster name. The error message gives a valid example.
 pub(crate) fn cluster_name(text: &str) -> Result<ClusterName, String> {
     text.parse()
-        .map_err(|error| format!("{error}; type DNS labels in lower case, such as prod.example"))
+        .map_err(|error| format!("{error}; use lower-case DNS labels, such as prod.example"))
 }

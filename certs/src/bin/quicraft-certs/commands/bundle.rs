@@ -1,4 +1,4 @@
-//! `bundle`: the CAs that nodes trust, several while an old one is replaced by a new one.
+//! The `bundle` command, which combines several trusted CAs for use during a CA rotation.
 
 use std::path::{Path, PathBuf};
 
@@ -16,27 +16,27 @@ use crate::pem::{certificates, crls, facts};
 use crate::report::Report;
 use crate::values::cluster_name;
 
-/// Put several CAs, and their CRLs, into one folder for nodes: the overlap of a CA rotation
+/// Combine several CAs and their CRLs into one directory for nodes, for a CA rotation
 #[derive(Debug, Args)]
 pub(crate) struct Bundle {
-    /// A CA, or a bundle of them; repeat for each
+    /// A CA certificate or bundle (repeatable)
     #[arg(long, value_name = "FILE", required = true)]
     ca: Vec<PathBuf>,
-    /// A CRL; repeat for each. As soon as there is one, every CA needs one
+    /// A CRL file (repeatable). If any CRL is given, every CA needs one
     #[arg(long, value_name = "FILE")]
     crl: Vec<PathBuf>,
-    /// The folder for ca.crt and crl.pem; made if needed
+    /// Output directory for ca.crt and crl.pem, created if needed
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// The cluster that all CAs must certify [default: that of the first]
+    /// The cluster that all CAs must belong to [default: the first CA's cluster]
     #[arg(long, value_name = "NAME", value_parser = cluster_name)]
     cluster: Option<ClusterName>,
-    /// Replace ca.crt and crl.pem if they are there
+    /// Replace existing ca.crt and crl.pem files
     #[arg(long)]
     overwrite: bool,
 }
 
-/// A CA that goes into the bundle, and where it comes from.
+/// A CA to include in the bundle, and the file it came from.
 struct Member<'a> {
     der: CertificateDer<'static>,
     facts: CertificateFacts,
@@ -50,7 +50,7 @@ impl Bundle {
         let cluster = self.cluster_of(&members)?;
         expect_dates(&members, &mut report)?;
         let lists = self.lists(&members)?;
-        // Written anew: what else stood in a file is not copied, because it could be a key.
+        // Re-encode the certificates instead of copying the files, which might also contain a key.
         let authorities = members.iter();
         let ca_text: String = authorities
             .map(|member| pem_text("CERTIFICATE", &member.der))
@@ -59,7 +59,7 @@ impl Bundle {
             .iter()
             .map(|list| pem_text("X509 CRL", list))
             .collect();
-        // What a node would say to it when it loads it.
+        // Validate the result as a node would when loading it.
         let trust = Trust::from_pem(
             cluster.clone(),
             ca_text.as_bytes(),
@@ -69,23 +69,29 @@ impl Bundle {
         expect_fresh(&trust, &mut report)?;
 
         let mut files = StagedFiles::new(overwrite(self.overwrite));
-        // The lists first: a node that meets a new CA without its list would refuse it.
+        // Commit the CRLs first, because a node would refuse a new CA that has no CRL yet.
         if !lists.is_empty() {
             files.add(&self.out.join(CRL_FILE), &crl_text, Audience::Everybody)?;
         }
         files.add(&self.out.join(CA_FILE), &ca_text, Audience::Everybody)?;
         for Member { facts, .. } in &members {
-            report.line(format!("{} until {}", facts.subject, date(facts.not_after)));
+            report.line(format!(
+                "{}, valid until {}",
+                facts.subject,
+                date(facts.not_after)
+            ));
         }
         report.field("cluster", cluster.as_str());
         report.field("authorities", members.len());
         report.field("crls", lists.len());
         commit(files, &mut report)?;
-        report.line("bring them to every node, before any node shows a certificate of a new CA");
+        report.line(
+            "copy these files to every node before any node presents a certificate from a new CA",
+        );
         Ok(report)
     }
 
-    /// All CAs, each once.
+    /// Reads all CAs, skipping duplicates.
     fn members(&self) -> Result<Vec<Member<'_>>, Failure> {
         let mut members: Vec<Member<'_>> = Vec::new();
         for path in &self.ca {
@@ -96,7 +102,8 @@ impl Bundle {
                 let facts = facts(&der, path)?;
                 if facts.authority.is_none() {
                     let what = format!(
-                        "holds a certificate that is no CA ({}); give only files such as ca.crt",
+                        "contains a certificate that is not a CA ({}); pass only CA certificates \
+                         such as ca.crt",
                         facts.subject
                     );
                     return Err(Failure::at("not_a_ca", path, what));
@@ -107,7 +114,7 @@ impl Bundle {
         Ok(members)
     }
 
-    /// The one cluster that all CAs may certify.
+    /// Returns the cluster that the CAs belong to, and fails if they disagree.
     fn cluster_of(&self, members: &[Member<'_>]) -> Result<ClusterName, Failure> {
         let mut cluster = self.cluster.clone();
         for Member { facts, path, .. } in members {
@@ -120,31 +127,31 @@ impl Bundle {
                     return Err(Failure::new(
                         "wrong_cluster",
                         format!(
-                            "the CA in {} is of cluster {own}, not {wanted}; a bundle is for one \
-                             cluster",
+                            "the CA in {} belongs to cluster {own}, not {wanted}; all CAs in a \
+                             bundle must belong to one cluster",
                             path.display()
                         ),
                     ));
                 }
             }
         }
-        cluster
-            .ok_or_else(|| Failure::usage("no CA says for which cluster it is; add --cluster NAME"))
+        cluster.ok_or_else(|| Failure::usage("none of the CAs names a cluster; add --cluster NAME"))
     }
 
-    /// All lists: each is that of a member, and if there is one, every member has one.
+    /// Reads all CRLs. Each must be signed by one of the CAs, and if there are any, every CA must
+    /// have one.
     fn lists(
         &self,
         members: &[Member<'_>],
     ) -> Result<Vec<CertificateRevocationListDer<'static>>, Failure> {
         let present = self.out.join(CRL_FILE);
-        // Lists that stay behind know nothing of a CA that is new in the bundle.
+        // An existing CRL file would not cover a CA that is new to the bundle.
         if self.crl.is_empty() && present.exists() {
             return Err(Failure::at(
                 "missing_crl",
                 &present,
-                "is there, and nodes with it refuse every CA that has no list in it; add one --crl \
-                 for each CA, or remove the file if no node uses it",
+                "exists, and nodes that use it refuse every CA that has no CRL in it; add one \
+                 --crl for each CA, or remove the file if no node uses it",
             ));
         }
         let mut lists = Vec::new();
@@ -155,8 +162,8 @@ impl Bundle {
                     return Err(Failure::new(
                         "foreign_crl",
                         format!(
-                            "the list of {issuer} in {} is signed by none of the CAs; add its --ca, \
-                             or leave it out",
+                            "the CRL of {issuer} in {} is signed by none of the CAs; add its CA \
+                             with --ca, or omit the CRL",
                             path.display()
                         ),
                     ));
@@ -167,10 +174,10 @@ impl Bundle {
         if lists.is_empty() && !self.crl.is_empty() {
             return Err(Failure::new(
                 "no_crl",
-                "the files of --crl hold no CRL; give files such as crl.pem",
+                "the --crl files contain no CRL; pass files such as crl.pem",
             ));
         }
-        // Two certificates of one CA, the old and the renewed one, share a list.
+        // The old and the renewed certificate of one CA share a CRL.
         let lacks_list = |member: &&Member<'_>| {
             !lists.is_empty() && !lists.iter().any(|list| is_crl_of(list, &member.der))
         };
@@ -178,8 +185,8 @@ impl Bundle {
             return Err(Failure::new(
                 "missing_crl",
                 format!(
-                    "no --crl is of {} in {}, so nodes would refuse all its certificates; make one \
-                     with `quicraft-certs crl`, or leave all lists out",
+                    "no --crl was given for {} in {}, so nodes would refuse all its \
+                     certificates; create one with `quicraft-certs crl`, or omit all CRLs",
                     facts.subject,
                     path.display()
                 ),
@@ -189,7 +196,8 @@ impl Bundle {
     }
 }
 
-/// An expired CA is refused, because it is there by mistake; one that is not valid yet is told.
+/// Fails on an expired CA, which can only have been included by mistake, and warns about a CA that
+/// is not valid yet.
 fn expect_dates(members: &[Member<'_>], report: &mut Report) -> Result<(), Failure> {
     let now = WallClock::system().now().as_secs();
     for Member { facts, path, .. } in members {
@@ -212,14 +220,14 @@ fn expect_dates(members: &[Member<'_>], report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-/// A list that is too old to let anybody in is refused, one that is overdue is told.
+/// Fails on a CRL that is past its grace period, and warns about one that is merely overdue.
 fn expect_fresh(trust: &Trust, report: &mut Report) -> Result<(), Failure> {
     let now = WallClock::system().now();
     let Some(stale) = trust.crl_staleness(now) else {
         return Ok(());
     };
     let text = format!(
-        "the list of {} was to be replaced {} ({}); make it again with `quicraft-certs crl`",
+        "the CRL of {} was due for an update {} ({}); regenerate it with `quicraft-certs crl`",
         stale.issuer,
         distance(now.as_secs(), stale.next_update),
         date(stale.next_update)

@@ -1,5 +1,5 @@
-//! `ca adopt`: a record for an authority that has none, because the library made it or because the
-//! record was lost.
+//! The `ca adopt` command, which creates a record for a CA that was created with the library or
+//! whose record was lost.
 
 use std::iter;
 
@@ -8,11 +8,11 @@ use clap::Args;
 use crate::authority::AuthorityArgs;
 use crate::commands::crl::former_list;
 use crate::failure::Failure;
-use crate::folder::{CRL_FILE, tell_files};
+use crate::folder::{CRL_FILE, report_files};
 use crate::record::Record;
 use crate::report::Report;
 
-/// Start a record for a CA that has none, from the revocations in its crl.pem
+/// Create a record for a CA that has none, importing the revocations in its crl.pem
 #[derive(Debug, Args)]
 pub(crate) struct Adopt {
     #[command(flatten)]
@@ -27,7 +27,8 @@ impl Adopt {
             return Err(Failure::at(
                 "path_exists",
                 &path,
-                "exists, so the CA has its record; if that is damaged, restore it from a backup",
+                "exists, so the CA already has a record; if it is damaged, restore it from a \
+                 backup",
             ));
         }
         let mut record = Record::new(&authority);
@@ -38,14 +39,14 @@ impl Adopt {
         let (cluster, revoked) = (authority.cluster(), record.certificates.len());
         let mut report = Report::done();
         report.line(format!(
-            "record of the CA of cluster {cluster}: {revoked} revoked certificates"
+            "created a record for the CA of cluster {cluster}: {revoked} revoked certificates"
         ));
         report.field("cluster", cluster.as_str());
         report.field("revoked", revoked);
         report.warn(
-            "certificates that were issued before are not in the record; revoke them with --cert",
+            "previously issued certificates are not in the record; to revoke one, use --cert",
         );
-        tell_files(iter::once(path.as_path()), &mut report);
+        report_files(iter::once(path.as_path()), &mut report);
         Ok(report)
     }
 }

@@ -1,4 +1,4 @@
-//! `crl`: the list of what the authority has revoked, made again before the last one is too old.
+//! The `crl` command, which issues a fresh CRL before the previous one becomes stale.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use crate::folder::{BUNDLE_ALL, CRL_FILE, commit, overwrite};
 use crate::pem::crls;
 use crate::report::Report;
 
-/// Make crl.pem again; nodes refuse everybody a day after its next update has passed
+/// Regenerate crl.pem. Nodes refuse all peers once it is a day past its next update
 #[derive(Debug, Args)]
 pub(crate) struct Crl {
     #[command(flatten)]
@@ -25,17 +25,17 @@ pub(crate) struct Crl {
     list: ListArgs,
 }
 
-/// How a list is to be.
+/// Options for writing a CRL.
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// In how many days the next list is due
+    /// Number of days until the next CRL is due
     #[arg(long, value_name = "N", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3_650))]
     days: u64,
-    /// The file of the list [default: crl.pem in the folder of the CA]
+    /// Output file [default: crl.pem in the CA's directory]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Replace the file also if it is not an older list of this CA
+    /// Replace the file even if it is not an older CRL of this CA
     #[arg(long)]
     overwrite: bool,
 }
@@ -50,13 +50,14 @@ impl Crl {
     }
 }
 
-/// Where a list goes, and what happens to a file that is there.
+/// The output path of a CRL and the policy for an existing file at that path.
 type Target = (PathBuf, Overwrite);
 
 impl ListArgs {
-    /// Finds out whether the list may be written, before anything is revoked. What an older list
-    /// revokes goes into the record: one from a backup does not know it, and the new list would
-    /// forgive it.
+    /// Checks that the CRL may be written, before anything is revoked.
+    ///
+    /// Also imports the revocations in the existing CRL into the record. A record restored from a
+    /// backup may lack them, and the new CRL would then make those certificates valid again.
     pub(crate) fn expect_target(
         &self,
         open: &mut OpenAuthority,
@@ -65,7 +66,7 @@ impl ListArgs {
         let beside = || open.folder.join(CRL_FILE);
         let path = self.out.clone().unwrap_or_else(beside);
         let former = match former_list(&path, &open.authority) {
-            // Whatever it is, it may be replaced.
+            // With `--overwrite`, the file may be replaced whatever it contains.
             Err(_) if self.overwrite => None,
             former => former?,
         };
@@ -74,15 +75,16 @@ impl ListArgs {
             .map_or(0, |list| open.record.take_over(list));
         if taken > 0 {
             report.warn(format!(
-                "the record did not know {taken} revocations of {} and took them over; if it is an \
-                 old backup, it lacks what was issued since then: revoke that with --cert",
+                "imported {taken} revocations from {} that were missing from the record; if the \
+                 record is an old backup, it also lacks newer certificates, which you can revoke \
+                 with --cert",
                 path.display()
             ));
         }
         Ok((path, overwrite(self.overwrite || former.is_some())))
     }
 
-    /// Makes the list of everything that the record says is revoked.
+    /// Writes a CRL that lists every revoked certificate in the record.
     pub(crate) fn write(
         &self,
         open: &mut OpenAuthority,
@@ -106,7 +108,7 @@ impl ListArgs {
         options.this_update = Some(now);
         options.next_update = Some(time(next_update));
         let text = open.authority.crl_of(&revoked, &options)?;
-        // The number first: a list whose number is used again would be two lists of one number.
+        // Save the CRL number first, so that two different CRLs never share a number.
         open.save()?;
         let mut files = StagedFiles::new(*overwrite);
         files.add(path, &text, Audience::Everybody)?;
@@ -122,20 +124,19 @@ impl ListArgs {
         report.field("next_update", next_update);
         commit(files, report)?;
         report.line(format!(
-            "bring {} to every node as {CRL_FILE}; from then on it must be made again before its \
-             next update",
+            "copy {} to every node as {CRL_FILE}, and regenerate it before each next update is due",
             path.display()
         ));
         report.line(format!(
-            "where nodes trust several CAs, bring the lists of all with {BUNDLE_ALL}: with this \
-             one alone they refuse the certificates of the others"
+            "if nodes trust several CAs, combine all CRLs using {BUNDLE_ALL}; with only this \
+             CRL, nodes refuse certificates from the other CAs"
         ));
         Ok(())
     }
 }
 
-/// The newest list in a file that holds lists of this authority alone; `None` if there is no file.
-/// Anything else is refused, because it would be lost with the replacement.
+/// Returns the newest CRL in the file, or `None` if the file does not exist. Fails unless the file
+/// contains CRLs of this CA and of no other, because replacing it would lose data.
 pub(crate) fn former_list(path: &Path, authority: &Authority) -> Result<Option<CrlFacts>, Failure> {
     if !path.exists() {
         return Ok(None);
@@ -147,8 +148,8 @@ pub(crate) fn former_list(path: &Path, authority: &Authority) -> Result<Option<C
         let facts = CrlFacts::read(&list)?;
         if !is_crl_of(&list, &own) {
             let what = format!(
-                "holds the list of another CA ({}), without which nodes refuse its certificates; \
-                 give another --out, and put both together with {BUNDLE_ALL}",
+                "contains the CRL of another CA ({}), without which nodes refuse that CA's \
+                 certificates; use a different --out, and combine both using {BUNDLE_ALL}",
                 facts.issuer
             );
             return Err(Failure::at("other_crl", path, what));
@@ -157,7 +158,7 @@ pub(crate) fn former_list(path: &Path, authority: &Authority) -> Result<Option<C
     }
     let newest = found.into_iter().max_by_key(|facts| facts.number);
     newest.map(Some).ok_or_else(|| {
-        let what = "holds no CRL; give another --out, or add --overwrite to replace it";
+        let what = "contains no CRL; use a different --out, or add --overwrite to replace it";
         Failure::at("path_exists", path, what)
     })
 }

@@ -1,4 +1,4 @@
-//! `doctor`: looks at a folder as a node would load it, and says what is wrong and what to type.
+//! The `doctor` command, which loads a directory as a node would and reports problems and fixes.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,36 +20,35 @@ use crate::refusal::in_words;
 use crate::report::Report;
 use crate::values::{cluster_name, node_id};
 
-/// How long before its end a trusted CA is to be replaced: half a year. Every node must get the new
-/// one before any node shows a certificate of it.
+/// How long before a trusted CA expires to start warning: half a year, in seconds. Every node must
+/// trust the new CA before any node presents a certificate from it.
 const CA_NOTICE: u64 = 180 * DAY;
 
-/// Look at a node's folder as the node would load it: what is wrong, and what to type; exit 1 if
-/// the node would not start
+/// Check a node's directory and suggest fixes. Exits with 1 if the node would not start
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
-    /// The folder with ca.crt, node-N.crt, node-N.key and perhaps crl.pem
+    /// The directory with ca.crt, node-N.crt, node-N.key and optionally crl.pem
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// Look at this node alone [default: every node in the folder]
+    /// Check only this node [default: every node in the directory]
     #[arg(long, value_name = "N", value_parser = node_id)]
     id: Option<NodeId>,
-    /// The cluster that the certificates must be of
+    /// The cluster that the certificates must belong to
     #[arg(long, value_name = "NAME", value_parser = cluster_name)]
     cluster: Option<ClusterName>,
-    /// Take a key that others can read, as a node with this setting does: in a Kubernetes Secret
-    /// with fsGroup
+    /// Accept a key that other users can read, like the node setting of the same name. Needed for a
+    /// Kubernetes Secret with fsGroup
     #[arg(long)]
     allow_insecure_key_permissions: bool,
 }
 
-/// How far two clocks may differ without a word: as much as certificates allow for.
+/// The clock difference to tolerate, in seconds. Certificates are backdated by the same amount.
 const CLOCK_SKEW: u64 = 5 * 60;
 
 impl Doctor {
     pub(crate) fn run(self) -> Result<Report, Failure> {
         if !self.folder.is_dir() {
-            let what = "is no folder; give the one with ca.crt and node-N.crt";
+            let what = "is not a directory; pass the directory that contains ca.crt and node-N.crt";
             return Err(Failure::at("no_folder", &self.folder, what));
         }
         let failed = |error: io::Error| {
@@ -59,14 +58,15 @@ impl Doctor {
         for entry in fs::read_dir(&self.folder).map_err(failed)? {
             names.extend(entry.map_err(failed)?.file_name().into_string().ok());
         }
-        // The nodes whose certificates or keys lie in the folder, or the one that was asked for.
+        // Check the node given by `--id`, or else every node with a certificate or key in the
+        // directory.
         let mut nodes: BTreeSet<NodeId> = names.iter().filter_map(|name| node_of(name)).collect();
         if let Some(node) = self.id {
             nodes = BTreeSet::from([node]);
         }
         let (bundle, crl) = (self.folder.join(CA_FILE), self.folder.join(CRL_FILE));
         let authorities = certificates(&bundle).unwrap_or_default().into_iter();
-        let visit = Visit {
+        let inspection = Inspection {
             now: WallClock::system().now().as_secs(),
             authorities: authorities
                 .filter_map(|der| Some((facts(&der, &bundle).ok()?, der)))
@@ -78,13 +78,13 @@ impl Doctor {
         };
         let mut findings = Findings::default();
         let mut report = Report::done();
-        visit.look_at_folder(&names, &mut findings);
-        visit.look_at_authorities(&mut findings);
-        visit.look_at_lists(&mut findings);
-        visit.look_at_clock(&mut findings);
+        inspection.check_directory(&names, &mut findings);
+        inspection.check_authorities(&mut findings);
+        inspection.check_crls(&mut findings);
+        inspection.check_clock(&mut findings);
         if nodes.is_empty() {
             findings.error(
-                "there is no certificate of a node (node-N.crt)",
+                "the directory contains no node certificate (node-N.crt)",
                 format!(
                     "quicraft-certs node issue --cluster NAME --id N --ca DIR --ca-key FILE --out {}",
                     self.folder.display()
@@ -92,13 +92,13 @@ impl Doctor {
             );
         }
         for node in &nodes {
-            visit.look_at_node(*node, &mut findings, &mut report);
+            inspection.check_node(*node, &mut findings, &mut report);
         }
         let mut errors = 0_usize;
         let mut listed = Vec::new();
         for (level, what, remedy) in findings.0 {
             errors += usize::from(level == "error");
-            report.line(format!("{level}: {what}; type: {remedy}"));
+            report.line(format!("{level}: {what}; fix: {remedy}"));
             listed.push(json!({"level": level, "what": what, "type": remedy}));
         }
         let ids: Vec<u64> = nodes.iter().map(|node| node.get()).collect();
@@ -106,22 +106,22 @@ impl Doctor {
         report.field("errors", errors);
         report.field("findings", listed);
         if errors > 0 {
-            report.say_no();
+            report.mark_failed();
         } else {
-            report.line("a node can start with this folder");
+            report.line("a node can start with this directory");
         }
         Ok(report)
     }
 }
 
-/// The node of a file such as `node-7.crt`.
+/// Extracts the node ID from a file name such as `node-7.crt`.
 fn node_of(name: &str) -> Option<NodeId> {
     let (id, end) = name.strip_prefix("node-")?.rsplit_once('.')?;
     let id = id.parse().ok()?;
     ["crt", "key"].contains(&end).then_some(id)
 }
 
-/// How bad it is, what was found, and what to type.
+/// The problems found, each with a severity, a description and a suggested fix.
 #[derive(Default)]
 struct Findings(Vec<(&'static str, String, String)>);
 
@@ -135,8 +135,9 @@ impl Findings {
     }
 }
 
-/// A folder, and what lies in it. What cannot be read is left out here: a node says so when it loads it.
-struct Visit<'a> {
+/// The directory being checked and its contents. Unreadable files are omitted here, because loading
+/// the node's credentials reports them.
+struct Inspection<'a> {
     doctor: &'a Doctor,
     now: u64,
     bundle: PathBuf,
@@ -145,19 +146,23 @@ struct Visit<'a> {
     lists: Vec<CertificateRevocationListDer<'static>>,
 }
 
-impl Visit<'_> {
-    /// Files that should not be there, and a folder that others can write to.
-    fn look_at_folder(&self, names: &BTreeSet<String>, findings: &mut Findings) {
+impl Inspection<'_> {
+    /// Checks for files that should not be present, and whether other users can write to the
+    /// directory.
+    fn check_directory(&self, names: &BTreeSet<String>, findings: &mut Findings) {
         let folder = &self.doctor.folder;
         #[cfg(unix)]
         if let Ok(metadata) = fs::metadata(folder) {
             use std::os::unix::fs::MetadataExt;
             let (mode, folder) = (metadata.mode() & 0o777, folder.display());
-            // With the sticky bit, as in a mounted Secret, nobody exchanges the files of others.
+            // The sticky bit, as set on a mounted Secret, prevents users from replacing each
+            // other's files.
             let is_sticky = metadata.mode() & 0o1000 != 0;
             if mode & 0o022 != 0 && !is_sticky {
                 findings.error(
-                    format!("{folder} has mode {mode:03o}, so others can exchange the files in it"),
+                    format!(
+                        "{folder} has mode {mode:03o}, so other users can replace the files in it"
+                    ),
                     format!("chmod go-w {folder}"),
                 );
             }
@@ -170,7 +175,7 @@ impl Visit<'_> {
                 findings.warning(
                     format!("{shown} was left by a command that did not finish"),
                     format!(
-                        "if a key does not fit its certificate, mv {shown} {}; otherwise rm it",
+                        "if a key does not match its certificate, mv {shown} {}; otherwise rm it",
                         folder.join(target).display()
                     ),
                 );
@@ -178,14 +183,17 @@ impl Visit<'_> {
             let is_of_ca = |hash| self.authorities.iter().any(|(ca, _)| ca.key_hash == hash);
             if name.ends_with(".key") && key_hash(&path).is_some_and(is_of_ca) {
                 findings.error(
-                    format!("{shown} is the key of the CA: whoever has it can make nodes"),
-                    format!("mv {shown} to a machine that is no node"),
+                    format!(
+                        "{shown} is the CA's private key, which lets anyone who has it issue \
+                         node certificates"
+                    ),
+                    format!("mv {shown} to a machine that is not a node"),
                 );
             }
         }
     }
 
-    fn look_at_authorities(&self, findings: &mut Findings) {
+    fn check_authorities(&self, findings: &mut Findings) {
         let bundle = self.bundle.display();
         if !self.bundle.exists() {
             findings.error(
@@ -199,13 +207,14 @@ impl Visit<'_> {
             if not_after < self.now {
                 findings.warning(
                     format!("the CA {subject} has expired ({end})"),
-                    "quicraft-certs bundle, without it",
+                    "quicraft-certs bundle, omitting this CA",
                 );
             } else if not_after < self.now.saturating_add(CA_NOTICE) {
                 let away = distance(self.now, not_after);
                 findings.warning(
                     format!(
-                        "the CA {subject} ends {away} ({end}), and with it all its certificates"
+                        "the CA {subject} expires {away} ({end}), which invalidates all its \
+                         certificates"
                     ),
                     "quicraft-certs ca init for a new CA, then quicraft-certs bundle with both",
                 );
@@ -213,9 +222,9 @@ impl Visit<'_> {
         }
     }
 
-    /// A node with lists refuses the peers of every CA that has none. With one CA it refuses itself
-    /// too, and says so when it loads the folder.
-    fn look_at_lists(&self, findings: &mut Findings) {
+    /// Warns about CAs without a CRL, whose certificates a node that uses CRLs refuses. With only
+    /// one CA, the node refuses its own certificate too, which loading the credentials reports.
+    fn check_crls(&self, findings: &mut Findings) {
         if self.authorities.len() == 1 || self.lists.is_empty() {
             return;
         }
@@ -224,7 +233,8 @@ impl Visit<'_> {
             if authority.not_after >= self.now && !has_list {
                 findings.warning(
                     format!(
-                        "{} has no list of the CA {}, so the node refuses all its certificates",
+                        "{} has no CRL for the CA {}, so the node refuses all certificates from \
+                         that CA",
                         self.crl.display(),
                         authority.subject
                     ),
@@ -234,9 +244,9 @@ impl Visit<'_> {
         }
     }
 
-    /// A list is dated when it is made, so one of tomorrow says that it is not yet today here. The
-    /// dates of certificates, which begin earlier, are for the node to judge.
-    fn look_at_clock(&self, findings: &mut Findings) {
+    /// Detects a slow local clock from a CRL that was issued in the future. Certificates are
+    /// backdated, and their dates are checked when the credentials are loaded.
+    fn check_clock(&self, findings: &mut Findings) {
         let lists = self
             .lists
             .iter()
@@ -245,18 +255,18 @@ impl Visit<'_> {
         if made > self.now.saturating_add(CLOCK_SKEW) {
             findings.error(
                 format!(
-                    "it is {} here, and {} was made on {}: the clock is behind",
+                    "the local time is {}, but {} was issued on {}, so the clock is behind",
                     date(self.now),
                     self.crl.display(),
                     date(made)
                 ),
-                "date, and set the clock of this machine",
+                "check `date`, and set the clock of this machine",
             );
         }
     }
 
-    /// What the node itself would say, and what it will say soon.
-    fn look_at_node(&self, node: NodeId, findings: &mut Findings, report: &mut Report) {
+    /// Loads the node's credentials, and reports any error and upcoming expiries.
+    fn check_node(&self, node: NodeId, findings: &mut Findings, report: &mut Report) {
         let Doctor {
             folder, cluster, ..
         } = self.doctor;
@@ -279,11 +289,18 @@ impl Visit<'_> {
             }
         };
         let end = credentials.not_after();
-        report.line(format!("{}: until {}", credentials.identity(), date(end)));
+        report.line(format!(
+            "{}: valid until {}",
+            credentials.identity(),
+            date(end)
+        ));
         if self.now >= credentials.renewal_due() {
             let away = distance(self.now, end);
             findings.warning(
-                format!("node {node}: the certificate ends {away} ({})", date(end)),
+                format!(
+                    "node {node}: the certificate expires {away} ({})",
+                    date(end)
+                ),
                 self.renew(node),
             );
         }
@@ -292,7 +309,8 @@ impl Visit<'_> {
         {
             findings.warning(
                 format!(
-                    "{} is to be replaced {} ({}); a day later nodes refuse everybody",
+                    "the next update of {} is due {} ({}); a day after that, nodes refuse all \
+                     peers",
                     self.crl.display(),
                     distance(self.now, next_update),
                     date(next_update)
@@ -302,7 +320,7 @@ impl Visit<'_> {
         }
     }
 
-    /// What is wrong, in words, and what to type about it.
+    /// Returns a description of `error` and a suggested fix.
     fn remedy(&self, node: NodeId, error: &CredentialError) -> (String, String) {
         let folder = self.doctor.folder.display();
         let issue = format!(
@@ -312,13 +330,16 @@ impl Visit<'_> {
         let remedy = match error {
             CredentialError::ExposedKey { file, .. } => format!("chmod 600 {file}"),
             CredentialError::EncryptedKey { file } => {
-                format!("openssl pkey -in {file} -out {file}.new, and put that in its place")
+                format!(
+                    "openssl pkey -in {file} -out {file}.new, then replace the key file with the \
+                     result"
+                )
             }
             CredentialError::Refused { file, refusal, .. } => {
                 let (rule, words) = in_words(refusal);
                 let remedy = match rule {
                     "expired" => self.renew(node),
-                    "not_yet_valid" => "date, and set the clock of this machine".to_owned(),
+                    "not_yet_valid" => "check `date`, and set the clock of this machine".to_owned(),
                     "stale_crl" | "unknown_revocation_status" | "foreign_crl" => self.new_lists(),
                     "unknown_issuer" => self.new_bundle(self.trusted() + 1),
                     _ => issue,
@@ -326,7 +347,7 @@ impl Visit<'_> {
                 return (format!("peers would refuse {file}: {words}"), remedy);
             }
             CredentialError::OtherCluster { found, .. } => format!(
-                "quicraft-certs doctor {folder} --cluster {found}, or bring the right files"
+                "quicraft-certs doctor {folder} --cluster {found}, or install the correct files"
             ),
             CredentialError::Trust { .. } => self.new_bundle(self.trusted()),
             _ => issue,
@@ -334,12 +355,13 @@ impl Visit<'_> {
         (explain(error), remedy)
     }
 
-    /// How many CAs the folder trusts; one if that cannot be read.
+    /// Returns the number of trusted CAs in the directory, or 1 if the bundle is unreadable.
     fn trusted(&self) -> usize {
         self.authorities.len().max(1)
     }
 
-    /// What gives the folder so many CAs, and a list for each if it has lists.
+    /// Returns the command that writes a bundle of `authorities` CAs, with a CRL for each if the
+    /// directory uses CRLs.
     fn new_bundle(&self, authorities: usize) -> String {
         let each = if self.crl.exists() {
             " --ca FILE --crl FILE"
@@ -353,7 +375,8 @@ impl Visit<'_> {
         )
     }
 
-    /// What gives the folder new lists. That of one CA must not take the place of several.
+    /// Returns the command that refreshes the directory's CRLs. With several CAs, the CRLs must be
+    /// bundled so that one CRL does not replace them all.
     fn new_lists(&self) -> String {
         let make = "quicraft-certs crl --ca DIR --ca-key FILE";
         match self.trusted() {

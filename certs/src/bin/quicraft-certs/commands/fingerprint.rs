@@ -1,4 +1,4 @@
-//! `fingerprint`: the hash of a public key, as a roster pins it.
+//! The `fingerprint` command, which prints the public key hash that a roster can pin.
 
 use std::path::PathBuf;
 
@@ -12,13 +12,14 @@ use crate::failure::Failure;
 use crate::pem::{Section, facts, hex, is_private_key, sections};
 use crate::report::Report;
 
-/// Print the SHA-256 of a public key (SPKI), as a roster pins it
+/// Print the SHA-256 hash of a public key (SPKI), which a roster can pin
 ///
-/// The same as: openssl x509 -in FILE -noout -pubkey | openssl pkey -pubin -outform DER | openssl
-/// dgst -sha256. It survives a renewal that keeps the key.
+/// The hash does not change when a certificate is renewed with the same key. It equals the output
+/// of: openssl x509 -in FILE -noout -pubkey | openssl pkey -pubin -outform DER | openssl dgst
+/// -sha256
 #[derive(Debug, Args)]
 pub(crate) struct Fingerprint {
-    /// A certificate, a request, or a private key
+    /// A certificate, signing request or private key
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -42,14 +43,14 @@ impl Fingerprint {
                 Ok(CertificateRequest::from_pem(text.as_bytes())?.key_hash())
             }
             kind if is_private_key(kind) => {
-                // Read again, as a node reads a key: not if others can read it too.
+                // Read the file again with the permission check that a node applies to keys.
                 let pem = read_private_key(&self.file)?;
                 Ok(private_key_hash(&pem, &self.file.display().to_string())?)
             }
             _ => Err(Failure::at(
                 "no_key",
                 &self.file,
-                "holds no key; give a certificate, a request or a private key",
+                "contains no key; pass a certificate, a signing request or a private key",
             )),
         }
     }

@@ -1,4 +1,4 @@
-//! `inspect`: what the certificates, requests and lists in a file say.
+//! The `inspect` command, which prints the certificates, signing requests and CRLs in a file.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -17,10 +17,10 @@ use crate::failure::Failure;
 use crate::pem::{facts, hex, is_private_key, sections};
 use crate::report::Report;
 
-/// Show what a file says: certificates, requests, CRLs. It judges nothing: see verify
+/// Print the certificates, signing requests and CRLs in a file. To validate, use verify
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
-    /// The file, in PEM
+    /// The PEM file to inspect
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -45,7 +45,7 @@ impl Inspect {
                     json!({"kind": "private key"})
                 }
                 _ => {
-                    report.line("a section of another kind");
+                    report.line("unsupported PEM section");
                     json!({"kind": "other"})
                 }
             });
@@ -56,7 +56,7 @@ impl Inspect {
     }
 }
 
-/// What stands for a value that is not there.
+/// Formats an optional value, using `none` if it is absent.
 fn or_none(value: Option<impl Display>) -> String {
     value.map_or_else(|| "none".to_owned(), |value| value.to_string())
 }
@@ -80,16 +80,16 @@ fn certificate(
         .map(|certificate| certificate.identity().clone());
     let mut authority = "no".to_owned();
     if let Some(ca) = &facts.authority {
-        report.line("certificate of a CA");
+        report.line("CA certificate");
         authority = format!(
-            "yes, path length {}, bound to {}",
+            "yes, path length {}, constrained to {}",
             or_none(ca.path_length),
             joined(&ca.permitted_dns)
         );
     } else {
         report.line(match &identity {
             Ok(own) => format!("certificate of node {} of {}", own.node(), own.cluster()),
-            Err(refusal) => format!("certificate of no node: {refusal}"),
+            Err(refusal) => format!("not a node certificate: {refusal}"),
         });
     }
     let (key_hash, fingerprint) = (hex(&facts.key_hash), hex(&facts.fingerprint));
@@ -158,8 +158,8 @@ fn request(der: &[u8], path: &Path, report: &mut Report) -> Result<Value, Failur
         .map_err(|error| Failure::new("bad_request", format!("{}: {error}", path.display())))?;
     let claimed = request.claimed().map(ToString::to_string);
     let key_hash = hex(&request.key_hash());
-    report.line("request, signed by its own key");
-    report.show("asks for", claimed.as_deref().unwrap_or("no identity"));
+    report.line("signing request with a valid self-signature");
+    report.show("claims", claimed.as_deref().unwrap_or("no identity"));
     report.show("key hash", &key_hash);
     Ok(json!({"kind": "request", "claimed": claimed, "key_hash": key_hash}))
 }

@@ -1,4 +1,4 @@
-//! The subcommands, a file for each: it parses, calls the library, and says what happened.
+//! The subcommands. Each module defines its arguments, calls the library and reports the result.
 
 pub(crate) mod bundle;
 pub(crate) mod ca_adopt;

@@ -1,4 +1,4 @@
-//! `needs-renewal`: a question for scripts, answered by the exit code.
+//! The `needs-renewal` command, which reports through its exit code for use in scripts.
 
 use std::path::PathBuf;
 
@@ -10,23 +10,23 @@ use crate::failure::Failure;
 use crate::pem::first_certificate;
 use crate::report::Report;
 
-/// Ask whether a certificate is to be renewed: exit 0 renew now, 1 not yet, 2 error
+/// Check whether a certificate is due for renewal: exit 0 renew now, 1 not yet, 2 error
 ///
-/// It is due after two thirds of its life, or with --within, so many days before its end. One that
-/// has expired is due too. An answer that cannot be written is an error, whatever it was. In a
+/// Renewal is due after two thirds of the validity period, or --within DAYS of expiry. An expired
+/// certificate is also due. If the result cannot be written, the exit code is always 2. In a
 /// script: if quicraft-certs needs-renewal --cert FILE; then ...; fi
 #[derive(Debug, Args)]
 pub(crate) struct NeedsRenewal {
-    /// The certificate
+    /// The certificate to check
     #[arg(long, value_name = "FILE")]
     cert: PathBuf,
-    /// Due so many days before the end [default: after two thirds of the life]
+    /// Renew this many days before expiry [default: after two thirds of the validity period]
     #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u64).range(0..=36_500))]
     within: Option<u64>,
 }
 
 impl NeedsRenewal {
-    /// What every error exits with: 1 is an answer here.
+    /// The exit code for all errors, because 1 means "not yet" for this command.
     const ERROR: u8 = 2;
 
     pub(crate) fn run(self) -> Result<Report, Failure> {
@@ -42,7 +42,7 @@ impl NeedsRenewal {
         let is_due = now >= due;
         report.exit_with(u8::from(!is_due), Self::ERROR);
         report.line(format!(
-            "{}: {}, due {} ({}), ends {} ({})",
+            "{}: {}, due {} ({}), expires {} ({})",
             self.cert.display(),
             if is_due { "renew now" } else { "not yet" },
             distance(now, due),
@@ -59,8 +59,8 @@ impl NeedsRenewal {
     }
 }
 
-/// When a certificate is to be renewed: as `Credentials::renewal_due` of the library, or so many
-/// days before its end.
+/// Returns the time at which renewal is due: `within` days before expiry if given, and otherwise
+/// the same time as `Credentials::renewal_due`.
 pub(crate) const fn due(not_before: u64, not_after: u64, within: Option<u64>) -> u64 {
     match within {
         Some(days) => not_after.saturating_sub(days * DAY),
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_thirds_of_the_life_or_days_before_the_end() {
+    fn renewal_is_due_after_two_thirds_or_within_the_given_days() {
         assert_eq!(due(100, 400, None), 300);
         assert_eq!(due(400, 100, None), 400);
         assert_eq!(due(0, 10 * DAY, Some(3)), 7 * DAY);

@@ -1,4 +1,4 @@
-//! `node csr`: the key of a node, made on the node, and the request for its certificate.
+//! The `node csr` command, which generates a key on the node and a signing request for it.
 
 use std::path::PathBuf;
 
@@ -11,18 +11,18 @@ use crate::pem::{first_certificate, hex, key_hash};
 use crate::report::Report;
 use crate::values::NodeArgs;
 
-/// On the node: make its key, which stays there, and a request for the CA
+/// Run on the node: generate a private key and a signing request to send to the CA
 #[derive(Debug, Args)]
 pub(crate) struct Csr {
     #[command(flatten)]
     node: NodeArgs,
-    /// The folder for node-N.key and node-N.csr; made if needed
+    /// Output directory for node-N.key and node-N.csr, created if needed
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Use this key instead of making one
+    /// Use this key instead of generating one
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Replace node-N.key and node-N.csr if they are there, but no key that fits node-N.crt
+    /// Replace existing node-N.key and node-N.csr files, but never a key that matches node-N.crt
     #[arg(long)]
     overwrite: bool,
 }
@@ -53,22 +53,22 @@ impl Csr {
         files.add(&path, request.request_pem(), Audience::Everybody)?;
 
         let mut report = Report::done();
-        report.line(format!("request of {identity}"));
+        report.line(format!("created a signing request for {identity}"));
         report.field("identity", identity.uri());
         report.field("cluster", cluster.as_str());
         report.field("node", id.get());
         report.field("key_hash", hex(&request.key_hash()));
         commit(files, &mut report)?;
         report.line(format!(
-            "send {} to the CA, and there type: quicraft-certs node sign --csr {name} --cluster \
-             {cluster} --id {id} --ca DIR --ca-key FILE --out DIR",
+            "send {} to the CA's machine and run there: quicraft-certs node sign --csr {name} \
+             --cluster {cluster} --id {id} --ca DIR --ca-key FILE --out DIR",
             path.display()
         ));
         Ok(report)
     }
 
-    /// Refuses to replace the key of the certificate beside it, also if it is asked to: nobody else
-    /// has that key, and without it the node cannot start again.
+    /// Refuses to replace a key that matches the certificate next to it, even with `--overwrite`.
+    /// There is no other copy of that key, and the node cannot restart without it.
     fn expect_no_key_in_use(&self) -> Result<(), Failure> {
         let key = key_file(&self.out, self.node.id);
         let certificate = certificate_file(&self.out, self.node.id);
@@ -78,8 +78,8 @@ impl Csr {
             return Ok(());
         }
         let what = format!(
-            "is the key of {} and stays; give another --out for a new key, or add --key {} for a \
-             request with this one",
+            "is the key of {} and will not be replaced; use a different --out for a new key, or \
+             add --key {} to reuse this one",
             certificate.display(),
             key.display()
         );

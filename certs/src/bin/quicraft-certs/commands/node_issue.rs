@@ -1,4 +1,4 @@
-//! `node issue`: key and certificate of a node, made where the authority is.
+//! The `node issue` command, which creates a node's key and certificate on the CA's machine.
 
 use std::path::PathBuf;
 
@@ -9,19 +9,19 @@ use crate::failure::Failure;
 use crate::report::Report;
 use crate::values::NodeArgs;
 
-/// Make the key and the certificate of a node
+/// Generate a private key and issue a certificate for a node
 #[derive(Debug, Args)]
 pub(crate) struct Issue {
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
     authority: AuthorityArgs,
-    /// The folder for ca.crt, node-N.crt and node-N.key; made if needed
+    /// Output directory for ca.crt, node-N.crt and node-N.key, created if needed
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     #[command(flatten)]
     life: LifeArgs,
-    /// Replace node-N.crt and node-N.key if they are there
+    /// Replace existing node-N.crt and node-N.key files
     #[arg(long)]
     overwrite: bool,
 }
@@ -42,7 +42,7 @@ impl Issue {
         )?;
         open.warn_of_others(&certificate, &mut report);
         report.line(format!(
-            "whoever has the key can vote as node {id}; it belongs on that node alone"
+            "anyone with this key can vote as node {id}; keep it only on that node"
         ));
         Ok(report)
     }

@@ -1,4 +1,4 @@
-//! `node sign`: the certificate for a request. Of the request only the public key is used.
+//! The `node sign` command, which issues a certificate for the public key in a signing request.
 
 use std::path::PathBuf;
 
@@ -10,22 +10,23 @@ use crate::failure::Failure;
 use crate::report::Report;
 use crate::values::NodeArgs;
 
-/// At the CA: certify the key of a request; who the node is comes from --cluster and --id alone
+/// Run at the CA: issue a certificate for a signing request. The identity comes only from --cluster
+/// and --id
 #[derive(Debug, Args)]
 pub(crate) struct Sign {
-    /// The request that `node csr` has made
+    /// The signing request created by `node csr`
     #[arg(long, value_name = "FILE")]
     csr: PathBuf,
     #[command(flatten)]
     node: NodeArgs,
     #[command(flatten)]
     authority: AuthorityArgs,
-    /// The folder for ca.crt and node-N.crt; made if needed
+    /// Output directory for ca.crt and node-N.crt, created if needed
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     #[command(flatten)]
     life: LifeArgs,
-    /// Replace node-N.crt if it is there
+    /// Replace an existing node-N.crt
     #[arg(long)]
     overwrite: bool,
 }
@@ -47,7 +48,7 @@ impl Sign {
         )?;
         open.warn_of_others(&certificate, &mut report);
         report.line(format!(
-            "bring ca.crt and node-{}.crt to the node, beside its key",
+            "copy ca.crt and node-{}.crt to the directory that contains the node's key",
             self.node.id
         ));
         Ok(report)
@@ -60,12 +61,13 @@ impl Sign {
                 "bad_request",
                 &self.csr,
                 format!(
-                    "cannot be signed: {detail}; make it with `quicraft-certs node csr` on the node"
+                    "cannot be signed: {detail}; create it with `quicraft-certs node csr` on the \
+                     node"
                 ),
             ),
             error => error.into(),
         })?;
-        // Nothing is taken from it, but a request that names somebody else is the wrong file.
+        // The claimed identity is not used, but a mismatch means that this is the wrong file.
         let NodeArgs { cluster, id } = &self.node;
         if let Some(claimed) = request.claimed()
             && (claimed.node() != *id || claimed.cluster() != cluster)
@@ -75,8 +77,8 @@ impl Sign {
                 "other_request",
                 &self.csr,
                 format!(
-                    "was made for node {node} of {cluster}; type --id {node} --cluster {cluster}, or \
-                     give the request of node {id}"
+                    "was created for node {node} of {cluster}; use --id {node} --cluster \
+                     {cluster}, or pass the request for node {id}"
                 ),
             ));
         }

@@ -1,4 +1,4 @@
-//! `renew`: new dates for a node, with the key that it has or with a new one.
+//! The `renew` command, which issues a new certificate for a node's existing key or a new one.
 
 use std::path::PathBuf;
 
@@ -11,24 +11,24 @@ use crate::folder::{certificate_file, folder_of};
 use crate::pem::first_certificate;
 use crate::report::Report;
 
-/// Certify a node again: the same node, the same key unless --new-key, new dates
+/// Renew a node's certificate, keeping its key unless --new-key is given
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
-    /// The certificate that the node has
+    /// The node's current certificate
     #[arg(long, value_name = "FILE")]
     cert: PathBuf,
     #[command(flatten)]
     authority: AuthorityArgs,
-    /// The folder for the new files [default: that of --cert, if it is named node-N.crt; with
+    /// Output directory [default: the directory of --cert, which requires the name node-N.crt and
     /// --overwrite]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Make a new key too; a roster that pins the old one must learn it
+    /// Also generate a new key. Any roster that pins the old key must be updated
     #[arg(long)]
     new_key: bool,
     #[command(flatten)]
     life: LifeArgs,
-    /// Replace the files that are there
+    /// Replace existing files
     #[arg(long)]
     overwrite: bool,
 }
@@ -47,8 +47,8 @@ impl Renew {
             return Err(Failure::new(
                 "revoked",
                 format!(
-                    "certificate {serial} is revoked and not renewed; make a new one with \
-                     `quicraft-certs node issue --id {node}`"
+                    "certificate {serial} is revoked and cannot be renewed; create a new one \
+                     with `quicraft-certs node issue --id {node}`"
                 ),
             ));
         }
@@ -59,7 +59,7 @@ impl Renew {
             open.refuse_revoked_key(&facts.key_hash)?;
             Key::Former(&der)
         };
-        // The DNS names that the old certificate had beside that of its identity.
+        // Keep the old certificate's additional DNS names.
         let own = identity.dns_name();
         let others = facts.dns_names.iter().filter(|name| **name != own);
         self.life.dns.extend(others.cloned());
@@ -71,8 +71,8 @@ impl Renew {
         Ok(report)
     }
 
-    /// Where the new files go. Only a certificate with the name that this command gives is renewed
-    /// in place: beside any other the new one would be a file that nobody loads.
+    /// Returns the output directory. Only a file named `node-N.crt` is renewed in place. With any
+    /// other name, the new certificate would be written to a file that the node does not load.
     fn folder(&self, node: NodeId) -> Result<PathBuf, Failure> {
         let folder = folder_of(&self.cert);
         match &self.out {
@@ -84,8 +84,8 @@ impl Renew {
                 "other_name",
                 &self.cert,
                 format!(
-                    "is not named node-{node}.crt, as the new file will be; give a folder for it with \
-                     --out, and bring it to its place from there"
+                    "is not named node-{node}.crt, so it cannot be renewed in place; choose an \
+                     output directory with --out, then move the new file into place"
                 ),
             )),
         }

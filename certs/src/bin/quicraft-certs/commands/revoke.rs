@@ -1,4 +1,4 @@
-//! `revoke`: a certificate, or all of a node, is refused from now on; the list says so at once.
+//! The `revoke` command, which revokes one or all of a node's certificates and updates the CRL.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use crate::record::Entry;
 use crate::report::Report;
 use crate::values::node_id;
 
-/// Revoke a certificate, or all certificates of a node, and make crl.pem again
+/// Revoke one certificate or all certificates of a node, and regenerate crl.pem
 #[derive(Debug, Args)]
 pub(crate) struct Revoke {
     #[command(flatten)]
@@ -27,13 +27,13 @@ pub(crate) struct Revoke {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct What {
-    /// All certificates of this node that have not expired
+    /// Revoke all unexpired certificates of this node
     #[arg(long, value_name = "N", value_parser = node_id)]
     id: Option<NodeId>,
-    /// The certificate in this file
+    /// Revoke the certificate in this file
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
-    /// The certificate with this serial number, as `inspect` and openssl print it
+    /// Revoke the certificate with this serial number, as printed by `inspect` or openssl
     #[arg(long, value_name = "HEX")]
     serial: Option<Serial>,
 }
@@ -62,7 +62,7 @@ impl Revoke {
             report.line(format!("revoked {serial}"));
         }
         if newly == 0 {
-            report.line("nothing new: it was revoked before");
+            report.line("nothing new to revoke: already revoked");
         }
         report.field("serials", serials);
         report.field("newly_revoked", newly);
@@ -71,7 +71,7 @@ impl Revoke {
     }
 }
 
-/// The serial numbers of all certificates of a node that somebody could still accept.
+/// Returns the serial numbers of all unexpired certificates of a node.
 fn of_node(node: NodeId, open: &OpenAuthority) -> Result<Vec<String>, Failure> {
     let now = open.authority.now().as_secs();
     let entries = open.record.certificates.iter();
@@ -92,8 +92,8 @@ fn of_node(node: NodeId, open: &OpenAuthority) -> Result<Vec<String>, Failure> {
     Err(Failure::new("unknown_certificate", text))
 }
 
-/// The serial number of a certificate in a file. One that is not in the record is taken down if
-/// this authority has signed it.
+/// Returns the serial number of the certificate in a file, which this CA must have signed. Adds the
+/// certificate to the record if it is missing.
 fn of_file(path: &Path, open: &mut OpenAuthority) -> Result<String, Failure> {
     let (der, facts) = first_certificate(path)?;
     open.issued(&der, path, "")?;

@@ -1,4 +1,4 @@
-//! `verify`: whether a node would accept a certificate, by the very check that nodes use.
+//! The `verify` command, which validates a certificate with the same code that nodes use.
 
 use std::path::PathBuf;
 
@@ -16,25 +16,25 @@ use crate::refusal::in_words;
 use crate::report::Report;
 use crate::values::{cluster_name, node_id};
 
-/// Ask whether nodes would accept a certificate, in both roles; exit 1 if not
+/// Check whether nodes would accept a certificate as both client and server. Exits with 1 if not
 #[derive(Debug, Args)]
 pub(crate) struct Verify {
-    /// The certificate, and after it its intermediates
+    /// The certificate, followed by any intermediates
     #[arg(long, value_name = "FILE")]
     cert: PathBuf,
-    /// The trusted CAs: a file, or a folder with ca.crt and perhaps crl.pem
+    /// The trusted CAs: a file, or a directory with ca.crt and optionally crl.pem
     #[arg(long, value_name = "PATH")]
     ca: PathBuf,
-    /// The CRLs [default: crl.pem in the folder of --ca, if there is one]
+    /// The CRL file [default: crl.pem in the --ca directory, if it exists]
     #[arg(long, value_name = "FILE")]
     crl: Option<PathBuf>,
-    /// Check too that this key belongs to the certificate
+    /// Also check that this key matches the certificate
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Check too that it is of this cluster
+    /// Also check that the certificate belongs to this cluster
     #[arg(long, value_name = "NAME", value_parser = cluster_name)]
     cluster: Option<ClusterName>,
-    /// Check too that it is of this node
+    /// Also check that the certificate belongs to this node
     #[arg(long, value_name = "N", value_parser = node_id)]
     id: Option<NodeId>,
 }
@@ -45,7 +45,7 @@ impl Verify {
         let shown = self.cert.display().to_string();
         report.field("cert", shown.as_str());
         let chain = certificates(&self.cert)?;
-        match self.judge(&chain, &mut report)? {
+        match self.validate(&chain, &mut report)? {
             Ok(identity) => {
                 report.line(format!(
                     "{shown} is accepted: node {} of {}",
@@ -55,7 +55,7 @@ impl Verify {
                 report.field("identity", identity.uri());
             }
             Err((rule, text)) => {
-                report.say_no();
+                report.mark_failed();
                 report.line(format!("{shown} is refused: {text}"));
                 report.field("rule", rule);
                 report.field("refusal", text);
@@ -64,8 +64,8 @@ impl Verify {
         Ok(report)
     }
 
-    /// The identity, or the rule that fails and what to do about it.
-    fn judge(
+    /// Validates the chain. Returns the identity, or the violated rule and a message with the fix.
+    fn validate(
         &self,
         chain: &[CertificateDer<'static>],
         report: &mut Report,
@@ -88,7 +88,7 @@ impl Verify {
         if let Some(expected) = self.id
             && identity.node() != expected
         {
-            let text = format!("it is of node {}, not {expected}", identity.node());
+            let text = format!("it belongs to node {}, not {expected}", identity.node());
             return Ok(Err(("wrong_node", text)));
         }
         if let Some(key) = &self.key {
