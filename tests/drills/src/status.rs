@@ -206,7 +206,7 @@ pub fn not_one_link(all: &[Status]) -> Option<String> {
             let peer = link.peer;
             if (link.links, link.draining) != (1, 0) {
                 return Some(format!(
-                    "a single link between nodes {node} and {peer}: {node} has {}, plus {} draining",
+                    "one link between nodes {node} and {peer}: {node} has {}, plus {} draining",
                     link.links, link.draining
                 ));
             }

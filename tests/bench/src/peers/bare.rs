@@ -25,7 +25,7 @@ use super::frames::Incoming;
 use super::{PeerFailure, REPLY, arrived};
 use crate::pair::Failure;
 
-/// The same header size as Quicraft.
+/// The frame header size, which matches Quicraft's.
 const HEADER: usize = 32;
 
 const READ_BYTES: usize = 64 * 1024;
