@@ -1,4 +1,4 @@
-//! One group's way to one peer, whichever openraft asks.
+//! One group's client for one peer, shared by both openraft versions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::wire::{OversizedEntry, UnsendableEntry, WireError};
 use crate::link::{CallLane, LinkNeed, Peer, Request};
 use crate::{CallError, Event, GroupId, PeerAddress, RefusalCode, TransportHandle};
 
-/// How an openraft node becomes addresses.
+/// A function that extracts addresses from an openraft node.
 type Addresses<N> = dyn Fn(&N) -> Vec<PeerAddress> + Send + Sync;
 
-/// Makes the clients of one group.
+/// Creates the clients of one group.
 pub(crate) struct Clients<I, N, S> {
     pub(crate) handle: TransportHandle,
     pub(crate) group: GroupId,
@@ -43,7 +43,8 @@ impl<I, N, S> Clients<I, N, S> {
         }
     }
 
-    /// A client for a node, after the roster was taught where it is. It touches no network.
+    /// Creates a client for `target`, and adds its addresses to the roster if they are known. Does
+    /// no I/O.
     pub(crate) fn client(&self, target: I, node: &N) -> Client<I, S> {
         let (handle, own) = (&self.handle, self.handle.node_id());
         let route = Route {
@@ -51,13 +52,14 @@ impl<I, N, S> Clients<I, N, S> {
             target: self.ids.number(&target),
             group: self.group,
         };
-        // openraft never means to call its own node, and would panic if it succeeded; node 0 does not exist.
+        // openraft never intends to call its own node, and would panic if such a call succeeded.
+        // Node 0 does not exist.
         let peer = NodeId::new(route.target).ok().filter(|id| *id != own);
         let known = self.addresses.as_ref().map(|addresses| addresses(node));
         if let (Some(peer), Some(known)) = (peer, known.filter(|known| !known.is_empty()))
             && let Err(error) = handle.roster().remember(peer, known)
         {
-            tracing::warn!(target: "quicraft::raft", peer = peer.get(), %error, "an address is not taken");
+            tracing::warn!(target: "quicraft::raft", peer = peer.get(), %error, "failed to add the peer's addresses to the roster");
         }
         let peer = peer.map(|id| handle.peer(id));
         Client {
@@ -86,7 +88,7 @@ impl<I, N, S> Clone for Clients<I, N, S> {
     }
 }
 
-/// A route, with the ids that openraft has for its ends.
+/// A route, together with openraft's node IDs for both ends.
 #[derive(Clone, Debug)]
 pub(crate) struct Ends<I> {
     pub(crate) route: Route,
@@ -104,25 +106,25 @@ impl From<Route> for Ends<u64> {
     }
 }
 
-/// The connection of one group to one peer.
+/// One group's client for one peer.
 pub(crate) struct Client<I, S> {
     pub(crate) handle: TransportHandle,
     pub(crate) ends: Ends<I>,
-    /// `None` if the target cannot be a peer: it is this node, or node 0.
+    /// `None` if the target is this node or node 0, neither of which can be a peer.
     pub(crate) peer: Option<Peer>,
-    /// A node that replicates to another keeps a link to it.
+    /// Keeps the link to the peer open for as long as this client exists.
     _need: Option<LinkNeed>,
     pub(crate) snapshots: Arc<S>,
 }
 
 impl<I, S> Client<I, S> {
-    /// The peer, unless the target cannot be one.
+    /// Returns the peer, or an error if the target cannot be a peer.
     pub(crate) fn peer(&self) -> Result<&Peer, RaftCallError> {
         let none = RaftCallError::NoPeer(self.ends.route);
         self.peer.as_ref().ok_or(none)
     }
 
-    /// One call on the Control lane, whose answer `read` understands.
+    /// Makes one call on the Control lane and decodes the response with `read`.
     pub(crate) async fn ask<T>(
         &self,
         method: u16,
@@ -138,14 +140,15 @@ impl<I, S> Client<I, S> {
         Ok(read(&reply.await?).map_err(|error| route.wire(error))?)
     }
 
-    /// A configured limit, or some round trips where the network is slower than it.
+    /// Returns the `configured` stall timeout, or [`APPEND_STALL_ROUND_TRIPS`] round trips if that
+    /// is longer.
     pub(crate) fn stall_limit(&self, configured: Duration) -> Duration {
         let rtt = self.peer.as_ref().and_then(Peer::rtt).unwrap_or_default();
         configured.max(rtt.saturating_mul(APPEND_STALL_ROUND_TRIPS))
     }
 }
 
-/// The entry that a peer has refused to read, if that is what the error says.
+/// Returns entry `index` as unsendable if `error` reports that the peer could not decode it.
 pub(crate) fn refused_entry(error: &CallError, index: u64) -> Option<UnsendableEntry> {
     match error {
         CallError::Refused { refusal, .. } if refusal.code == RefusalCode::Undecodable => {
@@ -156,7 +159,7 @@ pub(crate) fn refused_entry(error: &CallError, index: u64) -> Option<UnsendableE
     }
 }
 
-/// Tells the host of an entry that holds up its log, because this peer cannot take it.
+/// Notifies the application of an entry that blocks replication because `peer` cannot accept it.
 pub(crate) fn raise_unsendable(
     handle: &TransportHandle,
     peer: &Peer,

@@ -1,24 +1,26 @@
-//! The codec seam: a value to bytes and back.
+//! The codec, which converts values to and from bytes using bincode.
 //!
-//! This room must not know which messages exist; it is the only one that names bincode. Bytes come
-//! from a peer: they must never panic, never allocate far beyond their own length, and never leave a
-//! rest behind.
+//! The input comes from a peer. Decoding must never panic, allocate much more than the input's
+//! length, or leave trailing bytes.
 //!
-//! Values of a host's own types come here only for peers of protocol 3, or where it takes fewer bytes than
-//! [names](super::host_value) do. Two traps cannot be closed here, because they lie in these types:
+//! Application values use this codec only for peers on protocol version 3, or when the [encoding
+//! with field names](super::host_value) is too large. Two hazards depend on the application's types
+//! and cannot be prevented here:
 //!
-//! - **A collection of elements of no size** (`Vec<()>`, `Vec<Unit>`) costs nothing on the wire
-//!   whatever its length, so no limit on bytes bounds the time that decoding it takes. Such a type
-//!   must not stand in a host's `D`, `R` or `Node`.
-//! - **A recursive type** is decoded recursively; some ten thousand levels, a byte each, overflow
-//!   the stack. A host whose `D` is recursive must bound the depth in its own `Deserialize`.
+//! - **Collections of zero-sized elements** (`Vec<()>`, `Vec<Unit>`) take almost no space on the
+//!   wire whatever their length, so no byte limit bounds the time to decode them. Do not use such
+//!   types in `D`, `R` or `Node`.
+//! - **Recursive types** are decoded recursively, and some ten thousand levels of one byte each
+//!   overflow the stack. If `D` is recursive, its `Deserialize` implementation must bound the
+//!   depth.
 //!
-//! And one that bites only the careless: bincode accepts a number in a longer form than it would
-//! write, so equal values may have unequal bytes. Encodings are never compared or hashed.
+//! bincode also accepts overlong integer encodings, so equal values may have different bytes. Never
+//! compare or hash encodings.
 //!
-//! bincode is complete but no longer maintained, so it is pinned, gets only what passed our own length check,
-//! decodes under a limit, and must use every byte. Its limit is a constant of the type, so there are three of them:
-//! a short input may not claim the memory of a long one.
+//! bincode is complete but unmaintained. Its version is therefore pinned, and it only receives
+//! input that passed our own length check. It decodes under a memory limit and must consume every
+//! byte. The limit is a const generic, so there are three tiers, which stop a short input from
+//! claiming as much memory as a long one.
 
 use std::error::Error;
 use std::iter;
@@ -30,79 +32,79 @@ use serde::de::DeserializeOwned;
 
 use super::limits::{CODEC_CLAIM_FACTOR, CODEC_INPUT_BYTES_MAX};
 
-/// Turns values into bytes and back.
+/// Converts values to and from bytes.
 ///
-/// Which codec a node uses is told to its peers in the handshake ([`Codec::ID`]); a peer with
-/// another one is refused there.
+/// Each node sends its [`Codec::ID`] in the handshake, and refuses peers that use a different
+/// codec.
 pub trait Codec: Send + Sync + 'static {
-    /// The number of this codec on the wire. 0 is never used.
+    /// The ID of this codec on the wire. Never 0.
     const ID: u8;
 
     /// Appends the encoding of `value` to `into`.
     ///
     /// # Errors
     ///
-    /// When the value does not want to be encoded, or is longer than [`CODEC_INPUT_BYTES_MAX`]. Then
-    /// `into` is as long as before.
+    /// Fails if serialization fails or the encoding is longer than [`CODEC_INPUT_BYTES_MAX`]. On
+    /// failure, `into` keeps its original length.
     fn encode<T: Serialize + ?Sized>(value: &T, into: &mut BytesMut) -> Result<(), CodecError>;
 
-    /// How many bytes the encoding of `value` has, of which none is kept. It may be longer than
-    /// [`CODEC_INPUT_BYTES_MAX`].
+    /// Returns the encoded size of `value` in bytes, without storing the encoding. The size may
+    /// exceed [`CODEC_INPUT_BYTES_MAX`].
     ///
     /// # Errors
     ///
-    /// When the value does not want to be encoded.
+    /// Fails if serialization fails.
     fn encoded_size<T: Serialize + ?Sized>(value: &T) -> Result<usize, CodecError>;
 
-    /// The value that `bytes` encode, all of them.
+    /// Decodes a value that occupies all of `bytes`.
     ///
     /// # Errors
     ///
-    /// When there are more bytes than [`CODEC_INPUT_BYTES_MAX`] or more than the value needs, when
-    /// they would claim memory out of proportion, or when they are not an encoding of a `T`.
+    /// Fails if `bytes` is longer than [`CODEC_INPUT_BYTES_MAX`], has trailing data, would need a
+    /// disproportionate amount of memory, or is not a valid encoding of `T`.
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>;
 }
 
-/// Why a value could not be encoded or decoded.
+/// An error from encoding or decoding a value.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodecError {
-    /// The value is longer than a codec takes.
-    #[error("a value of {size} bytes is over the codec's limit of {limit}")]
+    /// The value exceeds the codec's size limit.
+    #[error("a value of {size} bytes exceeds the codec's limit of {limit} bytes")]
     TooLong {
-        /// Bytes of the value.
+        /// The size of the value in bytes.
         size: usize,
-        /// Bytes that are taken.
+        /// The maximum size in bytes.
         limit: usize,
     },
-    /// The value does not want to be encoded.
+    /// Serializing the value failed.
     #[error("the value could not be encoded")]
     Encode(#[source] Box<dyn Error + Send + Sync>),
-    /// The bytes are not an encoding of such a value.
-    #[error("the bytes do not decode")]
+    /// The bytes are not a valid encoding of the expected type.
+    #[error("the value could not be decoded")]
     Decode(#[source] Box<dyn Error + Send + Sync>),
-    /// The other end would read another value than this one, or none. It was not sent.
-    #[error("the value would not be read as it is: {reason}")]
+    /// The peer would decode a different value, or fail to decode it, so the value was not sent.
+    #[error("the peer could not decode the value correctly: {reason}")]
     Misread {
-        /// What the decoder says, or that it says nothing.
+        /// The decoder's error, or a note that the decoded value differs.
         reason: String,
     },
-    /// The value ended before its bytes did.
+    /// The input has trailing bytes after the value.
     #[error("{rest} bytes are left over after the value")]
     Trailing {
-        /// Bytes left over.
+        /// The number of trailing bytes.
         rest: usize,
     },
 }
 
 impl CodecError {
-    /// What it says, and what the codec itself says behind that.
+    /// Returns the error message, followed by the messages of all its sources.
     pub fn in_full(&self) -> String {
         in_full(self)
     }
 }
 
-/// An error with all its sources.
+/// Formats an error followed by all its sources.
 pub(crate) fn in_full(error: &dyn Error) -> String {
     let sources = iter::successors(error.source(), |&source| source.source());
     sources.fold(error.to_string(), |text, source| {
@@ -110,19 +112,20 @@ pub(crate) fn in_full(error: &dyn Error) -> String {
     })
 }
 
-/// The codec of this build; its id travels in the handshake.
+/// The codec that this build uses. Its ID is sent in the handshake.
 pub type RaftCodec = BincodeCodec;
 
-/// bincode 2.0.1 in its `standard()` configuration: little-endian, numbers as varints.
+/// A codec that uses bincode 2.0.1 in its `standard()` configuration (little-endian, with varints).
 ///
 /// bincode is complete but no longer maintained (RUSTSEC-2025-0141), so its version is pinned.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct BincodeCodec;
 
-/// Inputs up to this length are decoded under the smallest limit: votes, heartbeats, most entries.
+/// Inputs up to this length use the smallest memory limit. This covers votes, heartbeats and most
+/// entries.
 const SMALL_INPUT: usize = 4 << 10;
-/// Inputs up to this length are decoded under the middle limit.
+/// Inputs up to this length use the middle memory limit.
 const MIDDLE_INPUT: usize = 256 << 10;
 
 impl Codec for BincodeCodec {
@@ -156,8 +159,8 @@ impl Codec for BincodeCodec {
     }
 
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-        // bincode's limit is a constant of the type; three of them keep what a short input may
-        // claim in proportion to its length.
+        // bincode's limit is a const generic. Three tiers keep the memory that an input may claim
+        // roughly proportional to its length.
         let size = bytes.len();
         if size <= SMALL_INPUT {
             decode_within::<T, { SMALL_INPUT * CODEC_CLAIM_FACTOR }>(bytes)
@@ -200,11 +203,12 @@ mod tests {
         bytes
     }
 
-    /// A length of 2^40 as bincode writes it: marker of a u64, then little-endian.
+    /// bincode's encoding of the length 2^40, which is the u64 marker followed by little-endian
+    /// bytes.
     const LENGTH_2_POW_40: [u8; 9] = [253, 0, 0, 0, 0, 0, 1, 0, 0];
 
     #[test]
-    fn a_value_comes_back() {
+    fn value_round_trips() {
         let value = (7_u64, Some("seven".to_owned()), vec![1_u8, 2, 3]);
         let back: (u64, Option<String>, Vec<u8>) = BincodeCodec::decode(&encoded(&value)).unwrap();
         assert_eq!(back, value);
@@ -218,12 +222,12 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_an_encoding_is_known_without_its_bytes() {
+    fn encoded_size_matches_the_encoding() {
         let long = Bytes::from(vec![b'x'; 300]);
         let value = (u64::MAX, vec![7_u16, 700], long);
         let size = BincodeCodec::encoded_size(&value).unwrap();
         assert_eq!(size, encoded(&value).len());
-        // 5 bytes of length stand before the text.
+        // The text has a 5-byte length prefix.
         let past = Bytes::from(vec![b'x'; CODEC_INPUT_BYTES_MAX]);
         let size = BincodeCodec::encoded_size(&past).unwrap();
         assert_eq!(size, CODEC_INPUT_BYTES_MAX + 5);
@@ -245,11 +249,12 @@ mod tests {
         ));
     }
 
-    /// R5: memory in proportion to the input.
+    /// R5: memory use is proportional to the input.
     #[test]
     fn a_short_input_cannot_claim_more_than_its_share() {
-        // One byte over what a small input may claim, in a string of which nothing follows: the
-        // error must be the limit, not the missing bytes, or the memory was already taken.
+        // An unterminated string claims one byte more than a small input may. The error must be the
+        // limit, because an error about missing bytes would mean that the memory was already
+        // allocated.
         let length = u32::try_from(SMALL_INPUT * CODEC_CLAIM_FACTOR + 1).unwrap();
         let mut bytes = vec![252];
         bytes.extend_from_slice(&length.to_le_bytes());
@@ -263,8 +268,9 @@ mod tests {
     }
 
     #[test]
-    fn honest_numbers_are_never_over_the_limit() {
-        // The widest number in its shortest form, as many as fit: the worst that is honest.
+    fn valid_integers_never_exceed_the_memory_limit() {
+        // The worst valid case is as many of the widest integers as fit, each in its shortest
+        // encoding.
         for length in [SMALL_INPUT, MIDDLE_INPUT] {
             let value = vec![1_u128; length - 5];
             let bytes = encoded(&value);
@@ -273,7 +279,7 @@ mod tests {
         }
     }
 
-    /// R5: every byte is used.
+    /// R5: every byte must be consumed.
     #[test]
     fn trailing_bytes_are_refused() {
         let mut bytes = encoded(&7_u64);
@@ -292,10 +298,10 @@ mod tests {
         }
     }
 
-    /// R5: at most 16 MiB.
+    /// R5: a value is at most 16 MiB.
     #[test]
     fn the_length_limit_holds_at_the_limit_and_one_past_it() {
-        // 5 bytes of length stand before the text.
+        // The text has a 5-byte length prefix.
         let at = Bytes::from(vec![b'x'; CODEC_INPUT_BYTES_MAX - 5]);
         let bytes = encoded(&at);
         assert_eq!(bytes.len(), CODEC_INPUT_BYTES_MAX);
@@ -321,8 +327,9 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_levels_are_no_overflow() {
-        // Depth is the host's to bound (see above); what is usual must work.
+    fn thousand_nested_levels_do_not_overflow_the_stack() {
+        // The application must bound the depth (see the module docs), but ordinary depths must
+        // work.
         let mut bytes = vec![1_u8; 1_000];
         bytes.push(0);
         let mut level: Nested = BincodeCodec::decode(&bytes).unwrap();
@@ -335,29 +342,29 @@ mod tests {
     }
 
     #[test]
-    fn elements_of_no_size_escape_every_limit() {
-        // Documents the trap: 100,000 elements out of 5 bytes. If bincode ever bounds it, the
-        // warning above can go.
+    fn zero_sized_elements_bypass_the_limits() {
+        // This documents the hazard: 5 bytes decode to 100,000 elements. If bincode ever bounds
+        // this, remove the warning from the module docs.
         let units: Vec<()> = BincodeCodec::decode(&[252, 0xa0, 0x86, 1, 0]).unwrap();
         assert_eq!(units.len(), 100_000);
     }
 
     #[test]
-    fn a_value_that_does_not_want_to_be_encoded_is_an_error() {
-        struct Unwilling;
-        impl Serialize for Unwilling {
+    fn serialization_failure_is_an_error() {
+        struct Unserializable;
+        impl Serialize for Unserializable {
             fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-                Err(serde::ser::Error::custom("unwilling"))
+                Err(serde::ser::Error::custom("cannot be serialized"))
             }
         }
         let mut into = BytesMut::new();
         assert!(matches!(
-            BincodeCodec::encode(&(1_u8, Unwilling), &mut into),
+            BincodeCodec::encode(&(1_u8, Unserializable), &mut into),
             Err(CodecError::Encode(_))
         ));
         assert!(into.is_empty());
         assert!(matches!(
-            BincodeCodec::encoded_size(&Unwilling),
+            BincodeCodec::encoded_size(&Unserializable),
             Err(CodecError::Encode(_))
         ));
     }

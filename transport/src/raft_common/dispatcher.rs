@@ -1,5 +1,5 @@
-//! What the dispatcher of a group does alike, whichever openraft it serves: looks who speaks, takes snapshots, and
-//! refuses.
+//! Request handling shared by both openraft versions, which checks the sender, receives snapshots
+//! and builds refusals.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,17 +18,18 @@ use super::wire::{
 use crate::service::CallContext;
 use crate::{Event, GroupId, Refusal, RefusalCode, SnapshotDirection, TransportHandle};
 
-/// What the service of a group has beside its Raft.
+/// The state of a group's service other than its `Raft`.
 pub(crate) struct Dispatcher<C: RaftTypes, S: SnapshotIo> {
     pub(crate) ids: NodeIds<C::NodeId>,
-    /// Whether the Raft was made as this node.
+    /// The refusal for every message, if the `Raft`'s node ID does not match this node's
+    /// certificate.
     identity: Result<(), Refusal>,
     snapshots: Arc<SnapshotKeeper<C, S>>,
     raise: EventSink,
 }
 
 impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
-    /// For a Raft on this transport, which was made with the id `raft`.
+    /// Creates a dispatcher for a `Raft` on this transport whose node ID is `raft`.
     pub(crate) fn new(
         handle: &TransportHandle,
         group: GroupId,
@@ -45,7 +46,7 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         }
     }
 
-    /// With events and tasks of its own.
+    /// Creates a dispatcher with its own event sink and task spawner.
     pub(crate) fn with_parts(
         ids: NodeIds<C::NodeId>,
         group: GroupId,
@@ -61,7 +62,7 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         }
     }
 
-    /// R13: a Raft message counts only from whom it names.
+    /// R13: checks that the sender is the node that `vote` names.
     pub(crate) fn check_origin(
         &self,
         context: &CallContext,
@@ -77,11 +78,12 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             group: context.group,
             named,
         });
-        let text = format!("the message is in the name of node {named}, but node {peer} sent it");
+        let text = format!("the message claims to be from node {named}, but node {peer} sent it");
         Err(Refusal::new(RefusalCode::OriginMismatch, text))
     }
 
-    /// The body is no append. An entry that this node's application cannot read is told to the host, too.
+    /// Builds the refusal for an undecodable append. If an entry caused the error, also notifies
+    /// the application.
     pub(crate) fn undecodable_append(&self, context: &CallContext, error: WireError) -> Refusal {
         let index = match error {
             WireError::Entry { index, .. } => Some(index),
@@ -100,7 +102,8 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         refusal
     }
 
-    /// R14: what is kept of a snapshot, unless all that is in it is `applied`.
+    /// R14: reports how much of a snapshot is stored here, or that its contents are already
+    /// `applied`.
     pub(crate) async fn offer(
         &self,
         context: &CallContext,
@@ -117,8 +120,8 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         reply.encode().map_err(internal)
     }
 
-    /// R11: takes a snapshot, of which the bytes from `offset` on come now. `install` gives its data to the Raft,
-    /// and returns its vote then.
+    /// R11: receives a snapshot starting at `offset`. `install` passes the data to the `Raft` and
+    /// returns the resulting vote.
     pub(crate) async fn receive<F>(
         &self,
         context: &CallContext,
@@ -133,8 +136,10 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
     {
         let (leader, length) = (claim.leader.clone(), claim.length);
         if transfer_length(length, offset) != Some(announced) {
-            let text =
-                format!("{length} bytes of a snapshot from {offset} in a transfer of {announced}");
+            let text = format!(
+                "transfer length {announced} does not match a {length}-byte snapshot \
+                 starting at offset {offset}"
+            );
             return Err(Refusal::new(RefusalCode::Corrupt, text));
         }
         let not_received = |error| self.not_received(context, error);
@@ -157,9 +162,9 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             }
         };
         let vote = install(data).await?;
-        // What was stored of it need not be found after a crash any more.
+        // The stored copy is no longer needed for crash recovery.
         self.snapshots.installed();
-        // openraft takes the vote of a leader whose snapshot it takes.
+        // If openraft accepted the snapshot, it also adopted the leader's vote.
         watch.answered(C::is_leader(&vote) && C::leader(&vote) == leader);
         encode(&SnapshotReply::<C> { vote }).map_err(internal)
     }
@@ -168,8 +173,8 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         let code = match &error {
             ReceiveError::Short { .. } | ReceiveError::WrongHash { .. } => RefusalCode::Corrupt,
             ReceiveError::Store(source) => {
-                // Paths and the like are not the peer's business.
-                tracing::error!(target: "quicraft::snapshot", error = %source, "a snapshot was not stored");
+                // Log the details locally, so that the peer does not see file paths.
+                tracing::error!(target: "quicraft::snapshot", error = %source, "failed to store a snapshot");
                 return internal(format_args!(
                     "the snapshot could not be stored: {}",
                     source.kind()
@@ -192,14 +197,16 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
     }
 }
 
-/// Starts tasks that end with a transport.
+/// Returns a spawner whose tasks end with the transport.
 pub(crate) fn spawn_on(handle: &TransportHandle) -> Spawn {
     let handle = handle.clone();
     Arc::new(move |task| handle.spawn(task))
 }
 
-/// Whether a Raft was made with the id of this node. If it was not, the refusal is for every message to it:
-/// it would vote and store entries as another node than the one that its peers count.
+/// Checks that a `Raft` was created with this node's ID.
+///
+/// On a mismatch, returns the refusal to send for every message. The `Raft` would otherwise vote
+/// and store entries as a different node than its peers assume.
 fn check_raft_id(handle: &TransportHandle, group: GroupId, raft: u64) -> Result<(), Refusal> {
     let node = handle.node_id();
     if raft == node.get() {
@@ -207,35 +214,35 @@ fn check_raft_id(handle: &TransportHandle, group: GroupId, raft: u64) -> Result<
     }
     handle.raise(Event::RaftIdMismatch { group, raft, node });
     let text =
-        format!("the Raft was made as node {raft}, but the certificate is that of node {node}");
+        format!("the Raft was created as node {raft}, but the certificate is for node {node}");
     Err(Refusal::new(RefusalCode::Internal, text))
 }
 
-/// The body is no message, or one that no correct node sends.
-#[expect(clippy::needless_pass_by_value, reason = "it is handed to `map_err`")]
+/// Builds the refusal for a malformed or implausible message.
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 pub(crate) fn undecodable(error: WireError) -> Refusal {
     Refusal::new(RefusalCode::Undecodable, in_full(&error))
 }
 
-/// Something went wrong here.
+/// Builds the refusal for an internal error on this node.
 pub(crate) fn internal(error: impl fmt::Display) -> Refusal {
     Refusal::new(RefusalCode::Internal, error.to_string())
 }
 
-/// R17: a method that a group on this line does not serve, because it is none of Raft's or one of the
-/// other line's.
+/// R17: builds the refusal for a method that is not a Raft method or belongs to the other openraft
+/// version.
 pub(crate) fn not_served(method: u16, here: Line) -> Refusal {
     match Line::of(method) {
         Some(there) if there != here => Refusal::new(
             RefusalCode::OtherOpenraft,
             format!(
-                "the group runs on openraft {here} here, and the message is of openraft {there}: \
-                 all nodes of a group need the same"
+                "the group runs on openraft {here} here, but the message is for openraft {there}: \
+                 all nodes of a group must use the same version"
             ),
         ),
         Some(_) | None => Refusal::new(
             RefusalCode::UnknownMethod,
-            format!("method {method} is none of Raft's"),
+            format!("method {method} is not a Raft method"),
         ),
     }
 }

@@ -1,7 +1,8 @@
-//! What differs between the lines of openraft, as far as this folder has to know it.
+//! Abstracts over the differences between openraft 0.9 and 0.10.
 //!
-//! The two lines have their own messages and so their own methods. So the handshake knows no line, and a process may
-//! host groups of both. What does not depend on openraft's types is there once, in this folder.
+//! Each version has its own messages and method numbers. The handshake is therefore independent of
+//! the openraft version, and one process can run groups on both. Code that does not depend on
+//! openraft's types is shared in `raft_common`.
 
 use std::fmt::{self, Debug};
 
@@ -11,15 +12,15 @@ use serde::de::DeserializeOwned;
 use super::host_value::ValueForm;
 use super::node_ids::NodeIds;
 
-/// The types of one openraft that stand in messages and name what is kept of a snapshot.
+/// The types of one openraft version that appear in messages and identify a partial snapshot.
 pub(crate) trait RaftTypes: Clone + Debug + Eq + 'static {
-    /// The id of a node.
+    /// A node ID.
     type NodeId: 'static;
-    /// The vote of a candidate or of a leader.
+    /// A candidate's or leader's vote.
     type Vote: Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync;
-    /// A leader, in the order of elections.
+    /// A leader ID. Leaders that were elected later compare greater.
     type Leader: Clone + Debug + Eq + PartialOrd + Send + Sync + 'static;
-    /// The id of a log entry.
+    /// A log ID.
     type LogId: Clone
         + Debug
         + PartialOrd
@@ -30,32 +31,34 @@ pub(crate) trait RaftTypes: Clone + Debug + Eq + 'static {
         + Sync
         + 'static;
 
-    /// The method of the question for what is kept of a snapshot.
+    /// The method number of a snapshot offer request.
     const SNAPSHOT_OFFER: u16;
-    /// Those of a snapshot: [`ValueForm::Positional`], and [`ValueForm::Named`].
+    /// The method numbers of a snapshot transfer, for [`ValueForm::Positional`] and
+    /// [`ValueForm::Named`].
     const SNAPSHOT: (u16, u16);
 
-    /// Whether a vote is that of a leader.
+    /// Returns whether `vote` is committed, which makes it a leader's vote.
     fn is_leader(vote: &Self::Vote) -> bool;
-    /// The certificate of the node that a vote names; 0 if it names none.
+    /// Returns the certificate node ID of the node that `vote` names, or 0 if it names none.
     fn named(vote: &Self::Vote, ids: &NodeIds<Self::NodeId>) -> u64;
-    /// The leader whose vote it is.
+    /// Returns the leader ID in `vote`.
     fn leader(vote: &Self::Vote) -> Self::Leader;
-    /// Whether an entry is of a later term than a leader's.
+    /// Returns whether `entry` is from a later term than the leader `than`.
     fn is_later(entry: &Self::LogId, than: &Self::Leader) -> bool;
 }
 
-/// A line of openraft's versions, whose nodes understand each other.
+/// An openraft version. Only nodes on the same version can exchange Raft messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Line {
-    /// 0.9.
+    /// openraft 0.9.
     V09,
-    /// 0.10.
+    /// openraft 0.10.
     V010,
 }
 
 impl Line {
-    /// Whose method this is: R4 or R17. `None` for one that is none of Raft's.
+    /// Returns the openraft version that `method` belongs to (R4 or R17), or `None` if it is not a
+    /// Raft method.
     pub(crate) const fn of(method: u16) -> Option<Self> {
         match method {
             1..=9 => Some(Self::V010),
@@ -65,7 +68,7 @@ impl Line {
     }
 }
 
-/// The form of the host's values in a message of either line, which its method says.
+/// Returns the encoding of application values for `method`, in either openraft version.
 pub(crate) const fn form_of(method: u16) -> ValueForm {
     match method {
         8 | 9 | 40 | 41 => ValueForm::Named,

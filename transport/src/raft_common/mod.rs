@@ -1,9 +1,9 @@
-//! What a network for Raft needs, whichever openraft it is for: [`openraft_010`](crate::openraft_010) and `openraft_09`
-//! stand on it.
+//! Code shared by the [`openraft_010`](crate::openraft_010) and `openraft_09` networks.
 //!
-//! A [`client`] calls, and sends snapshots; a [`dispatcher`] answers. Messages come here as bytes, and what a line
-//! says of its votes and log ids as [`line::RaftTypes`]. This folder must not know openraft, so that a host of one
-//! line builds nothing of the other; it is the only place that names bincode.
+//! A [`client`] makes calls and sends snapshots, and a [`dispatcher`] handles incoming requests.
+//! Messages arrive here as bytes, and each version describes its votes and log IDs through
+//! [`line::RaftTypes`]. Nothing here depends on openraft, so an application builds only the version
+//! that it uses.
 
 pub(crate) mod client;
 pub(crate) mod codec;
@@ -17,5 +17,5 @@ pub(crate) mod snapshot_sending;
 pub(crate) mod snapshot_watch;
 pub(crate) mod wire;
 
-// Hosts find the bounds in `raft`, with any feature or none.
+// The limits live in `openraft_010`, where applications can use them with any set of features.
 use crate::openraft_010::limits;

@@ -1,4 +1,4 @@
-//! Which node of openraft has which certificate.
+//! Maps between openraft node IDs and the node IDs in certificates.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use quicraft_identity::NodeId;
 type ToCertificate<I> = dyn Fn(&I) -> Option<NodeId> + Send + Sync;
 type ToRaft<I> = dyn Fn(NodeId) -> I + Send + Sync;
 
-/// The ids that an application has for its nodes, as those of their certificates, and back.
+/// A two-way mapping between an application's node IDs and the node IDs in certificates.
 ///
-/// The ids in certificates are `u64` from 1 on. An application whose openraft has the same ids needs none of
-/// this. One with ids from 0 on takes [`NodeIds::from_zero`], and any other says here which is which:
+/// Certificates use `u64` IDs starting at 1. If openraft uses the same IDs, no mapping is needed.
+/// If its IDs start at 0, use [`NodeIds::from_zero`]. Otherwise, provide both conversions:
 ///
 /// ```
 /// use quicraft_transport::{NodeId, openraft_010::NodeIds};
@@ -22,16 +22,19 @@ type ToRaft<I> = dyn Fn(NodeId) -> I + Send + Sync;
 /// );
 /// ```
 ///
-/// Every node of a group needs the same. Each way has to undo the other: a peer whose id leads to another
-/// certificate than its own is refused as one that speaks in another's name.
+/// All nodes in a group must use the same mapping, and the two conversions must be inverses. A peer
+/// whose ID does not map to its own certificate is refused for impersonating another node.
 pub struct NodeIds<I> {
     to_certificate: Arc<ToCertificate<I>>,
     to_raft: Arc<ToRaft<I>>,
 }
 
 impl<I> NodeIds<I> {
-    /// `certificate` is the id in the certificate of a node of openraft; none if no certificate can have it, and
-    /// then the node is no peer. `raft` is the way back. Both are called often, and must not block.
+    /// Creates a mapping from two conversion functions.
+    ///
+    /// `certificate` converts an openraft node ID to a certificate node ID. If it returns `None`,
+    /// the node cannot be a peer. `raft` is the inverse conversion. Both are called often and must
+    /// not block.
     pub fn new(
         certificate: impl Fn(&I) -> Option<NodeId> + Send + Sync + 'static,
         raft: impl Fn(NodeId) -> I + Send + Sync + 'static,
@@ -42,24 +45,26 @@ impl<I> NodeIds<I> {
         }
     }
 
-    /// The id in the certificate of a node of openraft as a number, or 0, which no certificate has.
+    /// Returns the certificate node ID for an openraft node ID, or 0 if it has none. No certificate
+    /// has the ID 0.
     pub fn number(&self, id: &I) -> u64 {
         (self.to_certificate)(id).map_or(0, NodeId::get)
     }
 
-    /// The id that openraft has for the node with this certificate.
+    /// Returns the openraft node ID for a certificate node ID.
     pub fn raft(&self, node: NodeId) -> I {
         (self.to_raft)(node)
     }
 }
 
 impl NodeIds<u64> {
-    /// openraft has the ids of the certificates.
+    /// Returns the identity mapping, in which openraft and the certificates use the same IDs.
     pub fn same() -> Self {
         Self::new(|&id| NodeId::new(id).ok(), NodeId::get)
     }
 
-    /// openraft counts from 0 on: node 0 has the certificate of node 1, and so forth.
+    /// Returns the mapping for openraft IDs that start at 0. Node 0 uses certificate 1, node 1 uses
+    /// certificate 2, and so on.
     pub fn from_zero() -> Self {
         Self::new(
             |&id| NodeId::new(id.checked_add(1)?).ok(),
@@ -88,10 +93,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_from_zero_have_the_certificates_from_one() {
+    fn zero_based_ids_map_to_one_based_certificates() {
         let ids = NodeIds::from_zero();
         assert_eq!((ids.number(&0), ids.number(&6)), (1, 7));
-        // No certificate has the number after the last one.
+        // `u64::MAX + 1` is not a valid certificate node ID.
         assert_eq!(ids.number(&u64::MAX), 0);
         assert_eq!(ids.raft(NodeId::new(1).unwrap()), 0);
     }

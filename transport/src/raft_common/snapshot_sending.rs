@@ -1,7 +1,6 @@
-//! Sends one snapshot to one peer: asks what the peer has kept of it, and sends the rest.
+//! Sends a snapshot to a peer, after asking how much of it the peer already has.
 //!
-//! Nothing is retried here; openraft does that, with a snapshot that it reads anew. This room must
-//! not know how bytes are kept at the other end, nor which openraft asks.
+//! Nothing is retried here. openraft retries with a freshly opened snapshot.
 
 use std::io;
 use std::pin::pin;
@@ -27,26 +26,29 @@ use super::wire::{
 use crate::link::{Peer, Request};
 use crate::{CallError, RefusalCode, SnapshotDirection};
 
-/// A snapshot on its way to a peer.
+/// The state of one outgoing snapshot.
 struct SnapshotSending<'a, C: RaftTypes, S, H> {
     client: &'a Client<C::NodeId, S>,
     peer: &'a Peer,
     vote: &'a C::Vote,
     last_log_id: Option<&'a C::LogId>,
     head: H,
-    /// The longest time in which nothing moves.
+    /// How long the transfer may go without progress.
     stall_limit: Duration,
 }
 
-/// Sends a snapshot of a leader with this vote, and waits until it is installed, or refused for a higher vote; returns
-/// the peer's vote. `head` makes what stands before the bytes of a snapshot of a length from an offset on.
+/// Sends a snapshot as the leader with `vote`, and waits until the peer installs it or rejects it
+/// with a higher vote. Returns the peer's vote.
 ///
-/// openraft's `limit` (200 ms by default) cannot be meant for the whole snapshot, only for the time in which nothing
-/// moves.
+/// `head` builds the header from the snapshot's length and the starting offset.
+///
+/// openraft's `limit` (200 ms by default) is far too short for a whole snapshot, so it applies only
+/// to periods without progress.
 ///
 /// # Cancel safety
 ///
-/// Dropping the future stops it; what the peer has stored can be continued.
+/// Dropping the future stops the transfer. A later transfer can resume from what the peer has
+/// stored.
 pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + DeserializeOwned>(
     client: &Client<C::NodeId, S>,
     vote: &C::Vote,
@@ -67,11 +69,11 @@ pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + De
     sending.send(data).await
 }
 
-/// What an answer to the question for an offer means for a snapshot of `length` bytes.
+/// Validates the response to an offer request for a snapshot of `length` bytes.
 ///
-/// An answer that no correct peer gives never holds a snapshot up: it then starts at 0. An error
-/// that would meet the transfer too is the result; so is a peer that does not answer in time, because
-/// what it has may be most of the snapshot.
+/// An invalid response never blocks the snapshot, which is then sent from the start. Errors that
+/// would also affect the transfer are returned. So is a timeout, because the peer may already have
+/// most of the snapshot.
 fn usable<V>(
     answer: Result<SnapshotOfferReply<V>, CallFailure>,
     length: u64,
@@ -119,7 +121,7 @@ where
         self.transfer(length, prefix, source).await
     }
 
-    /// Asks what the peer has kept, or tells it to throw that away.
+    /// Asks how much of the snapshot the peer has, or tells it to `discard` that data.
     async fn ask(
         &self,
         length: u64,
@@ -134,9 +136,11 @@ where
         asking.await
     }
 
-    /// Reads and hashes what the peer says that it has. It costs the disk as much as sending it
-    /// would, so it waits for a place as a transfer does; the transfer then waits for its own. A source
-    /// that does not answer gives the place back after the stall limit, as in a transfer.
+    /// Reads and hashes the prefix that the peer has offered.
+    ///
+    /// This loads the disk as much as sending would, so it takes a snapshot slot. The transfer that
+    /// follows takes a separate slot. As in a transfer, a stalled source releases the slot after
+    /// the stall timeout.
     async fn read_prefix(
         &self,
         source: &mut S::Source,
@@ -153,7 +157,8 @@ where
         let _slot = slot.map_err(stalled)?;
         let mut hashing = pin!(hash_prefix(source, offer.offset, self.stall_limit));
         loop {
-            // Hashing waits for the answer: a question that came behind the transfer would end it.
+            // Pause hashing until the response arrives, because an offer request that arrived after
+            // the transfer had started would end it.
             match timeout(SNAPSHOT_OFFER_INTERVAL, &mut hashing).await {
                 Ok(hashed) => return Ok(hashed.map_err(stalled)??),
                 Err(_) => self.still_offered(length, offer).await?,
@@ -161,21 +166,22 @@ where
         }
     }
 
-    /// R14: asks for an offer again, so that the peer keeps for as long again what is hashed here.
+    /// R14: repeats the offer request, so that the peer's partial snapshot does not expire during
+    /// hashing.
     async fn still_offered(&self, length: u64, offer: &Offer) -> Result<(), CallFailure> {
         match self.ask(length, false).await {
             Ok(SnapshotOfferReply::Kept(kept)) if kept == *offer => Ok(()),
-            // Whatever the peer has now, the next try hears of it and need not hash this first.
+            // The offer has changed, so stop hashing. The retry will ask for the new offer.
             Ok(_) | Err(CallFailure::Raft(_)) => {
                 Err(RaftCallError::OtherPart(self.client.ends.route, offer.offset).into())
             }
-            // The link may be back for the next question; if it is not, the transfer finds out.
+            // The link may recover before the next request. If it does not, the transfer fails.
             Err(_) => Ok(()),
         }
     }
 
-    /// The peer has other bytes: it throws them away, and openraft tries again at once. The source
-    /// was read and cannot be read again.
+    /// Tells the peer to discard a prefix that differs from ours, and returns an error that makes
+    /// openraft retry immediately. The retry is needed because the source cannot be read twice.
     async fn differs(&self, length: u64, offset: u64) -> CallFailure {
         match self.ask(length, true).await {
             Ok(_) | Err(CallFailure::Raft(_)) => {
@@ -193,7 +199,9 @@ where
     ) -> Result<C::Vote, CallFailure> {
         let (route, offset) = (self.client.ends.route, prefix.length());
         let Some(transfer_length) = transfer_length(length, offset) else {
-            return Err(io::Error::other("a snapshot of nearly 2^64 bytes").into());
+            return Err(
+                io::Error::other("the snapshot is too large to send (nearly 2^64 bytes)").into(),
+            );
         };
         let (form, (positional, named)) = (ValueForm::of(self.peer), C::SNAPSHOT);
         let head = encode_head(&(self.head)(length, offset), form);
@@ -234,7 +242,7 @@ mod tests {
     use crate::raft_common::wire::WireError;
     use crate::{LinkEnd, NodeId, Refusal, UnreachableReason};
 
-    /// Whatever a vote is.
+    /// The vote type does not matter in these tests.
     type Answer = Result<SnapshotOfferReply<u64>, CallFailure>;
 
     fn kept(offset: u64) -> Answer {
@@ -254,7 +262,8 @@ mod tests {
         usable(answer, length).unwrap() == SnapshotOfferReply::Nothing
     }
 
-    /// R14: at the length it is all there but for the hash; one past it is no offer.
+    /// R14: an offer may cover the whole snapshot, leaving only the hash to send. A longer offer is
+    /// ignored.
     #[test]
     fn an_offer_is_taken_up_to_the_length_and_not_one_past_it() {
         for offset in [1, 999, 1_000] {
@@ -269,9 +278,9 @@ mod tests {
         assert!(starts_at_0(kept(0), 0));
     }
 
-    /// R14: no offer is no obstacle.
+    /// R14: a missing offer does not block the transfer.
     #[test]
-    fn a_peer_that_answers_without_an_offer_gets_all_of_it() {
+    fn peer_without_an_offer_receives_the_whole_snapshot() {
         let nothing = Ok(SnapshotOfferReply::Nothing);
         let garbage = Err(ROUTE.wire(WireError::Malformed("no tag")).into());
         let refusals = [
@@ -288,9 +297,10 @@ mod tests {
         assert_eq!(applied.unwrap(), SnapshotOfferReply::Applied(3));
     }
 
-    /// What would stop the transfer stops the question; it must not cost what the peer has.
+    /// An error that would also stop the transfer is returned, so that the peer's partial data is
+    /// not lost.
     #[test]
-    fn a_peer_that_does_not_answer_is_asked_again() {
+    fn failed_offer_request_is_returned_as_an_error() {
         let refusals = [
             RefusalCode::UnknownGroup,
             RefusalCode::Busy,

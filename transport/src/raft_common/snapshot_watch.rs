@@ -1,6 +1,4 @@
-//! What is told of one snapshot on its way: its beginning, how far it is, and how it ended.
-//!
-//! It must not know where the bytes come from or where they go.
+//! Reports the start, progress and outcome of a snapshot transfer as events and metrics.
 
 use std::sync::Arc;
 
@@ -12,35 +10,36 @@ use tokio_util::io::InspectReader;
 use super::limits::SNAPSHOT_TOLD_INTERVAL;
 use crate::{Event, GroupId, SnapshotDirection};
 
-/// Where events go.
+/// A callback that receives events.
 pub(crate) type EventSink = Arc<dyn Fn(Event) + Send + Sync>;
 
-/// Which snapshot it is.
+/// Describes the snapshot transfer that is being reported.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Watched {
     pub(super) peer: NodeId,
     pub(super) group: GroupId,
     pub(super) direction: SnapshotDirection,
-    /// Bytes that the receiver has kept from before.
+    /// The number of bytes that the receiver kept from an earlier attempt.
     pub(super) offset: u64,
-    /// Bytes of the whole.
+    /// The size of the whole snapshot in bytes.
     pub(super) length: u64,
 }
 
-/// A snapshot under way. Dropping it says that it has failed, unless it has ended otherwise.
+/// Reports on a snapshot transfer in progress. Dropping it reports a failure, unless the transfer
+/// has succeeded.
 pub(super) struct SnapshotWatch {
     what: Watched,
     raise: EventSink,
     begun: Instant,
-    /// Bytes that are past here, those kept from before among them.
+    /// Bytes transferred, including any kept from an earlier attempt.
     bytes: u64,
-    told: Instant,
-    /// Why it fails, if it is dropped now.
+    last_report: Instant,
+    /// The failure reason to report on drop, or `None` after success.
     failure: Option<String>,
 }
 
 impl SnapshotWatch {
-    /// Says that it begins.
+    /// Reports the start of a transfer.
     pub(super) fn begin(what: Watched, raise: EventSink) -> Self {
         let Watched {
             peer,
@@ -72,24 +71,25 @@ impl SnapshotWatch {
             raise,
             begun: now,
             bytes: offset,
-            told: now,
-            failure: Some("it was given up".to_owned()),
+            last_report: now,
+            failure: Some("the transfer was cancelled".to_owned()),
         }
     }
 
-    /// The bytes of a source, counted as they are taken. What follows the snapshot counts for nothing.
+    /// Wraps `source` to count the bytes read from it. Bytes after the end of the snapshot are not
+    /// counted.
     pub(super) fn reads<R: AsyncRead>(&mut self, source: R) -> InspectReader<R, impl FnMut(&[u8])> {
         InspectReader::new(source, |bytes| self.moved(bytes.len() as u64))
     }
 
-    /// So many more bytes have passed.
+    /// Adds `bytes` to the progress, and raises an event if one is due.
     pub(super) fn moved(&mut self, bytes: u64) {
         let Watched { length, .. } = self.what;
         self.bytes = length.min(self.bytes + bytes);
-        if self.told.elapsed() < SNAPSHOT_TOLD_INTERVAL {
+        if self.last_report.elapsed() < SNAPSHOT_TOLD_INTERVAL {
             return;
         }
-        self.told = Instant::now();
+        self.last_report = Instant::now();
         (self.raise)(Event::SnapshotProgress {
             peer: self.what.peer,
             group: self.what.group,
@@ -99,10 +99,11 @@ impl SnapshotWatch {
         });
     }
 
-    /// All of it came. If it is not `installed`, its receiver follows or votes for a later leader by now.
+    /// Reports that all data arrived. If the snapshot was not `installed`, the receiver has seen a
+    /// higher vote, which counts as a failure.
     pub(super) fn answered(mut self, installed: bool) {
         if !installed {
-            return self.failed(&"the receiver knows a higher vote and has not installed it");
+            return self.failed(&"the receiver has seen a higher vote and did not install it");
         }
         self.failure = None;
         let (raise, took) = (Arc::clone(&self.raise), self.begun.elapsed());
@@ -122,7 +123,7 @@ impl SnapshotWatch {
         });
     }
 
-    /// It has failed, and why.
+    /// Reports that the transfer failed with `reason`.
     pub(super) fn failed(mut self, reason: &dyn std::fmt::Display) {
         self.failure = Some(reason.to_string());
     }
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_told_how_far_it_is_once_in_the_interval() {
+    async fn progress_is_reported_once_per_interval() {
         let seen = Arc::default();
         let mut watch = watch(&seen, 100, 140);
         let bytes = [7; 72];
@@ -189,7 +190,7 @@ mod tests {
                 _ => None,
             })
             .collect();
-        // At most all of it, whatever follows.
+        // Progress never exceeds the snapshot's length, even if more bytes follow.
         assert_eq!(far, [(130, 140), (140, 140), (140, 140)]);
         let [
             Event::SnapshotResumed {
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_is_dropped_or_fails_has_failed_once() {
+    async fn dropped_or_failed_transfer_reports_one_failure() {
         for dropped in [true, false] {
             let seen = Arc::default();
             let mut watch = watch(&seen, 0, 9);

@@ -451,7 +451,9 @@ async fn entries_before_an_undecodable_entry_are_appended() {
     let refusal = replies[0].as_ref().unwrap_err();
     assert_eq!(refusal.code, RefusalCode::Undecodable);
     assert!(
-        refusal.text.starts_with("log entry 0 does not decode: "),
+        refusal
+            .text
+            .starts_with("log entry 0 could not be decoded: "),
         "{refusal}"
     );
     let events = follower.events.lock().unwrap();

@@ -1,13 +1,13 @@
-//! The one table from what the transport says to what openraft is told.
+//! Maps transport errors to the error kinds that openraft acts on.
 //!
-//! openraft acts on the kind alone: after `Unreachable` it backs off, after `Network` it tries again
-//! at once, after `Timeout` too; `StorageError` ends this leader. So each kind is chosen here, for
-//! every variant, without a wildcard: a new variant does not compile until somebody has chosen.
-//! This room must not know openraft, lanes or messages.
+//! openraft looks only at the kind. It backs off after `Unreachable`, retries immediately after
+//! `Network` and `Timeout`, and stops the leader after `StorageError`. The matches here have no
+//! wildcards, so a new variant does not compile until its kind has been chosen.
 //!
-//! A lost link is `Unreachable`: there is none to try again on. A link that was replaced, or a stream that broke
-//! alone, is `Network`. A snapshot that ran out of time is `Unreachable`, because openraft would send all of it
-//! again at once, and so is a remote Raft that has stopped, because openraft has no way to say it.
+//! A lost link is `Unreachable`, because there is no link to retry on. A replaced link or a single
+//! broken stream is `Network`. A snapshot timeout is `Unreachable`, because openraft would
+//! otherwise resend the whole snapshot immediately. A stopped remote Raft is also `Unreachable`,
+//! because openraft has no error for that case.
 
 use std::io;
 use std::time::Duration;
@@ -15,17 +15,17 @@ use std::time::Duration;
 use super::wire::{OversizedEntry, UnsendableEntry, WireError};
 use crate::{CallError, GroupId, LinkEnd, Refusal, RefusalCode};
 
-/// What a call was made for.
+/// The kind of RPC that a call was made for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Replication of the log, or a heartbeat.
+    /// Log replication or a heartbeat.
     Append,
     /// A vote or a pre-vote.
     Vote,
-    /// A transfer of leadership.
+    /// A leadership transfer.
     #[cfg_attr(
         not(feature = "openraft-010"),
-        allow(dead_code, reason = "0.9 has none")
+        allow(dead_code, reason = "openraft 0.9 has no leadership transfer")
     )]
     TransferLeader,
     /// A snapshot.
@@ -33,8 +33,8 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// What openraft should do after our own deadline: it retries a snapshot that timed out at once
-    /// and for ever, and the whole of it, so there it must back off instead.
+    /// Returns the verdict for a call whose deadline has passed. openraft would resend a timed-out
+    /// snapshot immediately and indefinitely, so for snapshots it must back off instead.
     const fn after_deadline(self) -> Verdict {
         match self {
             Self::Append | Self::Vote | Self::TransferLeader => Verdict::Timeout,
@@ -43,34 +43,35 @@ impl Purpose {
     }
 }
 
-/// What openraft is told.
+/// The kind of error that openraft receives, which determines how it reacts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Back off.
+    /// openraft backs off before retrying.
     Unreachable,
-    /// Try again at once.
+    /// openraft retries immediately.
     Network,
-    /// It took too long; try again at once.
+    /// The call timed out, and openraft retries immediately.
     Timeout,
-    /// This node's own storage failed; the leader ends. Only a snapshot can say that.
+    /// Local storage failed, and openraft stops the leader. Only snapshots can report this.
     LocalStorage,
 }
 
-/// The table.
+/// Returns the verdict for a transport error.
 pub(crate) const fn verdict(purpose: Purpose, error: &CallError) -> Verdict {
     match error {
         CallError::Cut { end, .. } => match end {
-            // There is no link to try again on.
+            // There is no link to retry on.
             LinkEnd::Lost => Verdict::Unreachable,
             LinkEnd::Replaced | LinkEnd::StreamOnly => Verdict::Network,
         },
         CallError::Timeout { .. } => purpose.after_deadline(),
         CallError::Refused { refusal, .. } => refused(purpose, refusal),
-        // The same bytes would be too large again.
+        // A request that was too large would be too large again.
         CallError::Unreachable { .. } | CallError::TooLarge { .. } => Verdict::Unreachable,
         CallError::Source { .. } => match purpose {
             Purpose::Snapshot => Verdict::LocalStorage,
-            // Nothing but a snapshot has a source; if one ever had, it would not be the storage's.
+            // Only snapshots have a source. If another RPC had one, it would not be the Raft
+            // storage.
             Purpose::Append | Purpose::Vote | Purpose::TransferLeader => Verdict::Unreachable,
         },
     }
@@ -79,10 +80,11 @@ pub(crate) const fn verdict(purpose: Purpose, error: &CallError) -> Verdict {
 const fn refused(purpose: Purpose, refusal: &Refusal) -> Verdict {
     match refusal.code {
         RefusalCode::DeadlinePassed => purpose.after_deadline(),
-        // The next try asks first what the peer has.
+        // The retry starts by asking what the peer already has.
         RefusalCode::NotResumable => Verdict::Network,
-        // Each of these will be true again in a moment; only time or somebody changes it. A remote
-        // Raft that has stopped is among them, because openraft has no way to say that.
+        // An immediate retry would fail in the same way, because these conditions need time or
+        // intervention to clear. This includes a stopped remote Raft, for which openraft has no
+        // error.
         RefusalCode::UnknownGroup
         | RefusalCode::UnknownMethod
         | RefusalCode::Undecodable
@@ -99,7 +101,7 @@ const fn refused(purpose: Purpose, refusal: &Refusal) -> Verdict {
     }
 }
 
-/// Who calls whom, for errors that say so.
+/// The caller, target and group of a call, for use in error messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Route {
     /// This node.
@@ -111,12 +113,12 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// An unusable message.
+    /// Creates the error for a message that could not be encoded or decoded.
     pub(crate) fn wire(self, source: impl Into<WireError>) -> RaftCallError {
         RaftCallError::Wire(self, source.into())
     }
 
-    /// An entry that cannot be sent.
+    /// Creates the error for an entry that cannot be sent.
     pub(crate) fn unsendable(self, entry: UnsendableEntry) -> RaftCallError {
         match entry {
             UnsendableEntry::TooLarge(entry) => RaftCallError::EntryTooLarge(self, entry),
@@ -127,44 +129,46 @@ impl Route {
     }
 }
 
-/// Why an exchange with a peer failed, apart from what the transport says.
+/// A failure at the Raft message level, as opposed to a transport error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RaftCallError {
-    /// Raft asked for a connection to this very node, or to node 0.
-    #[error("node {} is no peer of node {} (group {})", .0.target, .0.own, .0.group)]
+    /// openraft tried to call this node itself, or node 0.
+    #[error("node {} is not a valid peer of node {} (group {})", .0.target, .0.own, .0.group)]
     NoPeer(Route),
-    /// A log entry is too large for the peer, so its log cannot grow past it.
+    /// A log entry is too large for the peer, so replication cannot get past it.
     #[error(
-        "entry {} of group {} has {} bytes, but node {} takes at most {}",
+        "entry {} of group {} has {} bytes, but node {} accepts at most {}",
         .1.index, .0.group, .1.size, .0.target, .1.limit
     )]
     EntryTooLarge(Route, OversizedEntry),
-    /// The peer cannot read the log entry of this index, or would read another one, so its log cannot grow past it.
+    /// The peer would fail to decode the entry at this index, or decode it incorrectly, so
+    /// replication cannot get past it.
     #[error("entry {} of group {} cannot be sent to node {}: {}", .1, .0.group, .0.target, .2)]
     EntryUndecodable(Route, u64, String),
-    /// A message of ours does not encode, or an answer does not decode.
-    #[error("a message of group {} between this node and node {} is unusable", .0.group, .0.target)]
+    /// A request could not be encoded, or a response could not be decoded.
+    #[error("failed to encode or decode a message of group {} for node {}", .0.group, .0.target)]
     Wire(Route, #[source] WireError),
-    /// What the peer has kept of a snapshot, so many bytes, is not what is in ours; it was told to throw it away.
+    /// The peer's partial snapshot, of the given length in bytes, differs from ours. The peer was
+    /// told to discard it.
     #[error(
-        "node {} had other bytes of the snapshot of group {}: the first {} differ",
+        "node {} had a different partial snapshot of group {}: the first {} bytes do not match",
         .0.target, .0.group, .1
     )]
     OtherBytes(Route, u64),
-    /// The peer does not offer any more the bytes that it did before this node had hashed as many.
+    /// The peer's offer changed while this node was hashing the offered prefix.
     #[error(
-        "node {} has no longer the first {} bytes of the snapshot of group {}, or has others",
+        "node {} no longer offers the same first {} bytes of the snapshot of group {}",
         .0.target, .1, .0.group
     )]
     OtherPart(Route, u64),
-    /// There is still no link to the peer, after a request was held so long for it.
+    /// There is still no link to the peer after a request was held for the given time.
     #[cfg_attr(
         not(feature = "openraft-010"),
-        allow(dead_code, reason = "0.9 is not held")
+        allow(dead_code, reason = "openraft 0.9 requests are never held")
     )]
-    #[error("node {} is still away from group {} after {:?}", .0.target, .0.group, .1)]
+    #[error("node {} of group {} is still unreachable after {:?}", .0.target, .0.group, .1)]
     StillAway(Route, Duration),
-    /// The answers of a session ended before all requests were answered.
+    /// The response stream ended before all requests were answered.
     #[error(
         "node {} ended an append session of group {} with requests unanswered",
         .0.target, .0.group
@@ -173,7 +177,7 @@ pub(crate) enum RaftCallError {
 }
 
 impl RaftCallError {
-    /// What openraft is told.
+    /// Returns the kind of error that openraft receives.
     pub(crate) const fn verdict(&self) -> Verdict {
         match self {
             Self::NoPeer(..)
@@ -181,26 +185,27 @@ impl RaftCallError {
             | Self::EntryUndecodable(..)
             | Self::Wire(..)
             | Self::StillAway(..) => Verdict::Unreachable,
-            // Ours is read once; the next try asks first what the peer has.
+            // A snapshot source can be read only once, so openraft must retry. The retry starts by
+            // asking what the peer has.
             Self::OtherBytes(..) | Self::OtherPart(..) | Self::SessionEnded(..) => Verdict::Network,
         }
     }
 }
 
-/// Why openraft gets no answer.
+/// Any failure of an RPC made for openraft.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(crate) enum CallFailure {
-    /// What the transport says.
+    /// A transport error.
     Call(#[from] CallError),
-    /// What the messages say.
+    /// An error at the Raft message level.
     Raft(#[from] RaftCallError),
-    /// This node's own snapshot cannot be read.
+    /// The local snapshot could not be read.
     Unreadable(#[from] io::Error),
 }
 
 impl CallFailure {
-    /// What openraft is told.
+    /// Returns the kind of error that openraft receives.
     pub(crate) const fn verdict(&self, purpose: Purpose) -> Verdict {
         match self {
             Self::Call(error) => verdict(purpose, error),
@@ -209,7 +214,7 @@ impl CallFailure {
         }
     }
 
-    /// How long the call waited, if that was too long; a refusal does not say it.
+    /// Returns the timeout that expired, or zero if it is unknown, as it is for a refusal.
     pub(crate) const fn waited(&self) -> Duration {
         match self {
             Self::Call(CallError::Timeout { limit, .. }) => *limit,

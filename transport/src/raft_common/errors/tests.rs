@@ -1,4 +1,4 @@
-//! Every variant, and the verdict that was chosen for it.
+//! Checks the verdict for every error variant.
 
 use super::*;
 use crate::raft_common::codec::CodecError;
@@ -48,10 +48,10 @@ pub(crate) fn timeout() -> CallError {
     }
 }
 
-/// A variant, its verdict, and its verdict for a snapshot.
+/// An error, its usual verdict, and its verdict for a snapshot.
 pub(crate) type Row = (CallError, Verdict, Verdict);
 
-/// Every reason not to send anything.
+/// Returns a row for every reason that a peer can be unreachable.
 fn not_sent() -> Vec<Row> {
     [
         UnreachableReason::Unknown,
@@ -76,7 +76,7 @@ fn not_sent() -> Vec<Row> {
     .into()
 }
 
-/// Every refusal.
+/// Returns a row for every refusal code.
 fn refused_rows() -> Vec<Row> {
     use Verdict::{Network, Timeout, Unreachable};
     [
@@ -100,7 +100,7 @@ fn refused_rows() -> Vec<Row> {
     .into()
 }
 
-/// Every variant.
+/// Returns a row for every kind of `CallError`.
 pub(crate) fn table() -> Vec<Row> {
     use Verdict::{LocalStorage, Network, Timeout, Unreachable};
     let (peer, group) = (peer(), GROUP);
@@ -136,7 +136,7 @@ pub(crate) fn table() -> Vec<Row> {
 }
 
 #[test]
-fn every_error_has_the_verdict_that_was_chosen_for_it() {
+fn every_transport_error_has_the_expected_verdict() {
     for (error, expected, for_a_snapshot) in table() {
         for purpose in PURPOSES {
             let expected = if purpose == Purpose::Snapshot {
@@ -149,7 +149,7 @@ fn every_error_has_the_verdict_that_was_chosen_for_it() {
     }
 }
 
-/// Every error of our own.
+/// Returns examples of `RaftCallError` with their verdicts.
 pub(crate) fn own_errors() -> [(RaftCallError, Verdict); 8] {
     let entry = OversizedEntry {
         index: 9,
@@ -179,18 +179,18 @@ pub(crate) fn own_errors() -> [(RaftCallError, Verdict); 8] {
 }
 
 #[test]
-fn our_own_errors_have_a_verdict_and_name_group_and_values() {
+fn raft_call_errors_have_the_expected_verdict_and_message() {
     for (error, expected) in own_errors() {
         assert_eq!(error.verdict(), expected, "{error}");
     }
     let texts = [
-        "entry 9 of group 3 has 20 bytes, but node 2 takes at most 10",
-        "node 2 is no peer of node 1 (group 3)",
-        "node 2 is still away from group 3 after 5s",
-        "a message of group 3 between this node and node 2 is unusable",
-        "a message of group 3 between this node and node 2 is unusable",
-        "node 2 had other bytes of the snapshot of group 3: the first 9 differ",
-        "node 2 has no longer the first 9 bytes of the snapshot of group 3, or has others",
+        "entry 9 of group 3 has 20 bytes, but node 2 accepts at most 10",
+        "node 2 is not a valid peer of node 1 (group 3)",
+        "node 2 of group 3 is still unreachable after 5s",
+        "failed to encode or decode a message of group 3 for node 2",
+        "failed to encode or decode a message of group 3 for node 2",
+        "node 2 had a different partial snapshot of group 3: the first 9 bytes do not match",
+        "node 2 no longer offers the same first 9 bytes of the snapshot of group 3",
         "node 2 ended an append session of group 3 with requests unanswered",
     ];
     assert_eq!(own_errors().map(|(error, _)| error.to_string()), texts);

@@ -1,7 +1,7 @@
-//! Tells whether two values say the same, by a digest of what they serialize to.
+//! Compares two values by a digest of their serialized form.
 //!
-//! Names, options and lengths count; the order of maps and of sequences does not, because a hash map or set
-//! that was read again has another one.
+//! Field names, `Option` nesting and lengths affect the digest. The order of maps and sequences
+//! does not, because a deserialized hash map or set iterates in a different order.
 
 use std::fmt::Display;
 use std::hash::{BuildHasher as _, RandomState};
@@ -9,36 +9,36 @@ use std::sync::LazyLock;
 
 use serde::ser::{self, Serialize};
 
-/// Drawn once for each process: no value can be made that looks like another.
+/// A random seed per process, so that colliding values cannot be crafted.
 static SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8));
 
-/// What a value says.
+/// The digest of a value's serialized form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Digest {
-    said: u64,
-    /// Whether somewhere in it `Some` holds nothing, as in `Some(None)`: most formats with names write both
-    /// as `None`.
+    hash: u64,
+    /// Whether the value contains a `Some` that wraps nothing, such as `Some(None)`. Most
+    /// self-describing formats encode that as `None`.
     pub(super) has_hollow_some: bool,
 }
 
 impl Digest {
-    /// That of `value`; `None` if it does not want to be serialized.
+    /// Computes the digest of `value`. Returns `None` if serialization fails.
     pub(super) fn of<T: Serialize + ?Sized>(value: &T) -> Option<Self> {
         let mut has_hollow_some = false;
-        let said = value.serialize(Digester {
+        let hash = value.serialize(Digester {
             has_hollow_some: &mut has_hollow_some,
         });
         Some(Self {
-            said: said.ok()?,
+            hash: hash.ok()?,
             has_hollow_some,
         })
     }
 }
 
-/// What `None`, `()` and nothing else are.
+/// The digest of `None` and `()`, and of no other value.
 const NOTHING: u64 = 0;
 
-/// Sets apart what could be taken for each other.
+/// A tag that gives values of different kinds different digests.
 #[derive(Clone, Copy)]
 enum Kind {
     Some = 1,
@@ -53,12 +53,12 @@ enum Kind {
     Variant,
 }
 
-/// Both, in this order.
+/// Combines two digests. The order of the arguments matters.
 fn mix(one: u64, other: u64) -> u64 {
     let product = u128::from(one ^ *SEED) * u128::from(other ^ 0x9e37_79b9_7f4a_7c15);
     #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
     let folded = (product as u64) ^ ((product >> 64) as u64);
-    // 0 is nothing.
+    // Never return 0, which is reserved for `NOTHING`.
     folded.rotate_left(23) | 1
 }
 
@@ -67,18 +67,18 @@ fn leaf(kind: Kind, value: u64) -> u64 {
 }
 
 fn bytes(kind: Kind, value: &[u8]) -> u64 {
-    let mut said = leaf(kind, value.len() as u64);
+    let mut hash = leaf(kind, value.len() as u64);
     let mut words = value.chunks_exact(8);
     for word in &mut words {
-        said = mix(
-            said,
+        hash = mix(
+            hash,
             word.iter()
                 .fold(0, |word, &byte| word << 8 | u64::from(byte)),
         );
     }
     let rest = words.remainder();
     mix(
-        said,
+        hash,
         rest.iter()
             .fold(0, |word, &byte| word << 8 | u64::from(byte)),
     )
@@ -89,66 +89,70 @@ struct Digester<'a> {
     has_hollow_some: &'a mut bool,
 }
 
-/// The value does not want to be serialized.
+/// The error returned when a value fails to serialize.
 #[derive(Debug, thiserror::Error)]
-#[error("unwilling")]
-struct Unwilling;
+#[error("the value could not be serialized")]
+struct SerializeError;
 
-impl ser::Error for Unwilling {
+impl ser::Error for SerializeError {
     fn custom<T: Display>(_: T) -> Self {
         Self
     }
 }
 
-/// A sequence, map or struct whose parts are added up.
+/// The running digest of a sequence, map or struct.
 #[derive(Debug)]
 struct Parts<'a> {
     has_hollow_some: &'a mut bool,
-    /// Whether the order of the parts counts.
+    /// Whether the order of the elements affects the digest.
     ordered: bool,
-    said: u64,
-    /// Of a map, until its value comes.
+    hash: u64,
+    /// The digest of the latest map key, kept until its value arrives.
     key: u64,
 }
 
 impl<'a> Digester<'a> {
-    const fn parts(self, said: u64, ordered: bool) -> Parts<'a> {
+    const fn parts(self, hash: u64, ordered: bool) -> Parts<'a> {
         Parts {
             has_hollow_some: self.has_hollow_some,
             ordered,
-            said,
+            hash,
             key: NOTHING,
         }
     }
 }
 
 impl Parts<'_> {
-    fn digest<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<u64, Unwilling> {
+    fn digest<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<u64, SerializeError> {
         part.serialize(Digester {
             has_hollow_some: self.has_hollow_some,
         })
     }
 
-    fn add<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), Unwilling> {
+    fn add<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), SerializeError> {
         let part = self.digest(part)?;
-        self.said = if self.ordered {
-            mix(self.said, part)
+        self.hash = if self.ordered {
+            mix(self.hash, part)
         } else {
-            self.said.wrapping_add(mix(part, part))
+            self.hash.wrapping_add(mix(part, part))
         };
         Ok(())
     }
 
-    fn add_named<T: Serialize + ?Sized>(&mut self, name: u64, part: &T) -> Result<(), Unwilling> {
+    fn add_named<T: Serialize + ?Sized>(
+        &mut self,
+        name: u64,
+        part: &T,
+    ) -> Result<(), SerializeError> {
         let part = self.digest(part)?;
-        self.said = self.said.wrapping_add(mix(name, part));
+        self.hash = self.hash.wrapping_add(mix(name, part));
         Ok(())
     }
 }
 
 macro_rules! leaves {
     ($($method:ident($type:ty) => $value:expr;)*) => {
-        $(fn $method(self, value: $type) -> Result<u64, Unwilling> {
+        $(fn $method(self, value: $type) -> Result<u64, SerializeError> {
             Ok($value(value))
         })*
     };
@@ -156,7 +160,7 @@ macro_rules! leaves {
 
 impl<'a> ser::Serializer for Digester<'a> {
     type Ok = u64;
-    type Error = Unwilling;
+    type Error = SerializeError;
     type SerializeSeq = Parts<'a>;
     type SerializeTuple = Parts<'a>;
     type SerializeTupleStruct = Parts<'a>;
@@ -188,15 +192,15 @@ impl<'a> ser::Serializer for Digester<'a> {
         true
     }
 
-    fn serialize_none(self) -> Result<u64, Unwilling> {
+    fn serialize_none(self) -> Result<u64, SerializeError> {
         Ok(NOTHING)
     }
 
-    fn serialize_unit(self) -> Result<u64, Unwilling> {
+    fn serialize_unit(self) -> Result<u64, SerializeError> {
         Ok(NOTHING)
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> Result<u64, Unwilling> {
+    fn serialize_unit_struct(self, _: &'static str) -> Result<u64, SerializeError> {
         Ok(leaf(Kind::Tuple, 0))
     }
 
@@ -205,24 +209,24 @@ impl<'a> ser::Serializer for Digester<'a> {
         _: &'static str,
         _: u32,
         name: &'static str,
-    ) -> Result<u64, Unwilling> {
+    ) -> Result<u64, SerializeError> {
         Ok(bytes(Kind::Text, name.as_bytes()))
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Unwilling> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, SerializeError> {
         let Self { has_hollow_some } = self;
-        let said = value.serialize(Digester {
+        let hash = value.serialize(Digester {
             has_hollow_some: &mut *has_hollow_some,
         })?;
-        *has_hollow_some |= said == NOTHING;
-        Ok(leaf(Kind::Some, said))
+        *has_hollow_some |= hash == NOTHING;
+        Ok(leaf(Kind::Some, hash))
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
         self,
         _: &'static str,
         value: &T,
-    ) -> Result<u64, Unwilling> {
+    ) -> Result<u64, SerializeError> {
         value.serialize(self)
     }
 
@@ -232,20 +236,24 @@ impl<'a> ser::Serializer for Digester<'a> {
         _: u32,
         name: &'static str,
         value: &T,
-    ) -> Result<u64, Unwilling> {
+    ) -> Result<u64, SerializeError> {
         let value = value.serialize(self)?;
         Ok(mix(bytes(Kind::Variant, name.as_bytes()), value))
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Parts<'a>, Unwilling> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<Parts<'a>, SerializeError> {
         Ok(self.parts(leaf(Kind::Sequence, 0), false))
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Parts<'a>, Unwilling> {
+    fn serialize_tuple(self, _: usize) -> Result<Parts<'a>, SerializeError> {
         Ok(self.parts(leaf(Kind::Tuple, 0), true))
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Parts<'a>, Unwilling> {
+    fn serialize_tuple_struct(
+        self,
+        _: &'static str,
+        _: usize,
+    ) -> Result<Parts<'a>, SerializeError> {
         Ok(self.parts(leaf(Kind::Tuple, 0), true))
     }
 
@@ -255,15 +263,15 @@ impl<'a> ser::Serializer for Digester<'a> {
         _: u32,
         name: &'static str,
         _: usize,
-    ) -> Result<Parts<'a>, Unwilling> {
+    ) -> Result<Parts<'a>, SerializeError> {
         Ok(self.parts(bytes(Kind::Variant, name.as_bytes()), true))
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Parts<'a>, Unwilling> {
+    fn serialize_map(self, _: Option<usize>) -> Result<Parts<'a>, SerializeError> {
         Ok(self.parts(leaf(Kind::Map, 0), false))
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Parts<'a>, Unwilling> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Parts<'a>, SerializeError> {
         Ok(self.parts(leaf(Kind::Map, 0), false))
     }
 
@@ -273,7 +281,7 @@ impl<'a> ser::Serializer for Digester<'a> {
         _: u32,
         name: &'static str,
         _: usize,
-    ) -> Result<Parts<'a>, Unwilling> {
+    ) -> Result<Parts<'a>, SerializeError> {
         Ok(self.parts(bytes(Kind::Variant, name.as_bytes()), false))
     }
 }
@@ -282,14 +290,14 @@ macro_rules! unnamed_parts {
     ($($compound:ident $method:ident;)*) => {
         $(impl ser::$compound for Parts<'_> {
             type Ok = u64;
-            type Error = Unwilling;
+            type Error = SerializeError;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), Unwilling> {
+            fn $method<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), SerializeError> {
                 self.add(part)
             }
 
-            fn end(self) -> Result<u64, Unwilling> {
-                Ok(self.said | 1)
+            fn end(self) -> Result<u64, SerializeError> {
+                Ok(self.hash | 1)
             }
         })*
     };
@@ -306,18 +314,18 @@ macro_rules! named_parts {
     ($($compound:ident;)*) => {
         $(impl ser::$compound for Parts<'_> {
             type Ok = u64;
-            type Error = Unwilling;
+            type Error = SerializeError;
 
             fn serialize_field<T: Serialize + ?Sized>(
                 &mut self,
                 name: &'static str,
                 part: &T,
-            ) -> Result<(), Unwilling> {
+            ) -> Result<(), SerializeError> {
                 self.add_named(bytes(Kind::Text, name.as_bytes()), part)
             }
 
-            fn end(self) -> Result<u64, Unwilling> {
-                Ok(self.said | 1)
+            fn end(self) -> Result<u64, SerializeError> {
+                Ok(self.hash | 1)
             }
         })*
     };
@@ -330,18 +338,18 @@ named_parts! {
 
 impl ser::SerializeMap for Parts<'_> {
     type Ok = u64;
-    type Error = Unwilling;
+    type Error = SerializeError;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Unwilling> {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), SerializeError> {
         self.key = self.digest(key)?;
         Ok(())
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unwilling> {
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), SerializeError> {
         self.add_named(self.key, value)
     }
 
-    fn end(self) -> Result<u64, Unwilling> {
-        Ok(self.said | 1)
+    fn end(self) -> Result<u64, SerializeError> {
+        Ok(self.hash | 1)
     }
 }

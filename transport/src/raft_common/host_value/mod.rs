@@ -1,8 +1,9 @@
-//! Values of the host's own types as they travel: log entries with their commands and nodes, forwarded
-//! commands, and what applying them gave (PROTOCOL.md, R19).
+//! Encodes application values, such as log entries with their commands and nodes, forwarded
+//! commands, and command results (PROTOCOL.md, R19).
 //!
-//! Whatever type the application has, the other end reads what this one has, or the value is refused here.
-//! A follower that read another command than its leader would be noticed by nobody.
+//! Whatever the application's types are, either the peer decodes exactly the value that was
+//! encoded, or encoding fails. Otherwise a follower could silently apply a different command than
+//! its leader.
 
 mod digest;
 mod named;
@@ -16,35 +17,37 @@ use super::codec::{Codec as _, CodecError, RaftCodec};
 use crate::TransportHandle;
 use crate::link::Peer;
 
-/// The first version of the protocol whose nodes read [`ValueForm::Named`].
+/// The first protocol version that supports [`ValueForm::Named`].
 const NAMED_SINCE: u16 = 4;
 
-/// How the values of a host's types are written. The method of a message says which form it has.
+/// The encoding of application values. A message's method number determines which encoding it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(
     clippy::exhaustive_enums,
-    reason = "a further form is a further version of the protocol"
+    reason = "a new encoding requires a new protocol version"
 )]
 pub enum ValueForm {
-    /// With the names of fields and variants, in MessagePack. Any type that serde_json writes and reads
-    /// travels, and one end may know more fields than the other.
+    /// MessagePack with field and variant names. This supports any type that round-trips through
+    /// serde_json, and one end may have more fields than the other.
     Named,
-    /// By the places of fields, in codec 1: all that nodes of protocol 3 read.
+    /// Fields are identified by position, using codec 1. This is the only encoding that protocol
+    /// version 3 supports.
     Positional,
 }
 
 impl ValueForm {
-    /// That which a peer reads: by the version of its link, or of the last one.
+    /// Returns the encoding for `peer`, based on the protocol version of its current or most recent
+    /// link.
     pub fn of(peer: &Peer) -> Self {
         Self::of_version(peer.version())
     }
 
-    /// That which every node of the cluster reads.
+    /// Returns the encoding that every node in the cluster can decode.
     pub fn of_cluster(handle: &TransportHandle) -> Self {
         Self::of_version(Some(handle.lowest_version()))
     }
 
-    /// The method of messages in this form, of the two that there are.
+    /// Selects the method number that corresponds to this encoding.
     pub(crate) const fn method(self, positional: u16, named: u16) -> u16 {
         match self {
             Self::Positional => positional,
@@ -52,7 +55,8 @@ impl ValueForm {
         }
     }
 
-    /// A peer that was never met is taken for new.
+    /// Returns the encoding for a protocol version. A peer whose version is unknown is assumed to
+    /// support names.
     const fn of_version(version: Option<u16>) -> Self {
         match version {
             Some(version) if version < NAMED_SINCE => Self::Positional,
@@ -61,17 +65,20 @@ impl ValueForm {
     }
 }
 
-/// The first byte of a value under [`ValueForm::Named`].
+/// Tags in the first byte of a value sent under [`ValueForm::Named`].
 const NAMED: u8 = 0;
 const POSITIONAL: u8 = 1;
 
-/// Appends `value`, and returns how many bytes it has. One that has more than `bytes_max` with names goes
-/// without them, where it can: a list of bytes takes up to half as many then, and what fits into a log that a
-/// release before this one wrote has to fit still.
+/// Appends the encoding of `value` to `into` and returns its size in bytes.
+///
+/// If the named encoding is longer than `bytes_max`, the positional encoding is used where
+/// possible. It can halve the size of a byte vector, and entries that were logged under protocol
+/// version 3 must still fit.
 ///
 /// # Errors
 ///
-/// [`CodecError::Misread`] if the other end would not read the same value; `into` is as long as before then.
+/// Returns [`CodecError::Misread`] if the peer would not decode the same value. On failure, `into`
+/// keeps its original length.
 pub fn encode_value<T: Serialize + DeserializeOwned>(
     value: &T,
     form: ValueForm,
@@ -99,7 +106,8 @@ pub fn encode_value<T: Serialize + DeserializeOwned>(
     Ok(size)
 }
 
-/// In which form a value was written for a peer that reads [`ValueForm::Named`]; `None` for what is no value.
+/// Returns the encoding actually used for a value that was encoded under [`ValueForm::Named`].
+/// Returns `None` if `bytes` does not start with a known tag.
 pub fn written_form(bytes: &[u8]) -> Option<ValueForm> {
     match *bytes.first()? {
         NAMED => Some(ValueForm::Named),
@@ -108,11 +116,11 @@ pub fn written_form(bytes: &[u8]) -> Option<ValueForm> {
     }
 }
 
-/// The value in `bytes`, all of them.
+/// Decodes a value that occupies all of `bytes`.
 ///
 /// # Errors
 ///
-/// When they are no value of this type; what it says is the decoder's.
+/// Returns the decoder's error if `bytes` is not a valid encoding of `T`.
 pub fn decode_value<T: DeserializeOwned>(form: ValueForm, bytes: &[u8]) -> Result<T, CodecError> {
     if form == ValueForm::Positional {
         return RaftCodec::decode(bytes);
@@ -120,18 +128,18 @@ pub fn decode_value<T: DeserializeOwned>(form: ValueForm, bytes: &[u8]) -> Resul
     match (written_form(bytes), bytes) {
         (Some(ValueForm::Named), [_, value @ ..]) => named::decode(value),
         (Some(ValueForm::Positional), [_, value @ ..]) => RaftCodec::decode(value),
-        _ => Err(CodecError::Decode("it is in no form that there is".into())),
+        _ => Err(CodecError::Decode("missing or unknown encoding tag".into())),
     }
 }
 
-/// Whether a value is read again as it was from its encoding with names. `Some(None)` is not, and what is
-/// nested too deeply is not read at all.
+/// Returns whether the named encoding of `value` decodes to the same value. It does not for
+/// `Some(None)`, or for a value that is nested too deeply.
 fn is_exact<T: Serialize>(value: &T, encoded: &[u8]) -> bool {
     let exact = || Digest::of(value).is_some_and(|digest| !digest.has_hollow_some);
     named::has_nil(encoded).is_ok_and(|has_nil| !has_nil || exact())
 }
 
-/// Appends `value` by the places of its fields, if it is read again as it was.
+/// Appends the positional encoding of `value`, after checking that it decodes to the same value.
 fn encode_positional<T: Serialize + DeserializeOwned>(
     value: &T,
     into: &mut BytesMut,
@@ -144,7 +152,7 @@ fn encode_positional<T: Serialize + DeserializeOwned>(
         Ok(read) if digest.is_some() && Digest::of(&read) == digest => {
             return Ok(into.len() - before);
         }
-        Ok(_) => "without the names of its fields it is another one".to_owned(),
+        Ok(_) => "without field names it decodes to a different value".to_owned(),
         Err(error) => error.to_string(),
     };
     into.truncate(before);

@@ -1,9 +1,10 @@
-//! MessagePack with the names of fields and variants, in serde's human-readable mode: the form in which
-//! every type that serde_json writes and reads comes back, and in which the next release of an application
-//! may have more fields.
+//! MessagePack with field and variant names, in serde's human-readable mode.
 //!
-//! It is human-readable because serde's own buffer, behind `tag`, `untagged` and `flatten`, always is: an
-//! address that was written as bytes would not be read from there.
+//! Every type that round-trips through serde_json also round-trips in this encoding, and a newer
+//! version of an application can add fields.
+//!
+//! Human-readable mode is required because serde's internal buffer for `tag`, `untagged` and
+//! `flatten` always uses it. An IP address encoded as bytes could not be decoded from that buffer.
 
 use std::io;
 
@@ -17,7 +18,7 @@ use serde::de::DeserializeOwned;
 use super::super::codec::CodecError;
 use super::super::limits::{CODEC_INPUT_BYTES_MAX, VALUE_DEPTH_MAX};
 
-/// Appends the encoding of `value`, however long it is.
+/// Appends the encoding of `value`, without a size limit.
 pub(super) fn encode<T: Serialize + ?Sized>(
     value: &T,
     into: &mut BytesMut,
@@ -32,7 +33,8 @@ pub(super) fn encode<T: Serialize + ?Sized>(
     })
 }
 
-/// Takes each marker, name and number in one step, of which an entry has dozens.
+/// A writer that appends each slice in one step. An entry has dozens of markers, names and numbers,
+/// each written separately.
 struct Appended<'a>(&'a mut BytesMut);
 
 impl io::Write for Appended<'_> {
@@ -53,7 +55,7 @@ impl io::Write for Appended<'_> {
     }
 }
 
-/// The value that `bytes` encode, all of them.
+/// Decodes a value that occupies all of `bytes`.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     if bytes.len() > CODEC_INPUT_BYTES_MAX {
         return Err(CodecError::TooLong {
@@ -66,14 +68,14 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     T::deserialize(&mut deserializer).map_err(|source| CodecError::Decode(Box::new(source)))
 }
 
-/// Why bytes are no value, before anything is made of them.
+/// A structural error found before deserialization starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ShapeError {
-    #[error("the bytes end inside the value")]
+    #[error("the value is truncated")]
     Short,
-    #[error("the value is nested over {VALUE_DEPTH_MAX} levels deep")]
+    #[error("the value is nested more than {VALUE_DEPTH_MAX} levels deep")]
     Deep,
-    #[error("a byte that no value begins with")]
+    #[error("the value contains a reserved MessagePack marker")]
     Reserved,
 }
 
@@ -83,9 +85,12 @@ impl From<ShapeError> for CodecError {
     }
 }
 
-/// Looks at the markers alone: one value, no deeper than [`VALUE_DEPTH_MAX`], with a byte at least behind
-/// each element that a length announces. So what is decoded takes memory and time in proportion to its bytes.
-/// Returns whether anything in it is nil: a `None`, a `()`, or a `Some` that holds one of these.
+/// Validates the structure of `bytes`, and returns whether it contains a nil (`None`, `()`, or a
+/// `Some` that wraps either).
+///
+/// The input must be exactly one value, at most [`VALUE_DEPTH_MAX`] levels deep, with at least one
+/// byte for each announced element. This keeps the memory and time for decoding proportional to the
+/// input's length.
 pub(super) fn has_nil(bytes: &[u8]) -> Result<bool, CodecError> {
     let mut rest = bytes;
     let has_nil = pass_value(&mut rest, 0)?;
@@ -95,7 +100,7 @@ pub(super) fn has_nil(bytes: &[u8]) -> Result<bool, CodecError> {
     }
 }
 
-/// Passes over one value that stands so many levels deep, and returns whether anything in it is nil.
+/// Skips one value at nesting level `depth`, and returns whether it contains a nil.
 fn pass_value(rest: &mut &[u8], depth: usize) -> Result<bool, ShapeError> {
     let marker = Marker::from_u8(take::<1>(rest)?[0]);
     let (data, elements) = follows(marker, rest)?;
@@ -113,7 +118,8 @@ fn pass_value(rest: &mut &[u8], depth: usize) -> Result<bool, ShapeError> {
     Ok(has_nil)
 }
 
-/// How many bytes, and how many values, belong to a value behind its marker and its length.
+/// Reads the length that follows `marker`, if any. Returns the number of data bytes and the number
+/// of nested values that come next.
 fn follows(marker: Marker, rest: &mut &[u8]) -> Result<(usize, usize), ShapeError> {
     Ok(match marker {
         Marker::Null | Marker::True | Marker::False | Marker::FixPos(_) | Marker::FixNeg(_) => {
@@ -133,7 +139,7 @@ fn follows(marker: Marker, rest: &mut &[u8]) -> Result<(usize, usize), ShapeErro
         Marker::FixMap(length) => (0, 2 * usize::from(length)),
         Marker::Map16 => (0, length::<2>(rest)?.saturating_mul(2)),
         Marker::Map32 => (0, length::<4>(rest)?.saturating_mul(2)),
-        // An extension has a byte for its type before its bytes.
+        // An extension has a type byte before its data.
         Marker::FixExt1 => (2, 0),
         Marker::FixExt2 => (3, 0),
         Marker::FixExt4 => (5, 0),
@@ -146,7 +152,7 @@ fn follows(marker: Marker, rest: &mut &[u8]) -> Result<(usize, usize), ShapeErro
     })
 }
 
-/// A length of `N` bytes, the highest first.
+/// Reads a big-endian length of `N` bytes.
 fn length<const N: usize>(rest: &mut &[u8]) -> Result<usize, ShapeError> {
     let bytes = take::<N>(rest)?;
     Ok(bytes

@@ -1,4 +1,4 @@
-//! Values of every kind of type, in every form.
+//! Tests both encodings with many kinds of types.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
@@ -21,12 +21,13 @@ fn encoded<T: Serialize + DeserializeOwned>(value: &T, form: ValueForm) -> Bytes
     bytes
 }
 
-/// A value comes back under its names, whatever nodes of the release before can read.
-fn comes_back<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
+/// Asserts that `value` round-trips in the named encoding, even if protocol version 3 cannot
+/// represent it.
+fn round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
     let bytes = encoded(&value, ValueForm::Named);
     assert_eq!(bytes[0], NAMED, "{value:?}");
     assert_eq!(decode_value::<T>(ValueForm::Named, &bytes).unwrap(), value);
-    // There it comes back too, or is refused.
+    // The positional encoding must either round-trip or fail to encode.
     let mut bytes = BytesMut::from(&b"kept"[..]);
     match encode_value(&value, ValueForm::Positional, WIDE, &mut bytes) {
         Ok(_) => assert_eq!(
@@ -96,35 +97,35 @@ struct Mixed {
 struct Unit;
 
 #[test]
-fn any_type_that_serde_json_reads_back_comes_back() {
+fn types_supported_by_serde_json_round_trip() {
     let at: IpAddr = "::1".parse().unwrap();
-    comes_back(Transfer {
+    round_trips(Transfer {
         memo: None,
         moves: vec![(5, 0)],
     });
-    comes_back(Transfer {
+    round_trips(Transfer {
         memo: Some(1),
         moves: vec![(5, 7)],
     });
-    comes_back(Tagged::Put {
+    round_trips(Tagged::Put {
         key: "a".to_owned(),
         at,
     });
-    comes_back(Tagged::Move(Transfer {
+    round_trips(Tagged::Move(Transfer {
         memo: None,
         moves: vec![],
     }));
-    comes_back(Tagged::Nothing);
-    comes_back(Adjacent::BothAddresses(
+    round_trips(Tagged::Nothing);
+    round_trips(Adjacent::BothAddresses(
         (at, 1).into(),
         ([127, 0, 0, 1], 2).into(),
     ));
-    comes_back(Adjacent::Unit);
-    comes_back(Untagged::Number(u64::MAX));
-    comes_back(Untagged::Address(at));
-    comes_back(Untagged::Text("a".to_owned()));
-    comes_back(Untagged::Bytes(Bytes::from_static(&[0, 255])));
-    comes_back(Flat {
+    round_trips(Adjacent::Unit);
+    round_trips(Untagged::Number(u64::MAX));
+    round_trips(Untagged::Address(at));
+    round_trips(Untagged::Text("a".to_owned()));
+    round_trips(Untagged::Bytes(Bytes::from_static(&[0, 255])));
+    round_trips(Flat {
         key: "a".to_owned(),
         transfer: Transfer {
             memo: None,
@@ -132,7 +133,7 @@ fn any_type_that_serde_json_reads_back_comes_back() {
         },
         more: [("x".to_owned(), json!([1, -1, 1.5, null, {"y": "z"}]))].into(),
     });
-    comes_back(Mixed {
+    round_trips(Mixed {
         address: at,
         wide: (u128::MAX, i128::MIN, f64::MAX, 'ü'),
         nothing: None,
@@ -143,16 +144,16 @@ fn any_type_that_serde_json_reads_back_comes_back() {
         array: [0, 1, 2, 255],
         forgotten: 0,
     });
-    comes_back(json!({"a": {"b": [1.5, "c"]}}));
-    comes_back(serde_json::Value::Null);
-    comes_back(Some(Unit));
-    comes_back(vec![None, Some(1_u64)]);
-    comes_back(Ok::<u8, String>(7));
+    round_trips(json!({"a": {"b": [1.5, "c"]}}));
+    round_trips(serde_json::Value::Null);
+    round_trips(Some(Unit));
+    round_trips(vec![None, Some(1_u64)]);
+    round_trips(Ok::<u8, String>(7));
 }
 
-/// What a node of protocol 3 would have applied instead: `{memo: Some(5), moves: []}`.
+/// A node on protocol version 3 would have applied `{memo: Some(5), moves: []}` instead.
 #[test]
-fn what_would_be_misread_without_names_is_refused() {
+fn value_that_would_be_misread_positionally_is_refused() {
     let value = Transfer {
         memo: None,
         moves: vec![(5, 0)],
@@ -160,21 +161,21 @@ fn what_would_be_misread_without_names_is_refused() {
     let bytes = &mut BytesMut::new();
     let error = encode_value(&value, ValueForm::Positional, WIDE, bytes).unwrap_err();
     assert!(
-        matches!(&error, CodecError::Misread { reason } if reason.contains("another one")),
+        matches!(&error, CodecError::Misread { reason } if reason.contains("a different value")),
         "{error}"
     );
-    // One that cannot be read at all says why.
+    // If the value cannot be decoded at all, the reason is the decoder's error.
     let error = encode_value(&json!([1]), ValueForm::Positional, WIDE, bytes).unwrap_err();
     assert!(
-        matches!(&error, CodecError::Misread { reason } if !reason.contains("another one")),
+        matches!(&error, CodecError::Misread { reason } if !reason.contains("a different value")),
         "{error}"
     );
     assert!(bytes.is_empty());
 }
 
-/// MessagePack writes `Some(None)` as it writes `None`.
+/// MessagePack encodes `Some(None)` and `None` identically.
 #[test]
-fn what_names_would_lose_travels_without_them() {
+fn nested_option_falls_back_to_the_positional_encoding() {
     for value in [None, Some(None), Some(Some(1_u8))] {
         let bytes = encoded(&value, ValueForm::Named);
         assert_eq!(
@@ -187,12 +188,13 @@ fn what_names_would_lose_travels_without_them() {
     assert!(matches!(refused, Err(CodecError::Misread { .. })));
 }
 
-/// A list of bytes takes up to twice as many with names. One that fitted before fits still.
+/// A byte vector can be twice as large in the named encoding. One that fit in the positional
+/// encoding must still fit.
 #[test]
-fn a_value_that_is_shorter_without_names_travels_so_at_the_limit() {
+fn value_over_the_limit_falls_back_to_the_positional_encoding() {
     let value = vec![255_u8; 1_000];
     let bytes = &mut BytesMut::new();
-    // Two bytes for each, three for the length.
+    // Each element takes two bytes, and the length takes three.
     assert_eq!(
         encode_value(&value, ValueForm::Named, 2_003, bytes).unwrap(),
         2_003
@@ -210,7 +212,7 @@ fn a_value_that_is_shorter_without_names_travels_so_at_the_limit() {
             value
         );
     }
-    // One that is no shorter keeps its names, however long it is.
+    // A value without a usable positional encoding stays named, whatever its size.
     bytes.clear();
     assert_eq!(
         encode_value(&json!("long"), ValueForm::Named, 1, bytes).unwrap(),
@@ -218,9 +220,9 @@ fn a_value_that_is_shorter_without_names_travels_so_at_the_limit() {
     );
 }
 
-/// The next release of an application has one more field, and one more variant.
+/// A newer version of the application adds a field and a variant.
 #[test]
-fn two_releases_of_a_type_read_each_other() {
+fn old_and_new_versions_of_a_type_decode_each_other() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     enum Old {
         Put { key: String },
@@ -271,7 +273,8 @@ impl Nested {
     }
 }
 
-/// No peer overflows a stack; what is nested deeper travels where that is the host's own to bound.
+/// A peer cannot overflow the stack. Deeper values use the positional encoding, where the
+/// application bounds the depth.
 #[test]
 fn depth_is_bounded_at_the_limit_and_one_past_it() {
     let mut bytes = vec![0x91; VALUE_DEPTH_MAX - 1];
@@ -292,22 +295,25 @@ fn depth_is_bounded_at_the_limit_and_one_past_it() {
     }
 }
 
-/// A length that is not there claims nothing.
+/// A length without the corresponding data must not allocate.
 #[test]
-fn a_length_without_its_elements_is_refused_before_anything_is_made() {
+fn length_without_elements_is_refused_before_deserializing() {
     for bytes in [
         &[0xdd, 255, 255, 255, 255][..],
         &[0xdf, 255, 255, 255, 255, 0],
         &[0xc6, 255, 0, 0, 0],
     ] {
         let error = named::decode::<Vec<u64>>(bytes).unwrap_err();
-        assert!(error.to_string().contains("do not decode"), "{error}");
+        assert!(
+            error.to_string().contains("could not be decoded"),
+            "{error}"
+        );
         assert!(matches!(&error, CodecError::Decode(source) if source.is::<named::ShapeError>()));
     }
 }
 
 #[test]
-fn another_form_and_what_is_left_over_are_refused() {
+fn unknown_tag_and_trailing_bytes_are_refused() {
     assert!(decode_value::<u8>(ValueForm::Named, &[]).is_err());
     assert!(decode_value::<u8>(ValueForm::Named, &[2, 1]).is_err());
     let error = decode_value::<u8>(ValueForm::Named, &[NAMED, 1, 1]).unwrap_err();
@@ -315,7 +321,7 @@ fn another_form_and_what_is_left_over_are_refused() {
     assert!(decode_value::<Vec<()>>(ValueForm::Named, &[NAMED, 0xdc, 1, 0]).is_err());
 }
 
-/// Nodes of protocol 3 read nothing else.
+/// Nodes on protocol version 3 support only the positional encoding.
 #[test]
 fn the_form_follows_from_the_version_of_the_peer() {
     assert_eq!(ValueForm::of_version(Some(3)), ValueForm::Positional);
@@ -360,7 +366,7 @@ fn any_value() -> impl Strategy<Value = Any> {
 }
 
 proptest! {
-    /// What one end writes in whichever form, the other reads; or it is refused.
+    /// In either encoding, a value round-trips or fails to encode.
     #[test]
     fn no_value_is_read_as_another(value in any_value(), bytes_max in 0_usize..300) {
         for form in [ValueForm::Named, ValueForm::Positional] {
@@ -374,7 +380,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_value_or_an_error(bytes: Vec<u8>) {
+    fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
         for form in [ValueForm::Named, ValueForm::Positional] {
             drop(decode_value::<Any>(form, &bytes));
             drop(decode_value::<serde_json::Value>(form, &bytes));

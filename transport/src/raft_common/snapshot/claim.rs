@@ -1,20 +1,20 @@
-//! What leader and receiver say of a snapshot to each other.
+//! Identifies a snapshot and the prefix of it that a receiver already has.
 
 use crate::raft_common::line::RaftTypes;
 
-/// A snapshot that a leader wants to send.
+/// Identifies a snapshot that a leader wants to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claim<C: RaftTypes> {
-    /// Whose it is. A later leader outranks an earlier one.
+    /// The sending leader. A later leader takes priority over an earlier one.
     pub(crate) leader: C::Leader,
-    /// The last log id in it.
+    /// The last log ID in the snapshot.
     pub(crate) last_log_id: Option<C::LogId>,
-    /// Its bytes.
+    /// The size of the snapshot in bytes.
     pub(crate) length: u64,
 }
 
 impl<C: RaftTypes> Claim<C> {
-    /// That of the leader with this vote.
+    /// Creates the claim for a snapshot sent by the leader with `vote`.
     pub(crate) fn new(vote: &C::Vote, last_log_id: Option<C::LogId>, length: u64) -> Self {
         Self {
             leader: C::leader(vote),
@@ -23,25 +23,25 @@ impl<C: RaftTypes> Claim<C> {
         }
     }
 
-    /// Whether it is the same snapshot, as far as a receiver can know it. The bytes may still differ, so they are
-    /// compared by a hash.
+    /// Returns whether both claims have the same last log ID and size. The contents may still
+    /// differ, so they are also compared by hash.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.last_log_id == other.last_log_id && self.length == other.length
     }
 
-    /// A name for the snapshot on a disk, by which the next run of this node knows it. If another version
-    /// names it otherwise, it begins at 0.
+    /// Returns a label that identifies the snapshot on disk across restarts. If another software
+    /// version computes a different label, the transfer starts over.
     pub(super) fn label(&self) -> [u8; 32] {
         let name = format!("{:?} of {} bytes", self.last_log_id, self.length);
         *blake3::hash(name.as_bytes()).as_bytes()
     }
 }
 
-/// The first bytes of a snapshot, as the receiver has them.
+/// The prefix of a snapshot that the receiver already has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
-    /// How many.
+    /// The length of the prefix in bytes.
     pub(crate) offset: u64,
-    /// Their blake3 hash.
+    /// The BLAKE3 hash of the prefix.
     pub(crate) hash: blake3::Hash,
 }

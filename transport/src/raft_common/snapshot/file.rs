@@ -1,4 +1,4 @@
-//! Snapshots that a host keeps in files.
+//! Snapshot I/O for applications that keep snapshots in files.
 
 use std::fs::File as StdFile;
 use std::future::Future;
@@ -28,23 +28,24 @@ use super::{LeftPart, SnapshotIo};
 use crate::GroupId;
 use crate::link::Chunks;
 
-/// Snapshots in files: the `SnapshotData` is an open `tokio::fs::File`.
+/// A [`SnapshotIo`] for applications whose `SnapshotData` is an open `tokio::fs::File`.
 ///
-/// A file that is sent is read from its beginning to its length, wherever its cursor stands, and
-/// without moving it, so that clones of one handle can be sent to several nodes at once.
+/// A file is always sent from start to end. Its cursor is ignored and is not moved, so clones of
+/// one handle can be sent to several nodes concurrently.
 ///
-/// A file is received in the given folder. When it is whole and verified, the state machine gets the
-/// open file, at its beginning, and its name is removed when that has installed it. A state machine
-/// that wants to keep the bytes copies them.
+/// Incoming snapshots are written to the given directory. Once a snapshot is complete and verified,
+/// the state machine receives the open file, positioned at the start. The file is unlinked after
+/// installation, so a state machine that needs the data must copy it.
 ///
-/// What this node has of a snapshot when it stops or crashes stays in the folder, with hashes of it, up
-/// to one part for each group: the same snapshot goes on behind the last hash that is right. A part is
-/// removed when another snapshot comes for its group, and ten minutes after the group has started
-/// again without it. For a group that is not here any more there are [`SnapshotIo::forget`] and
+/// If the node stops or crashes during a transfer, the partial snapshot stays in the directory
+/// together with checkpoint hashes. A later transfer of the same snapshot resumes from the last
+/// valid checkpoint. Each group keeps at most one partial snapshot. It is removed when a different
+/// snapshot arrives for the group, or if it is still unused ten minutes after the group restarts.
+/// To clean up after groups that no longer run on this node, use [`SnapshotIo::forget`] or
 /// [`FileSnapshots::remove_stale`].
 ///
-/// The folder is this node's alone. It can be on another disk than the rest, and needs room for the
-/// snapshots that are received at the same time.
+/// Do not share the directory with other nodes. It can be on a separate disk, and needs room for
+/// all snapshots that are received concurrently.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct FileSnapshots {
@@ -53,7 +54,8 @@ pub struct FileSnapshots {
 }
 
 impl FileSnapshots {
-    /// Receives snapshots of at most 1 TiB in `folder`, which must exist.
+    /// Creates snapshot I/O that receives into the directory `folder`, which must exist. The
+    /// default size limit is 1 TiB.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
         Self {
             folder: folder.into(),
@@ -61,24 +63,27 @@ impl FileSnapshots {
         }
     }
 
-    /// Refuses snapshots of more than `bytes_max` bytes before they are received.
+    /// Sets the maximum snapshot size in bytes. Larger snapshots are refused before any data is
+    /// received.
     pub const fn with_bytes_max(mut self, bytes_max: u64) -> Self {
         self.bytes_max = bytes_max;
         self
     }
 
-    /// Removes the parts of snapshots to which nothing was added for more than ten minutes, and says how
-    /// many files that were. Call it before the node starts; it blocks. A group that would have gone on
-    /// with such a part begins anew.
+    /// Removes partial snapshot files that have not been written to for more than ten minutes, and
+    /// returns the number of files removed.
+    ///
+    /// This function blocks, so call it before the node starts. A transfer that would have resumed
+    /// from a removed file starts over.
     ///
     /// # Errors
     ///
-    /// When the folder cannot be written or read, or a file in it not removed.
+    /// Fails if the directory cannot be read or written, or a file cannot be removed.
     pub fn remove_stale(&self) -> io::Result<usize> {
         remove_stale(&self.folder)
     }
 
-    /// Does what blocks on a thread for that.
+    /// Runs `work` with the snapshot directory on the blocking thread pool.
     async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -142,18 +147,18 @@ impl SnapshotIo for FileSnapshots {
     }
 }
 
-/// Reads a file from its beginning, chunk by chunk, on the threads for blocking calls, and one chunk
-/// ahead of what is taken.
+/// Reads a snapshot file from the start on the blocking thread pool, staying one chunk ahead of the
+/// consumer.
 ///
-/// Dropping it lets a read that is under way (at most one chunk) end by itself.
+/// If the reader is dropped, a read in progress (at most one chunk) finishes in the background.
 #[derive(Debug)]
 pub struct FileSnapshotReader {
     file: Arc<StdFile>,
-    /// Where the next chunk begins.
+    /// The file offset of the next chunk.
     offset: u64,
-    /// What was read and not taken.
+    /// Data that has been read but not yet consumed.
     chunk: Bytes,
-    /// The read of the chunk behind it.
+    /// The pending read of the next chunk.
     ahead: Option<JoinHandle<io::Result<BytesMut>>>,
     memory: Chunks,
 }
@@ -169,11 +174,11 @@ impl FileSnapshotReader {
         }
     }
 
-    /// Begins to read the next chunk into the memory of one that nobody needs any more.
+    /// Starts reading the next chunk, reusing the memory of a chunk that is no longer needed.
     fn read_ahead(&mut self) -> JoinHandle<io::Result<BytesMut>> {
         let (file, offset) = (Arc::clone(&self.file), self.offset);
         let mut chunk = self.memory.room(FILE_READ_BYTES);
-        // The cursor of the file does not count: every read says where it begins.
+        // Use positional reads, so that the file's cursor does not matter.
         #[cfg(unix)]
         let read = move |chunk: &mut [u8]| file.read_at(chunk, offset);
         #[cfg(not(unix))]
@@ -191,7 +196,8 @@ impl FileSnapshotReader {
         })
     }
 
-    /// The rest of the chunk that was begun, or the next one; none at the end of the file.
+    /// Polls for the rest of the current chunk, or the next one. Returns `None` at the end of the
+    /// file.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         if !self.chunk.is_empty() {
             return Poll::Ready(Some(Ok(std::mem::take(&mut self.chunk))));

@@ -1,5 +1,4 @@
-//! Where the bytes of a snapshot go that is received into a file, and what it takes to go on with them
-//! after a restart of this node.
+//! Writes an incoming snapshot to a file, with the checkpoints needed to resume after a restart.
 
 use std::fs::File as StdFile;
 use std::io::{self, SeekFrom};
@@ -15,14 +14,14 @@ use super::hashing::{HashedPrefix, SnapshotMark};
 use super::memory::check_length;
 use super::part_files::Part;
 
-/// Receives a snapshot into a file.
+/// A sink that writes an incoming snapshot to a file.
 ///
-/// Dropping it leaves the file to the next run of this node, if there is enough in it to go on from;
-/// [`SnapshotSink::discard`] removes it.
+/// Dropping the sink keeps the file for resuming after a restart, provided that it has at least one
+/// checkpoint. [`SnapshotSink::discard`] removes the file.
 #[derive(Debug)]
 pub struct FileSnapshotSink {
     bytes: File,
-    /// Without it the file has no name any more and is gone when it is closed.
+    /// `None` if the file is already unlinked and disappears when it is closed.
     part: Option<Part>,
     bytes_max: u64,
 }
@@ -62,19 +61,19 @@ impl SnapshotSink for FileSnapshotSink {
         let mut noted = Vec::new();
         let most = place(length) - place(0);
         (&mut *marks).take(most).read_to_end(&mut noted).await?;
-        // The last one may have been cut.
+        // Ignore a truncated last hash.
         let (noted, _) = noted.as_chunks();
         let file = self.bytes.try_clone().await?.into_std().await;
         let mut source = FileSnapshotReader::new(Arc::new(file));
         let prefix = HashedPrefix::verify(&mut source, noted).await?;
         *stays = prefix.length() > 0;
-        cut(&mut self.bytes, prefix.length()).await?;
-        cut(marks, place(prefix.length())).await?;
+        truncate(&mut self.bytes, prefix.length()).await?;
+        truncate(marks, place(prefix.length())).await?;
         Ok(prefix)
     }
 
     async fn finish(mut self) -> io::Result<File> {
-        // A write of tokio's file ends in the background; its error comes with the next operation.
+        // tokio completes file writes in the background and reports an error on the next operation.
         self.bytes.flush().await?;
         self.bytes.rewind().await?;
         Ok(self.bytes)
@@ -87,8 +86,8 @@ impl SnapshotSink for FileSnapshotSink {
     }
 }
 
-/// Goes on writing a file behind its first bytes, without the others.
-async fn cut(file: &mut File, length: u64) -> io::Result<()> {
+/// Truncates a file to `length` bytes and moves the cursor to its end.
+async fn truncate(file: &mut File, length: u64) -> io::Result<()> {
     file.set_len(length).await?;
     file.seek(SeekFrom::Start(length)).await.map(drop)
 }

@@ -1,5 +1,5 @@
-//! The bytes of a snapshot and their hash, in one pass: as its sender hands them over, and again after a crash, when
-//! they are compared at fixed distances with what was noted as they were stored.
+//! Hashes snapshot data in a single pass while it is sent, and verifies a partial snapshot against
+//! its checkpoint hashes after a crash.
 
 use std::io;
 use std::pin::Pin;
@@ -14,10 +14,11 @@ use tokio::time::timeout;
 
 use super::super::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_HASH_BYTES, SNAPSHOT_MARK_BYTES};
 
-/// The blake3 hash of all bytes of a snapshot up to some multiple of [`SNAPSHOT_MARK_BYTES`].
+/// A checkpoint, which is the BLAKE3 hash of a snapshot's data up to a multiple of
+/// [`SNAPSHOT_MARK_BYTES`].
 pub(super) type SnapshotMark = [u8; SNAPSHOT_HASH_BYTES];
 
-/// The first bytes of a snapshot: how many they are, and their hash, to which more can be added.
+/// The length and running hash of the first bytes of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct HashedPrefix {
     length: u64,
@@ -25,18 +26,19 @@ pub struct HashedPrefix {
 }
 
 impl HashedPrefix {
-    /// Reads a part from its beginning up to the last of its marks that is right.
+    /// Reads a partial snapshot from the start and returns the prefix that ends at the last valid
+    /// checkpoint in `marks`.
     ///
-    /// Nothing here trusts a file: a part that is shorter than its marks, or whose bytes are others because they
-    /// never reached the disk, gives a shorter prefix, or an empty one.
+    /// The stored data is not trusted. If it is truncated, or is corrupt because it never reached
+    /// the disk, the result is a shorter or empty prefix.
     ///
     /// # Errors
     ///
-    /// What the source says; a source that ends is none.
+    /// Returns any I/O error from `source`. Reaching the end of `source` early is not an error.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops it behind the chunk that is being read.
+    /// Dropping the future stops verification after the current chunk.
     pub async fn verify(
         source: &mut (impl AsyncRead + Unpin),
         marks: &[[u8; 32]],
@@ -44,7 +46,7 @@ impl HashedPrefix {
         Self::verify_each(source, marks, SNAPSHOT_MARK_BYTES).await
     }
 
-    /// As `verify`, with marks in another distance.
+    /// Verifies like `verify`, with checkpoints that are `distance` bytes apart.
     pub(super) async fn verify_each(
         source: &mut (impl AsyncRead + Unpin),
         marks: &[SnapshotMark],
@@ -67,7 +69,8 @@ impl HashedPrefix {
         Ok(right)
     }
 
-    /// Reads bytes of a source and adds them, up to `end` bytes in all. Returns how many; 0 if there are no more.
+    /// Reads and hashes one chunk, without extending the prefix past `end`. Returns the number of
+    /// bytes read, or 0 at the end of the source.
     async fn read(
         &mut self,
         source: &mut (impl AsyncRead + Unpin),
@@ -78,45 +81,46 @@ impl HashedPrefix {
         let want = left.min(chunk.len());
         let count = source.read(&mut chunk[..want]).await?;
         self.add(&chunk[..count]);
-        // A source in memory never waits; others need their turn, and a drop must be noticed.
+        // An in-memory source never waits, so yield to let other tasks run and to allow
+        // cancellation.
         tokio::task::yield_now().await;
         Ok(count)
     }
 
-    /// Its bytes.
+    /// Returns the length of the prefix in bytes.
     pub const fn length(&self) -> u64 {
         self.length
     }
 
-    /// Adds the next bytes.
+    /// Extends the prefix with `bytes`.
     pub(super) fn add(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
         self.length += bytes.len() as u64;
     }
 
-    /// The hash of all of them. `blake3::Hash` compares in constant time; it costs nothing and needs
-    /// no thought.
+    /// Returns the hash of the prefix. `blake3::Hash` compares in constant time.
     pub(crate) fn hash(&self) -> blake3::Hash {
         self.hasher.finalize()
     }
 
-    /// How many bytes are missing to the next mark; never 0.
+    /// Returns the number of bytes until the next checkpoint, which is never 0.
     pub(super) fn to_mark(&self) -> usize {
         let left = SNAPSHOT_MARK_BYTES - self.length % SNAPSHOT_MARK_BYTES;
         usize::try_from(left).unwrap_or(usize::MAX)
     }
 }
 
-/// Reads and hashes the first `length` bytes of a source, which gives some within each `stall_limit`.
+/// Reads and hashes the first `length` bytes of `source`.
 ///
 /// # Errors
 ///
-/// [`Elapsed`] if it gives none, which is no fault of the storage yet; inside of that, what the source
-/// says, or that it ended early.
+/// Returns [`Elapsed`] if a read takes longer than `stall_limit`, which does not yet count as a
+/// storage failure. The inner result holds any I/O error, including an early end of the source.
 ///
 /// # Cancel safety
 ///
-/// Dropping the future stops it behind the chunk that is being read; the source is of no use then.
+/// Dropping the future stops hashing after the current chunk. The source cannot be reused
+/// afterwards.
 pub(crate) async fn hash_prefix(
     source: &mut (impl AsyncRead + Unpin),
     length: u64,
@@ -136,20 +140,22 @@ pub(crate) async fn hash_prefix(
     Ok(Ok(prefix))
 }
 
-/// The chunks of a source that stand behind a prefix, up to `length` bytes in all, and then the blake3 hash of all.
+/// A stream that yields the chunks after a prefix, up to `length` bytes in total, followed by the
+/// BLAKE3 hash of the whole snapshot.
 ///
-/// A source that ends early is an error; what it has beyond `length` is left out.
+/// A source that ends early is an error. Data beyond `length` is ignored.
 #[derive(Debug)]
 pub(crate) struct HashedChunks<S> {
     chunks: S,
     length: u64,
-    /// What came.
+    /// The length and hash of the data so far.
     read: HashedPrefix,
     is_over: bool,
 }
 
 impl<S> HashedChunks<S> {
-    /// The rest of a source of `length` bytes, of which those in `read` were read.
+    /// Creates the stream for a snapshot of `length` bytes whose prefix `read` has already been
+    /// hashed.
     pub(crate) const fn behind(read: HashedPrefix, chunks: S, length: u64) -> Self {
         Self {
             chunks,

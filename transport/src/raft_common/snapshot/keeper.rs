@@ -1,13 +1,14 @@
-//! Keeps the bytes of a group's snapshot while they come in, and when their transfer breaks.
+//! Stores a group's incoming snapshot, and keeps the partial data if the transfer is interrupted.
 //!
-//! A transfer dies with its link, and what it has brought must outlive it. So each step is a task, and one runs at a
-//! time: no write to a sink is ever cut in the middle, and what is stored and what is hashed are always the same. One
-//! snapshot is kept at most; what an earlier run of this node has left of one is taken up. This room must not know
-//! links or messages.
+//! A transfer ends with its link, but the data that it delivered must survive. Each storage step
+//! therefore runs as its own task, one at a time. A write to the sink is never cancelled halfway,
+//! so the stored bytes always match the hashed bytes. At most one partial snapshot is kept, which
+//! may come from before a restart.
 //!
-//! The newer of two transfers to one group takes over, unless it is of an earlier leader: the older one may hang on
-//! a link that is dead and does not know it yet. What is kept is never trusted: the sender compares its hash with
-//! its own bytes before it goes on, and the hash at the end covers all bytes.
+//! A newer transfer replaces an older one, unless it comes from an earlier leader. The older
+//! transfer may be stuck on a link whose failure has not been detected yet. Partial data is never
+//! trusted. The sender compares its hash with the local snapshot before resuming, and the final
+//! hash covers all bytes.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -25,45 +26,46 @@ use super::{Claim, LeftPart, Offer, ReceiveError, SnapshotIo, SnapshotSink};
 use crate::GroupId;
 use crate::raft_common::line::RaftTypes;
 
-/// Starts a task that ends with the transport, at the latest.
+/// Spawns a task that is cancelled when the transport stops.
 pub(crate) type Spawn = Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>;
 
-/// The receiving end of the snapshots of one group.
+/// Receives the snapshots of one group.
 pub(crate) struct SnapshotKeeper<C: RaftTypes, I: SnapshotIo> {
     group: GroupId,
     io: I,
     spawn: Spawn,
-    /// Places for claims that wait for their turn.
+    /// Permits for requests that are waiting for the lock.
     claims: Semaphore,
-    /// The number of the only transfer that may store. It has a receiver while it is under way.
+    /// The sequence number of the only transfer that may write. The channel has a receiver while a
+    /// transfer is in progress.
     transfer: watch::Sender<u64>,
     kept: Arc<Mutex<Kept<C, I::Sink>>>,
 }
 
-/// What is kept.
+/// The partial snapshot state of one group.
 struct Kept<C: RaftTypes, S> {
-    /// Of an earlier run. There is none beside `partial`.
+    /// A partial snapshot from before a restart. Never set at the same time as `partial`.
     left: Option<LeftPart<S>>,
     partial: Option<Partial<C, S>>,
-    /// Whether the state machine installs what was received. If this process ends meanwhile, the next
-    /// one finds it.
+    /// Whether the state machine is installing a received snapshot. The data stays on disk
+    /// meanwhile, in case the process stops.
     handed_over: bool,
-    /// When it was stored or asked for last.
+    /// When the snapshot was last written to or asked about.
     touched: Instant,
-    /// Held while a task waits until it is too old, which ends without it.
+    /// Set while the expiry task runs. Dropping the sender stops that task.
     ageing: Option<oneshot::Sender<()>>,
 }
 
 struct Partial<C: RaftTypes, S> {
-    /// Which snapshot, and the highest leader that sent or asked for it.
+    /// The snapshot's identity, and the latest leader that sent it or asked about it.
     claim: Claim<C>,
     sink: S,
-    /// What is stored.
+    /// The length and hash of the stored data.
     prefix: HashedPrefix,
 }
 
 impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
-    /// Keeps what an earlier run of this node has left.
+    /// Creates a keeper and starts looking for a partial snapshot from before a restart.
     pub(crate) fn new(group: GroupId, io: I, spawn: Spawn) -> Arc<Self> {
         let kept = Arc::new(Mutex::new(Kept {
             left: None,
@@ -72,7 +74,7 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
             touched: Instant::now(),
             ageing: None,
         }));
-        // Whoever asks waits until it is known.
+        // Take the lock now, so that requests wait until the lookup has finished.
         let looking = Arc::clone(&kept).try_lock_owned();
         let keeper = Arc::new(Self {
             group,
@@ -95,9 +97,10 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         keeper
     }
 
-    /// What is kept of a snapshot. A transfer that still brings it ends first, so that it stays so.
+    /// Returns the stored prefix of the claimed snapshot, if any. Ends any transfer in progress
+    /// first, so that the prefix cannot change.
     ///
-    /// With `discard`, what is kept is thrown away instead.
+    /// If `discard` is set, the stored data is discarded instead.
     pub(crate) async fn offer(
         self: &Arc<Self>,
         claim: Claim<C>,
@@ -119,14 +122,15 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
             if offer.is_none() {
                 kept.discard();
             }
-            // Whoever goes on behind it hashes as much first, which may take minutes.
+            // Restart the expiry timer, because the sender must now hash the prefix, which may take
+            // minutes.
             kept.touched = Instant::now();
             Ok(offer)
         });
         offering.await
     }
 
-    /// Takes the bytes of a snapshot from `offset` on. A transfer before it ends.
+    /// Starts receiving a snapshot at `offset`, and ends any earlier transfer.
     pub(crate) async fn begin(
         self: &Arc<Self>,
         claim: Claim<C>,
@@ -137,7 +141,7 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
             let mut kept = this.turn(&claim, offset > 0).await?;
             let length = claim.length;
             if offset == 0 {
-                // First the old, so that there is never room for two.
+                // Discard the old snapshot first, so that space for two is never needed.
                 kept.discard();
                 let sink = this.io.receive_lasting(this.group, claim.label(), length);
                 kept.partial = Some(Partial {
@@ -153,13 +157,14 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
                 behind.ok_or(ReceiveError::NotKept { offset })?.claim.leader = claim.leader;
             }
             this.age(&mut kept);
-            // While nobody else can begin one.
+            // Create the transfer under the lock, so that no other transfer can begin first.
             Ok(Transfer::new(Arc::clone(&this), offset, length))
         });
         beginning.await
     }
 
-    /// What was handed over last is installed: it need not be found after a crash any more.
+    /// Records that the last received snapshot is installed, so its copy for crash recovery can be
+    /// removed.
     pub(crate) fn installed(self: &Arc<Self>) {
         let this = Arc::clone(self);
         (self.spawn)(Box::pin(async move {
@@ -169,12 +174,12 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         }));
     }
 
-    /// The transfers from here on, of which the last counts.
+    /// Subscribes to the sequence number of the newest transfer.
     pub(super) fn transfers(&self) -> watch::Receiver<u64> {
         self.transfer.subscribe()
     }
 
-    /// Starts a step, which runs to its end also if nobody waits for it any more.
+    /// Spawns `step`, which runs to completion even if the returned future is dropped.
     pub(super) fn run<T, F>(
         &self,
         step: F,
@@ -188,17 +193,18 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         async { answer.await.unwrap_or(Err(ReceiveError::Stopped)) }
     }
 
-    /// Waits for the turn of a claim. The transfer under way ends then, unless what is kept is of a later leader.
+    /// Waits for the lock and ends any transfer in progress. Fails if the stored snapshot belongs
+    /// to a later leader.
     async fn turn(
         &self,
         claim: &Claim<C>,
         wanted: bool,
     ) -> Result<MutexGuard<'_, Kept<C, I::Sink>>, ReceiveError> {
         let _place = self.claims.try_acquire().map_err(|_| ReceiveError::Busy)?;
-        // What a transfer has read by now is stored first.
+        // Let the current transfer store the data that it has already read.
         tokio::task::yield_now().await;
         let mut kept = self.kept.lock().await;
-        // The first to ask decides what becomes of what is left.
+        // The first request decides whether data from before a restart is used.
         if let Some(left) = kept.left.take() {
             kept.partial = self.recover(left, claim, wanted).await;
         }
@@ -210,8 +216,10 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         Ok(kept)
     }
 
-    /// What is right of a part that was left, if it is of the snapshot that is `wanted`. Takes as long as hashing it
-    /// takes. Otherwise it is discarded.
+    /// Verifies a partial snapshot from before a restart and returns its valid prefix. This hashes
+    /// all of the stored data.
+    ///
+    /// The data is discarded unless it is `wanted` and matches `claim`.
     async fn recover(
         &self,
         left: LeftPart<I::Sink>,
@@ -246,19 +254,19 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         let mut kept = self.kept.lock().await;
         let partial = self.partial_of(&mut kept, transfer)?;
         if partial.prefix.length() != offset {
-            // The bytes before these were not stored.
+            // The preceding bytes were not stored.
             return Err(ReceiveError::Superseded);
         }
         let stored = guarded(partial.store(bytes)).await;
         if stored.is_err() {
-            // Nobody knows how much of it was stored.
+            // An unknown amount of the chunk was written, so the data is unusable.
             kept.discard();
         }
         kept.touched = Instant::now();
         stored
     }
 
-    /// All bytes of a transfer came, if this is their hash.
+    /// Completes a transfer and returns the snapshot, after checking its length and `hash`.
     pub(super) async fn finish(
         &self,
         transfer: u64,
@@ -278,7 +286,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         data
     }
 
-    /// What a transfer stores, unless another one has taken its place.
+    /// Returns the partial snapshot that `transfer` writes to, or an error if a newer transfer has
+    /// replaced it.
     fn partial_of<'a>(
         &self,
         kept: &'a mut Kept<C, I::Sink>,
@@ -290,21 +299,23 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
             .ok_or(ReceiveError::Superseded)
     }
 
-    /// Removes what was handed over, if nothing else is stored in its place.
+    /// Removes the snapshot that was passed to the state machine, unless a newer one has been
+    /// stored since.
     async fn forget(&self, kept: &mut Kept<C, I::Sink>) {
         if std::mem::take(&mut kept.handed_over) && kept.is_empty() {
             self.warned(guarded(self.io.forget(self.group)).await);
         }
     }
 
-    /// Sees to it that what is kept is thrown away when it is too old.
+    /// Starts the task that discards the stored data when it expires, unless that task is already
+    /// running.
     fn age(self: &Arc<Self>, kept: &mut Kept<C, I::Sink>) {
         if kept.is_empty() || kept.ages() {
             return;
         }
         let (ageing, ended) = oneshot::channel();
         kept.ageing = Some(ageing);
-        // It does not keep its owner alive: that would keep what is kept.
+        // Use a weak reference, so that dropping the keeper frees the stored data.
         let keeper = Arc::downgrade(self);
         (self.spawn)(Box::pin(async move {
             let ageing = async {
@@ -319,16 +330,17 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         }));
     }
 
-    /// When what is kept will be too old; it is thrown away if it is, and `None` if nothing is kept.
+    /// Discards the stored data if it has expired. Returns the expiry time, or `None` if nothing is
+    /// stored.
     async fn stale_at(keeper: &Weak<Self>) -> Option<Instant> {
         let this = keeper.upgrade()?;
         let mut kept = this.kept.lock().await;
         let now = Instant::now();
         if this.transfer.receiver_count() > 0 {
-            // What comes in slowly is not old.
+            // A slow transfer in progress never expires.
             kept.touched = now;
         }
-        // A millisecond, the grain of the clock, past the limit.
+        // Expire one clock tick (a millisecond) after the limit.
         let stale_at = kept.touched + PARTIAL_SNAPSHOT_AGE_MAX + Duration::from_millis(1);
         if stale_at <= now {
             kept.discard();
@@ -337,12 +349,13 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         kept.ages().then_some(stale_at)
     }
 
-    /// What is kept is no promise to anybody: without it the snapshot begins anew.
+    /// Logs an error and returns `None`. Partial data is only an optimization, and without it the
+    /// transfer starts over.
     fn warned<T>(&self, found: Result<T, ReceiveError>) -> Option<T> {
         let warn = |error: &ReceiveError| {
             tracing::warn!(
                 target: "quicraft::snapshot",
-                group = %self.group, %error, "what is kept of a snapshot cannot be used or removed"
+                group = %self.group, %error, "failed to recover or remove a partial snapshot"
             );
         };
         found.inspect_err(warn).ok()
@@ -359,7 +372,7 @@ impl<C: RaftTypes, S: SnapshotSink> Kept<C, S> {
         self.left.is_none() && self.partial.is_none() && !self.handed_over
     }
 
-    /// Whether a task waits until it is too old. Where nothing is kept, none does from here on.
+    /// Returns whether the expiry task is running, after stopping it if nothing is stored.
     fn ages(&mut self) -> bool {
         if self.is_empty() {
             self.ageing = None;
@@ -367,7 +380,7 @@ impl<C: RaftTypes, S: SnapshotSink> Kept<C, S> {
         self.ageing.is_some()
     }
 
-    /// Throws away what can be continued.
+    /// Discards any resumable data.
     fn discard(&mut self) {
         if let Some(partial) = self.partial.take() {
             partial.sink.discard();
@@ -379,7 +392,7 @@ impl<C: RaftTypes, S: SnapshotSink> Kept<C, S> {
 }
 
 impl<C: RaftTypes, S: SnapshotSink> Partial<C, S> {
-    /// Stores and hashes a chunk, which is shorter than the way from mark to mark.
+    /// Stores and hashes a chunk, which must be shorter than the distance between checkpoints.
     async fn store(&mut self, bytes: &[u8]) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
@@ -396,7 +409,8 @@ impl<C: RaftTypes, S: SnapshotSink> Partial<C, S> {
     }
 }
 
-/// Runs a part of the host. Its panic is its caller's to report, and must not end the task.
+/// Runs application code, and converts a panic to an error so that the task survives and the caller
+/// can report it.
 async fn guarded<T>(host: impl Future<Output = io::Result<T>>) -> Result<T, ReceiveError> {
     match AssertUnwindSafe(host).catch_unwind().await {
         Ok(result) => result.map_err(ReceiveError::Store),

@@ -1,4 +1,4 @@
-//! Snapshots that a host keeps in memory.
+//! Snapshot I/O for applications that keep snapshots in memory.
 
 use std::io::{self, Cursor};
 use std::marker::PhantomData;
@@ -9,11 +9,11 @@ use futures_util::{Stream, stream};
 use super::super::limits::{FILE_READ_BYTES, MEMORY_SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
 use super::{SnapshotIo, SnapshotSink};
 
-/// Snapshot data that is bytes in memory.
+/// Snapshot data that can be converted to and from a byte vector.
 pub trait MemoryData: Send + 'static {
-    /// All of its bytes, wherever a cursor in it may stand.
+    /// Returns all of the bytes, regardless of any cursor position.
     fn into_bytes(self) -> Vec<u8>;
-    /// Data of these bytes; a cursor stands at the beginning.
+    /// Creates snapshot data from `bytes`, with any cursor at the start.
     fn from_bytes(bytes: Vec<u8>) -> Self;
 }
 
@@ -37,7 +37,8 @@ impl MemoryData for Cursor<Vec<u8>> {
     }
 }
 
-/// Snapshots in memory: `Cursor<Vec<u8>>`, `Vec<u8>`, or a host's own [`MemoryData`].
+/// A [`SnapshotIo`] for in-memory snapshots, stored as `Cursor<Vec<u8>>`, `Vec<u8>` or your own
+/// [`MemoryData`].
 #[derive(Clone, Debug)]
 pub struct MemorySnapshots<D = Cursor<Vec<u8>>> {
     bytes_max: u64,
@@ -45,12 +46,13 @@ pub struct MemorySnapshots<D = Cursor<Vec<u8>>> {
 }
 
 impl<D> MemorySnapshots<D> {
-    /// Snapshots of at most 1 GiB.
+    /// Creates snapshot I/O that accepts snapshots of up to 1 GiB.
     pub const fn new() -> Self {
         Self::with_bytes_max(MEMORY_SNAPSHOT_BYTES_MAX)
     }
 
-    /// Snapshots of at most `bytes_max` bytes; a longer one is refused before it is received.
+    /// Creates snapshot I/O that accepts snapshots of up to `bytes_max` bytes. Larger snapshots are
+    /// refused before any data is received.
     pub const fn with_bytes_max(bytes_max: u64) -> Self {
         Self {
             bytes_max,
@@ -91,7 +93,7 @@ impl<D: MemoryData> SnapshotIo for MemorySnapshots<D> {
 
     async fn receive(&self, length: u64) -> io::Result<MemorySnapshotSink<D>> {
         check_length(length, self.bytes_max)?;
-        // The rest is allocated as it comes: an announced length alone takes no memory.
+        // Allocate the rest as it arrives, so that an announced length alone uses no memory.
         let first = usize::try_from(length)
             .unwrap_or(usize::MAX)
             .min(SNAPSHOT_CHUNK_BYTES);
@@ -102,7 +104,7 @@ impl<D: MemoryData> SnapshotIo for MemorySnapshots<D> {
     }
 }
 
-/// Refuses a snapshot that is longer than the host wants.
+/// Fails if a snapshot of `length` bytes exceeds the application's limit.
 pub(super) fn check_length(length: u64, bytes_max: u64) -> io::Result<()> {
     if length <= bytes_max {
         return Ok(());
@@ -111,7 +113,7 @@ pub(super) fn check_length(length: u64, bytes_max: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::FileTooLarge, text))
 }
 
-/// Receives a snapshot into memory.
+/// A sink that collects an incoming snapshot in memory.
 #[derive(Debug)]
 pub struct MemorySnapshotSink<D> {
     bytes: Vec<u8>,

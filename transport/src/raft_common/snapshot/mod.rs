@@ -1,10 +1,11 @@
-//! Snapshots as raw bytes: where a host's snapshot comes from, and what it is received into.
+//! Converts an application's snapshots to and from raw bytes.
 //!
-//! The data of a snapshot is the host's own type; [`SnapshotIo`] says how it becomes bytes and how
-//! bytes become it again. Ready for data in memory ([`MemorySnapshots`]) and in files
-//! ([`FileSnapshots`]). This room must not know lanes or messages; it moves bytes in chunks, hashes
-//! them, keeps those of a broken transfer for a while, and never holds a whole snapshot unless the
-//! host's type does.
+//! The application chooses the type of its snapshot data, and [`SnapshotIo`] defines the
+//! conversion. Implementations are provided for memory ([`MemorySnapshots`]) and files
+//! ([`FileSnapshots`]).
+//!
+//! Data is moved and hashed in chunks, and the data from an interrupted transfer is kept for a
+//! while. A whole snapshot is never held in memory unless the application's type does so.
 
 mod claim;
 mod file;
@@ -32,41 +33,43 @@ pub use self::memory::{MemoryData, MemorySnapshotSink, MemorySnapshots};
 use crate::GroupId;
 use crate::link::ReadChunks;
 
-/// How the snapshot data of a state machine becomes bytes, and how bytes become snapshot data.
+/// Converts a state machine's snapshot data to and from bytes.
 ///
-/// A host implements this for a `SnapshotData` of its own; its two ends are a source that is read
-/// from, and a [`SnapshotSink`] that is written to.
+/// Implement this for a custom `SnapshotData` type. Outgoing snapshots are read from a source, and
+/// incoming snapshots are written to a [`SnapshotSink`].
 pub trait SnapshotIo: Send + Sync + 'static {
-    /// The `SnapshotData` of the host's state machine.
+    /// The `SnapshotData` type of the application's state machine.
     type Data: Send + 'static;
-    /// Yields the bytes of one snapshot.
+    /// A reader for the bytes of one outgoing snapshot.
     ///
-    /// To resume a broken transfer, it is read from its beginning; what the receiver has is hashed
-    /// and not sent.
+    /// The source is read from the start even when a transfer resumes. The prefix that the receiver
+    /// already has is hashed but not sent.
     type Source: AsyncRead + Send + Unpin;
-    /// Takes the bytes of one snapshot.
+    /// A writer for the bytes of one incoming snapshot.
     type Sink: SnapshotSink<Data = Self::Data>;
 
-    /// The length of a snapshot in bytes, and a source that yields that many.
+    /// Opens a snapshot for sending. Returns its length in bytes and a source that yields that many
+    /// bytes.
     ///
-    /// More bytes than the length are not read. Several snapshots may be read at the same time.
+    /// Any bytes beyond the length are not read. Several snapshots may be read concurrently.
     ///
     /// # Errors
     ///
-    /// An error here, in the source, or a source that ends early means that this node's storage
-    /// failed: openraft then ends this leader, so that another node leads.
+    /// An error from this method or from the source, or a source that ends early, counts as a local
+    /// storage failure. openraft then stops this leader so that another node can take over.
     fn open(
         &self,
         data: Self::Data,
     ) -> impl Future<Output = io::Result<(u64, Self::Source)>> + Send;
 
-    /// The next `length` bytes of a source, in chunks. By default they are read into memory, 256 KiB at a time. A host
-    /// that has them there already can hand them over without a copy; the memory of a chunk is held until the peer has
-    /// acknowledged it.
+    /// Returns the next `length` bytes of `source` as a stream of chunks.
+    ///
+    /// The default implementation reads 256 KiB at a time. If the data is already in memory,
+    /// override this method to avoid a copy. Each chunk is held until the peer has acknowledged it.
     ///
     /// # Errors
     ///
-    /// As [`SnapshotIo::open`].
+    /// Errors in the stream are handled like errors from [`SnapshotIo::open`].
     fn chunks(
         &self,
         source: Self::Source,
@@ -75,21 +78,23 @@ pub trait SnapshotIo: Send + Sync + 'static {
         ReadChunks::new(source, length)
     }
 
-    /// The receiving end for a snapshot of `length` bytes.
+    /// Creates a sink for an incoming snapshot of `length` bytes.
     ///
     /// # Errors
     ///
-    /// An error refuses the snapshot; the leader tries again later. So does a `length` that this
-    /// node does not want to store.
+    /// Return an error to refuse the snapshot, for example if `length` is too large. The leader
+    /// retries later.
     fn receive(&self, length: u64) -> impl Future<Output = io::Result<Self::Sink>> + Send;
 
-    /// As [`SnapshotIo::receive`], into something that may outlive this process: in its next run
-    /// [`SnapshotIo::left`] finds it by the group, and tells its label. Nothing else is kept for this
-    /// group. By default nothing outlives the process.
+    /// Creates a sink like [`SnapshotIo::receive`], whose data may survive a restart.
+    ///
+    /// After a restart, [`SnapshotIo::left`] must find the data by `group` and return it with
+    /// `label`. The new sink replaces any data stored for the group. By default, nothing survives a
+    /// restart.
     ///
     /// # Errors
     ///
-    /// As [`SnapshotIo::receive`].
+    /// Errors are handled like errors from [`SnapshotIo::receive`].
     fn receive_lasting(
         &self,
         group: GroupId,
@@ -100,12 +105,13 @@ pub trait SnapshotIo: Send + Sync + 'static {
         self.receive(length)
     }
 
-    /// What an earlier run of this node has stored of a snapshot for this group. Asked when the group
-    /// starts. By default nothing.
+    /// Returns the partial snapshot that was stored for `group` before a restart, if any.
+    ///
+    /// This is called when the group starts. The default implementation returns `None`.
     ///
     /// # Errors
     ///
-    /// An error is logged, and the snapshot begins anew.
+    /// An error is logged, and the transfer starts over.
     fn left(
         &self,
         group: GroupId,
@@ -114,78 +120,88 @@ pub trait SnapshotIo: Send + Sync + 'static {
         ready(Ok(None))
     }
 
-    /// Removes what can be found of this group's snapshot. Called when its state machine has installed it;
-    /// a host that deletes the group here calls it itself. By default there is nothing to remove.
+    /// Removes any snapshot data stored for `group`.
+    ///
+    /// This is called after the state machine has installed the snapshot. Call it yourself when you
+    /// remove the group from this node. The default implementation does nothing.
     ///
     /// # Errors
     ///
-    /// An error is logged.
+    /// An error is logged and otherwise ignored.
     fn forget(&self, group: GroupId) -> impl Future<Output = io::Result<()>> + Send {
         let _ = group;
         ready(Ok(()))
     }
 }
 
-/// The part of a snapshot that an earlier run of this node has stored.
+/// A partial snapshot that was stored before this node restarted.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_structs, reason = "hosts make it")]
+#[expect(clippy::exhaustive_structs, reason = "applications construct it")]
 pub struct LeftPart<S> {
-    /// The label that [`SnapshotIo::receive_lasting`] was given.
+    /// The label that was passed to [`SnapshotIo::receive_lasting`].
     pub label: [u8; 32],
-    /// Goes on with it after [`SnapshotSink::recover`].
+    /// A sink that continues the snapshot after [`SnapshotSink::recover`] has been called.
     pub sink: S,
 }
 
-/// Takes the bytes of one snapshot, in order. Dropping it before `finish` must remove what it stored,
-/// unless the next run of this node is to find it ([`SnapshotIo::left`]).
+/// Receives the bytes of one snapshot, in order.
 ///
-/// When the link breaks, the sink is kept for at most ten minutes, one for each group, so that the
-/// next transfer of the same snapshot goes on writing to it. Its futures are not dropped half way
-/// when that happens, but only when the transport stops.
+/// Dropping the sink before `finish` must remove the stored data, unless the data is meant to
+/// survive a restart (see [`SnapshotIo::left`]).
+///
+/// If the link fails, each group's sink is kept for up to ten minutes, so that the next transfer of
+/// the same snapshot can continue writing to it. A link failure never cancels the sink's futures.
+/// They are cancelled only when the transport stops.
 pub trait SnapshotSink: Send + 'static {
-    /// The `SnapshotData` of the host's state machine.
+    /// The `SnapshotData` type of the application's state machine.
     type Data: Send + 'static;
 
-    /// Takes the next bytes, at most 128 KiB of them.
+    /// Writes the next chunk, which is at most 128 KiB.
     ///
     /// # Errors
     ///
-    /// An error refuses the snapshot; the sink is dropped.
+    /// An error refuses the snapshot, and the sink is dropped.
     fn write(&mut self, bytes: &[u8]) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Takes the hash of all bytes so far, each [`SNAPSHOT_MARK_BYTES`](super::limits::SNAPSHOT_MARK_BYTES)
-    /// bytes: by these marks [`HashedPrefix::verify`] tells what of a part is right after a crash. By
-    /// default it is not kept.
+    /// Stores a checkpoint, which is the hash of the data so far.
+    ///
+    /// This is called once every [`SNAPSHOT_MARK_BYTES`](super::limits::SNAPSHOT_MARK_BYTES) bytes.
+    /// After a crash, [`HashedPrefix::verify`] uses the checkpoints to find out how much of the
+    /// data is valid. The default implementation ignores them.
     ///
     /// # Errors
     ///
-    /// As [`SnapshotSink::write`].
+    /// Errors are handled like errors from [`SnapshotSink::write`].
     fn mark(&mut self, mark: [u8; 32]) -> impl Future<Output = io::Result<()>> + Send {
         let _ = mark;
         ready(Ok(()))
     }
 
-    /// Gets ready to go on with what an earlier run of this node has stored of a snapshot of `length`
-    /// bytes: hashes it, and keeps what is right. The next bytes come behind that. Called once, on the
-    /// sink of a [`LeftPart`].
+    /// Prepares to resume a snapshot of `length` bytes that was partly stored before a restart.
+    ///
+    /// Verify the stored data, keep the valid prefix and return it. Subsequent writes follow that
+    /// prefix. This is called once, on the sink of a [`LeftPart`].
     ///
     /// # Errors
     ///
-    /// An error is logged; the part is discarded, and the snapshot begins anew.
+    /// An error is logged, the partial snapshot is discarded, and the transfer starts over.
     fn recover(&mut self, length: u64) -> impl Future<Output = io::Result<HashedPrefix>> + Send {
         let _ = length;
         ready(Ok(HashedPrefix::default()))
     }
 
-    /// Removes what was stored, because it is of no use to anybody. By default as dropping it.
+    /// Removes the stored data, which is no longer needed. The default implementation just drops
+    /// the sink.
     fn discard(self)
     where
         Self: Sized,
     {
     }
 
-    /// Turns the bytes into snapshot data. Called only after all of them came and their hash was
-    /// right. What outlives this process may do so until [`SnapshotIo::forget`].
+    /// Converts the received bytes to snapshot data.
+    ///
+    /// This is called only after all bytes have arrived and their hash has been verified. Data that
+    /// survives restarts may be kept until [`SnapshotIo::forget`] is called.
     ///
     /// # Errors
     ///
@@ -193,48 +209,50 @@ pub trait SnapshotSink: Send + 'static {
     fn finish(self) -> impl Future<Output = io::Result<Self::Data>> + Send;
 }
 
-/// Why a snapshot was not received.
+/// An error while receiving a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReceiveError {
-    /// The bytes ended early.
+    /// The data ended early.
     #[error("the snapshot ended after {received} of {length} bytes: {source}")]
     Short {
-        /// Bytes that came.
+        /// The number of bytes received.
         received: u64,
-        /// Bytes that were announced.
+        /// The announced length in bytes.
         length: u64,
-        /// What the reader said.
+        /// The I/O error from the reader.
         source: io::Error,
     },
-    /// The bytes are not those that were sent.
-    #[error("the hash of {length} bytes of the snapshot is wrong")]
+    /// The data does not match the sender's hash.
+    #[error("the {length}-byte snapshot does not match its hash")]
     WrongHash {
-        /// Bytes that came.
+        /// The number of bytes received.
         length: u64,
     },
-    /// This node could not store them.
+    /// This node could not store the data.
     #[error("the snapshot could not be stored: {0}")]
     Store(#[source] io::Error),
-    /// The host's part panicked.
+    /// The application's snapshot code panicked.
     #[error("storing the snapshot panicked")]
     Panicked,
-    /// The transfer begins behind bytes that are not here.
-    #[error("{offset} bytes of this snapshot are not kept here (any more)")]
+    /// The transfer resumes after a prefix that this node does not have.
+    #[error(
+        "cannot resume the snapshot at offset {offset}: the receiver does not have that prefix"
+    )]
     NotKept {
-        /// Where it begins.
+        /// The offset at which the transfer starts.
         offset: u64,
     },
-    /// A later leader sends this group a snapshot, or has sent a part of one.
-    #[error("the snapshot of a later leader is kept here")]
+    /// A later leader is sending this group a snapshot, or has sent part of one.
+    #[error("the receiver holds a snapshot from a later leader")]
     Outranked,
-    /// Another transfer to the same group, or the question of one, came later.
-    #[error("another transfer took its place")]
+    /// A newer transfer or offer request for the same group replaced this transfer.
+    #[error("a newer snapshot transfer replaced this one")]
     Superseded,
-    /// Too many want to send this group a snapshot.
-    #[error("too many snapshots wait for this group")]
+    /// Too many snapshot requests are waiting for this group.
+    #[error("too many snapshot requests are waiting for this group")]
     Busy,
-    /// The task that keeps the bytes has ended: the transport stops.
-    #[error("this node stops")]
+    /// The storage task was cancelled because the transport is stopping.
+    #[error("this node is shutting down")]
     Stopped,
 }
 

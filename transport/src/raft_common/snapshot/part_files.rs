@@ -1,10 +1,12 @@
-//! A snapshot's part on a disk, from which the next run of this node goes on: a file with its bytes,
-//! and one with its label and its marks.
+//! Stores a partial snapshot on disk so that a transfer can resume after a restart.
 //!
-//! There is one part for each group, so the names are the group's. Its marks are locked while it is in
-//! use: two receivers that share a folder by mistake, or an old one that is still ending, cannot write
-//! to one file. These functions block. Nothing is synced: whatever a crash leaves is hashed before it
-//! counts.
+//! One file holds the data, and a marks file holds the label and the checkpoint hashes. Each group
+//! has at most one partial snapshot, so the files are named after the group. The marks file is
+//! locked while in use. Two receivers therefore cannot write to the same file, even if they share a
+//! directory by mistake or an old receiver is still shutting down.
+//!
+//! These functions block. Nothing is synced, because data left by a crash is verified before it is
+//! used.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -20,7 +22,7 @@ const PREFIX: &str = "snapshot-";
 const BYTES: &str = "partial";
 const MARKS: &str = "marks";
 
-/// What the files of one part are called.
+/// The paths of the two files of a partial snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct Names {
     bytes: PathBuf,
@@ -36,20 +38,22 @@ impl Names {
         }
     }
 
-    /// Removes them: the marks last, because bytes without marks are nobody's.
+    /// Removes both files. The marks file goes last, because a data file without it would be
+    /// orphaned.
     pub(super) fn remove(&self) -> io::Result<()> {
         found(fs::remove_file(&self.bytes))?;
         found(fs::remove_file(&self.marks)).map(drop)
     }
 }
 
-/// What makes the bytes of a part last. Dropping it lets go of the lock, and removes the files unless they stay.
+/// Owns the files of a partial snapshot. Dropping it releases the lock, and removes the files
+/// unless `stays` is set.
 #[derive(Debug)]
 pub(super) struct Part {
     names: Names,
-    /// Its label, and then its marks. Holds the lock.
+    /// The locked marks file, which contains the label followed by the checkpoint hashes.
     pub(super) marks: tokio::fs::File,
-    /// Whether there is enough in it to go on from.
+    /// Whether enough data is stored to resume from, so the files should be kept.
     pub(super) stays: bool,
 }
 
@@ -58,7 +62,7 @@ impl Drop for Part {
         if self.stays {
             return;
         }
-        // Removing a name takes no waiting worth a task of its own.
+        // Unlinking is fast enough that it does not need a blocking task.
         if let Err(error) = self.names.remove() {
             tracing::warn!(
                 target: "quicraft::snapshot",
@@ -78,8 +82,8 @@ impl Part {
         }
     }
 
-    /// Empty files for a part with this label, in the place of those that the group had: that for its bytes, and
-    /// the part. `None` if somebody uses them.
+    /// Replaces the group's files with empty ones labelled `label`, and returns the data file and
+    /// its `Part`. Returns `None` if another receiver is using the files.
     pub(super) fn create(
         folder: &Path,
         group: GroupId,
@@ -87,7 +91,8 @@ impl Part {
     ) -> io::Result<Option<(File, Self)>> {
         let names = Names::of(folder, group);
         let create = |path| read_and_write().create_new(true).open(path);
-        // New files, not empty old ones: whoever still has an old one writes into nothing.
+        // Create new files rather than truncating, so that writes through a stale handle have no
+        // effect.
         let former = found(open_locked(&names.marks))?;
         if matches!(former, Some(None)) {
             return Ok(None);
@@ -103,7 +108,8 @@ impl Part {
         Ok(Some((bytes, Self::new(names, marks, false))))
     }
 
-    /// The part that an earlier run has left of this group's snapshot, its bytes, and its label.
+    /// Opens the group's partial snapshot from before a restart, and returns its data file, `Part`
+    /// and label.
     pub(super) fn find(
         folder: &Path,
         group: GroupId,
@@ -116,7 +122,7 @@ impl Part {
         let read = marks.read_exact(&mut label);
         match read.and_then(|()| read_and_write().open(&names.bytes)) {
             Ok(bytes) => Ok(Some((bytes, Self::new(names, marks, true), label))),
-            // It crashed before there was anything to keep.
+            // The previous process crashed before it stored anything useful.
             Err(error)
                 if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::NotFound) =>
             {
@@ -128,7 +134,7 @@ impl Part {
     }
 }
 
-/// What became of a file that need not be there.
+/// Converts a `NotFound` error to `None`.
 fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -136,14 +142,14 @@ fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// How each of the files is opened.
+/// Returns the options with which both files are opened.
 fn read_and_write() -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true);
     options
 }
 
-/// A file that is there; `None` if somebody uses it.
+/// Opens and locks an existing file. Returns `None` if it is already locked.
 fn open_locked(path: &Path) -> io::Result<Option<File>> {
     let file = read_and_write().open(path)?;
     Ok(lock(&file)?.then_some(file))
@@ -157,7 +163,7 @@ fn lock(file: &File) -> io::Result<bool> {
     }
 }
 
-/// A new file under a name that nobody else has, which is removed at once: it is gone when it is closed.
+/// Creates a file with a random name and unlinks it immediately, so that it disappears when closed.
 pub(super) fn nameless(folder: &Path) -> io::Result<File> {
     let path = folder.join(format!("{PREFIX}{:032x}.{BYTES}", rand::random::<u128>()));
     let file = read_and_write().create_new(true).open(&path)?;
@@ -165,15 +171,17 @@ pub(super) fn nameless(folder: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Removes the files of parts to which nothing was added for longer than a part is kept, and says how
-/// many. What time it is, the file system says: it may be another machine's.
+/// Removes partial snapshot files that have not been modified for [`PARTIAL_SNAPSHOT_AGE_MAX`], and
+/// returns how many were removed.
+///
+/// The current time is taken from the file system, which may be on another machine.
 pub(super) fn remove_stale(folder: &Path) -> io::Result<usize> {
     let now = nameless(folder)?.metadata()?.modified()?;
     let mut removed = 0;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         if is_of_part(Path::new(&entry.file_name())) {
-            // One that was written after the clock was read is not old.
+            // A file modified after `now` was read counts as new.
             let age = now.duration_since(entry.metadata()?.modified()?);
             if age.unwrap_or_default() > PARTIAL_SNAPSHOT_AGE_MAX {
                 found(fs::remove_file(entry.path()))?;

@@ -1,4 +1,4 @@
-//! What a receiver has of a snapshot outlives its process, and never more than is right.
+//! Tests that a partial snapshot survives a restart, and that only its valid prefix is reused.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,28 +13,29 @@ use super::super::limits::{PARTIAL_SNAPSHOT_AGE_MAX, SNAPSHOT_MARK_BYTES};
 use super::resume_tests::{GROUP, TestIds, body, claim};
 use super::*;
 
-#[expect(clippy::cast_possible_truncation, reason = "some MiB")]
+#[expect(clippy::cast_possible_truncation, reason = "only a few MiB")]
 const MARK: usize = SNAPSHOT_MARK_BYTES as usize;
-/// Bytes of a snapshot, and how many have come when its receiver ends: two marks, and more.
+/// The snapshot's length, and how much has arrived when the receiver stops (a little over two
+/// checkpoints).
 const LENGTH: usize = 3 * MARK + 7;
 const CAME: usize = 2 * MARK + 300_000;
 
 type Keeper = Arc<SnapshotKeeper<TestIds, FileSnapshots>>;
 
-/// Bytes that differ from one mark to the next.
+/// Generates data that differs between checkpoints.
 fn bytes(length: usize) -> Vec<u8> {
     (0..length)
         .map(|index| u8::try_from((index / 1_000 + index * 31) % 251).unwrap())
         .collect()
 }
 
-// --- What of a part is right ----------------------------------------------------------------------
+// --- Verifying a partial snapshot ---
 
 proptest! {
-    /// Whatever a crash makes of bytes and marks: the prefix ends at a mark, nothing behind it would
-    /// have been right, and all of it is as it came.
+    /// However a crash damages the data and checkpoints, the result is the longest intact prefix
+    /// that ends at a valid checkpoint.
     #[test]
-    fn only_what_is_right_is_taken(
+    fn only_the_verified_prefix_is_recovered(
         stored in 0..60_usize, marked in 0..7_usize, distance in 1..12_usize,
         zeros in 0..80_usize, wrong_mark in 0..9_usize,
     ) {
@@ -60,17 +61,17 @@ proptest! {
     }
 }
 
-// --- The receiver of a node that ends and starts --------------------------------------------------
+// --- Restarting the receiver ---
 
-/// One run of a node: its tasks end when it does, wherever they are.
+/// One incarnation of a node. Ending it aborts its tasks at any point.
 struct Run {
     keeper: Keeper,
     tasks: Arc<Mutex<JoinSet<()>>>,
 }
 
 impl Run {
-    fn start(folder: &Path) -> Self {
-        Self::with(FileSnapshots::new(folder))
+    fn start(dir: &Path) -> Self {
+        Self::with(FileSnapshots::new(dir))
     }
 
     fn with(io: FileSnapshots) -> Self {
@@ -93,14 +94,14 @@ impl Run {
         offer.map(|offer| offer.offset)
     }
 
-    /// Brings `data` from `offset` up to `end`, and breaks.
+    /// Delivers `data` from `offset` to `end`, then interrupts the transfer.
     async fn broken(&self, claim: &Claim<TestIds>, data: &[u8], offset: usize, end: usize) {
         let begun = self.keeper.begin(claim.clone(), offset as u64).await;
         let error = begun.unwrap().receive(&mut &data[offset..end]).await;
         assert!(matches!(error, Err(ReceiveError::Short { .. })));
     }
 
-    /// Brings the rest, and compares all.
+    /// Delivers the rest of `data` and checks the complete snapshot.
     async fn whole(&self, claim: &Claim<TestIds>, data: &[u8], offset: usize) {
         let sent = body(data, offset).await;
         let begun = self.keeper.begin(claim.clone(), offset as u64).await;
@@ -110,22 +111,22 @@ impl Run {
         assert!(content == data, "{} bytes from {offset}", content.len());
     }
 
-    /// The state machine has it; what was stored of it is removed.
-    async fn installed(&self, folder: &Path) {
+    /// Reports the snapshot as installed and waits until its files are removed.
+    async fn installed(&self, dir: &Path) {
         self.keeper.installed();
-        while parts(folder) > 0 || self.keeper.keeps().await {
+        while parts(dir) > 0 || self.keeper.keeps().await {
             tokio::task::yield_now().await;
         }
     }
 }
 
-fn parts(folder: &Path) -> usize {
-    fs::read_dir(folder).unwrap().count()
+fn parts(dir: &Path) -> usize {
+    fs::read_dir(dir).unwrap().count()
 }
 
-/// The files with the bytes and the marks of the only part in a folder.
-fn files(folder: &Path) -> (PathBuf, PathBuf) {
-    let listed = fs::read_dir(folder).unwrap();
+/// Returns the paths of the data file and marks file of the only partial snapshot in a directory.
+fn files(dir: &Path) -> (PathBuf, PathBuf) {
+    let listed = fs::read_dir(dir).unwrap();
     let mut paths: Vec<_> = listed.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert_eq!(paths.len(), 2);
@@ -133,58 +134,58 @@ fn files(folder: &Path) -> (PathBuf, PathBuf) {
     (bytes, paths.pop().unwrap())
 }
 
-/// A folder in which a run has left `CAME` bytes of a snapshot. What the last write of a file stores
-/// comes late, so this waits for it.
+/// Returns a directory in which an earlier incarnation left `CAME` bytes of a snapshot. Waits for
+/// the last write, which completes in the background.
 async fn left(claim: &Claim<TestIds>, data: &[u8]) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let run = Run::start(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let run = Run::start(dir.path());
     run.broken(claim, data, 0, CAME).await;
     assert_eq!(run.offered(claim).await, Some(CAME as u64));
     run.end().await;
-    let (bytes, marks) = files(folder.path());
+    let (bytes, marks) = files(dir.path());
     let length = |path| fs::metadata(path).unwrap().len();
     while (length(&bytes), length(&marks)) != (CAME as u64, 3 * 32) {
         tokio::task::yield_now().await;
     }
-    folder
+    dir
 }
 
-/// R14: a snapshot goes on in the next run of its receiver, behind the last mark.
+/// R14: after the receiver restarts, a transfer resumes from the last checkpoint.
 #[tokio::test]
-async fn a_part_outlives_its_process() {
+async fn partial_snapshot_survives_a_restart() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
-    let folder = left(&claim, &data).await;
-    let run = Run::start(folder.path());
+    let dir = left(&claim, &data).await;
+    let run = Run::start(dir.path());
     assert_eq!(run.offered(&claim).await, Some(2 * MARK as u64));
-    // The next run ends too, behind one mark more.
+    // The second incarnation also stops, one checkpoint later.
     run.broken(&claim, &data, 2 * MARK, 3 * MARK + 1).await;
     run.end().await;
-    let run = Run::start(folder.path());
+    let run = Run::start(dir.path());
     let offset = run.offered(&claim).await.unwrap();
     assert!(offset >= 2 * MARK as u64, "{offset}");
     run.whole(&claim, &data, usize::try_from(offset).unwrap())
         .await;
-    run.installed(folder.path()).await;
+    run.installed(dir.path()).await;
     assert_eq!(run.offered(&claim).await, None);
 }
 
-/// R14: nor does it cost more than the bytes behind the last mark to end while all is being installed.
+/// R14: stopping during installation loses only the data after the last checkpoint.
 #[tokio::test]
-async fn a_whole_snapshot_outlives_its_process_until_it_is_installed() {
+async fn complete_snapshot_survives_a_restart_until_installed() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
-    let folder = tempfile::tempdir().unwrap();
-    let run = Run::start(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let run = Run::start(dir.path());
     run.whole(&claim, &data, 0).await;
     assert_eq!(run.offered(&claim).await, None, "this run has it");
     run.end().await;
-    let run = Run::start(folder.path());
+    let run = Run::start(dir.path());
     assert_eq!(run.offered(&claim).await, Some(3 * MARK as u64));
     run.whole(&claim, &data, 3 * MARK).await;
-    // Another one comes before the word that this one is installed.
+    // Another transfer starts before the first is reported as installed.
     run.broken(&claim, &data, 0, CAME).await;
     run.keeper.installed();
     assert_eq!(run.offered(&claim).await, Some(CAME as u64));
-    assert_eq!(parts(folder.path()), 2);
+    assert_eq!(parts(dir.path()), 2);
 }
 
 type Damage = fn(&Path, &Path);
@@ -194,16 +195,17 @@ fn cut(path: &Path, length: usize) {
     file.set_len(length as u64).unwrap();
 }
 
-/// As a file system leaves what was not written when the power went: its length is there.
+/// Zeroes a file from offset `from` and keeps its length, as a file system may do after a power
+/// failure.
 fn clear(path: &Path, from: usize) {
     let length = usize::try_from(fs::metadata(path).unwrap().len()).unwrap();
     cut(path, from);
     cut(path, length);
 }
 
-/// R14: after any crash only bytes that are right are offered, and the snapshot is whole at the end.
+/// R14: after any crash, only valid data is offered, and the completed snapshot is intact.
 #[tokio::test]
-async fn what_a_crash_has_damaged_is_not_offered() {
+async fn data_damaged_by_a_crash_is_not_offered() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
     let damages: [(&str, Damage, usize); 12] = [
         ("nothing", |_, _| {}, 2 * MARK),
@@ -233,98 +235,98 @@ async fn what_a_crash_has_damaged_is_not_offered() {
     ];
     let whole = left(&claim, &data).await;
     for (name, damage, right) in damages {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for entry in fs::read_dir(whole.path()).unwrap() {
             let entry = entry.unwrap();
-            fs::copy(entry.path(), folder.path().join(entry.file_name())).unwrap();
+            fs::copy(entry.path(), dir.path().join(entry.file_name())).unwrap();
         }
-        let (bytes, marks) = files(folder.path());
+        let (bytes, marks) = files(dir.path());
         damage(&bytes, &marks);
-        let run = Run::start(folder.path());
+        let run = Run::start(dir.path());
         let offered = run.offered(&claim).await;
         assert_eq!(offered.unwrap_or(0), right as u64, "{name}");
         run.whole(&claim, &data, right).await;
-        run.installed(folder.path()).await;
+        run.installed(dir.path()).await;
     }
 }
 
-/// R14: it is of use to one snapshot only, and to its sender only if that wants it.
+/// R14: leftover data is used only for the same snapshot, and only if the sender wants it.
 #[tokio::test]
-async fn what_is_left_is_removed_for_another_snapshot() {
+async fn leftover_data_is_removed_for_a_different_snapshot() {
     let (data, first) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
     let others = [claim(1, 2, LENGTH as u64), claim(1, 1, LENGTH as u64 + 1)];
     for other in others {
-        let folder = left(&first, &data).await;
-        let run = Run::start(folder.path());
+        let dir = left(&first, &data).await;
+        let run = Run::start(dir.path());
         assert_eq!(run.offered(&other).await, None);
-        assert_eq!(parts(folder.path()), 0);
+        assert_eq!(parts(dir.path()), 0);
         assert_eq!(run.offered(&first).await, None);
     }
-    let folder = left(&first, &data).await;
-    let run = Run::start(folder.path());
+    let dir = left(&first, &data).await;
+    let run = Run::start(dir.path());
     assert_eq!(run.keeper.offer(first.clone(), true).await.unwrap(), None);
-    assert_eq!(parts(folder.path()), 0, "disowned");
+    assert_eq!(parts(dir.path()), 0, "discarded");
 
-    let folder = left(&first, &data).await;
-    let run = Run::start(folder.path());
+    let dir = left(&first, &data).await;
+    let run = Run::start(dir.path());
     run.whole(&first, &data, 0).await;
-    run.installed(folder.path()).await;
+    run.installed(dir.path()).await;
 }
 
-/// The host allows less than before.
+/// The application has lowered its size limit.
 #[tokio::test]
-async fn what_is_left_of_a_snapshot_that_is_too_long_now_is_removed() {
+async fn leftover_data_over_a_lowered_size_limit_is_removed() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
     for (bytes_max, offered) in [(LENGTH, Some(2 * MARK as u64)), (LENGTH - 1, None)] {
-        let folder = left(&claim, &data).await;
-        let io = FileSnapshots::new(folder.path()).with_bytes_max(bytes_max as u64);
+        let dir = left(&claim, &data).await;
+        let io = FileSnapshots::new(dir.path()).with_bytes_max(bytes_max as u64);
         assert_eq!(Run::with(io).offered(&claim).await, offered);
-        assert_eq!(parts(folder.path()), if offered.is_some() { 2 } else { 0 });
+        assert_eq!(parts(dir.path()), if offered.is_some() { 2 } else { 0 });
     }
 }
 
-/// R14: at the limit it is still there; past it, it is gone, even if nobody asks.
+/// R14: leftover data is kept until the age limit and then removed, even without a request.
 #[tokio::test(start_paused = true)]
-async fn what_is_left_is_removed_when_it_is_too_old() {
+async fn leftover_data_is_removed_when_it_expires() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
-    let folder = left(&claim, &data).await;
-    let run = Run::start(folder.path());
-    // Time does not move before the task has looked.
+    let dir = left(&claim, &data).await;
+    let run = Run::start(dir.path());
+    // The paused clock does not advance until the task has found the files.
     tokio::time::sleep(PARTIAL_SNAPSHOT_AGE_MAX).await;
-    assert_eq!(parts(folder.path()), 2);
+    assert_eq!(parts(dir.path()), 2);
     advance(Duration::from_millis(2)).await;
-    while parts(folder.path()) > 0 || run.keeper.keeps().await {
+    while parts(dir.path()) > 0 || run.keeper.keeps().await {
         tokio::task::yield_now().await;
     }
     assert_eq!(run.offered(&claim).await, None);
 }
 
-/// Two nodes that were given one folder, or a group that starts again while its former service ends.
+/// Two nodes share a directory, or a group restarts while its previous service is still stopping.
 #[tokio::test]
-async fn two_receivers_in_one_folder_do_not_share_files() {
+async fn two_receivers_in_one_directory_do_not_share_files() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
-    let folder = tempfile::tempdir().unwrap();
-    let (first, second) = (Run::start(folder.path()), Run::start(folder.path()));
+    let dir = tempfile::tempdir().unwrap();
+    let (first, second) = (Run::start(dir.path()), Run::start(dir.path()));
     first.broken(&claim, &data, 0, CAME).await;
     second.broken(&claim, &data, 0, MARK).await;
-    assert_eq!(parts(folder.path()), 2, "the second has no names");
     assert_eq!(
-        Run::start(folder.path()).offered(&claim).await,
-        None,
-        "in use"
+        parts(dir.path()),
+        2,
+        "the second receiver's file is unlinked"
     );
+    assert_eq!(Run::start(dir.path()).offered(&claim).await, None, "in use");
     second.whole(&claim, &data, MARK).await;
     first.whole(&claim, &data, CAME).await;
-    first.installed(folder.path()).await;
+    first.installed(dir.path()).await;
 }
 
 #[tokio::test]
-async fn parts_of_groups_that_are_gone_are_removed_when_they_are_old_and_nothing_else() {
+async fn remove_stale_removes_only_old_partial_snapshots() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
-    let folder = left(&claim, &data).await;
-    let io = FileSnapshots::new(folder.path());
-    let others = ["snapshot-kept", "other.partial"].map(|name| folder.path().join(name));
-    let (bytes, marks) = files(folder.path());
+    let dir = left(&claim, &data).await;
+    let io = FileSnapshots::new(dir.path());
+    let others = ["snapshot-kept", "other.partial"].map(|name| dir.path().join(name));
+    let (bytes, marks) = files(dir.path());
     for other in &others {
         fs::write(other, b"").unwrap();
     }
@@ -338,18 +340,18 @@ async fn parts_of_groups_that_are_gone_are_removed_when_they_are_old_and_nothing
         age(path, PARTIAL_SNAPSHOT_AGE_MAX + Duration::from_secs(1));
     }
     assert_eq!(io.remove_stale().unwrap(), 2);
-    assert_eq!(files(folder.path()), (others[0].clone(), others[1].clone()));
+    assert_eq!(files(dir.path()), (others[0].clone(), others[1].clone()));
 }
 
-/// A group that is deleted on this node.
+/// Simulates removing a group from this node.
 #[tokio::test]
-async fn a_group_is_forgotten_and_no_other() {
+async fn forget_removes_only_the_given_group() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
-    let folder = left(&claim, &data).await;
-    let io = FileSnapshots::new(folder.path());
+    let dir = left(&claim, &data).await;
+    let io = FileSnapshots::new(dir.path());
     io.forget(GroupId::new(GROUP.get() + 1)).await.unwrap();
-    assert_eq!(parts(folder.path()), 2);
+    assert_eq!(parts(dir.path()), 2);
     io.forget(GROUP).await.unwrap();
-    assert_eq!(parts(folder.path()), 0);
+    assert_eq!(parts(dir.path()), 0);
     io.forget(GROUP).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! What is kept of a broken transfer, who may go on with it, and for how long.
+//! Tests what is kept of an interrupted transfer, which leader may resume it, and when it expires.
 
 use std::io::Cursor;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,12 +18,12 @@ use crate::raft_common::node_ids::NodeIds;
 
 const MS: Duration = Duration::from_millis(1);
 const CHUNK: usize = SNAPSHOT_CHUNK_BYTES;
-/// No source here makes anybody wait.
+/// A stall timeout that is never reached, because no source in these tests blocks.
 const LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) const GROUP: GroupId = GroupId::new(7);
 
-/// Terms and indexes are names enough.
+/// Raft types that use plain terms and indexes as IDs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TestIds;
 
@@ -53,7 +53,8 @@ impl RaftTypes for TestIds {
     }
 }
 
-/// A snapshot of `length` bytes up to log index `index`, of the leader of `term`.
+/// Builds the claim for a snapshot of `length` bytes up to log index `index`, from the leader of
+/// `term`.
 pub(super) fn claim(term: u64, index: u64, length: u64) -> Claim<TestIds> {
     Claim {
         leader: term,
@@ -72,12 +73,13 @@ fn bytes(length: usize) -> Vec<u8> {
         .collect()
 }
 
-// --- Decisions ------------------------------------------------------------------------------------
+// --- Resumption rules ---
 
 proptest! {
-    /// R14: only the very same snapshot goes on, exactly where it ended, and for the same or a later leader.
+    /// R14: a transfer resumes only for the same snapshot, at the exact stored offset, from the
+    /// same or a later leader.
     #[test]
-    fn only_what_is_kept_is_continued(
+    fn transfer_resumes_only_from_matching_stored_data(
         terms in (1..4_u64, 1..4_u64), indexes in (1..3_u64, 1..3_u64),
         lengths in (8..10_u64, 8..10_u64), stored in 0..4_u64, offset in 0..4_u64,
     ) {
@@ -111,7 +113,7 @@ proptest! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_anything_kept_there_is_no_offer_and_nothing_to_go_on_behind() {
+async fn empty_keeper_makes_no_offer_and_cannot_resume() {
     let (keeper, claim) = (keeper(Disk::new()), claim(1, 1, 10));
     assert_eq!(offered(&keeper, &claim).await, None);
     let behind = keeper.begin(claim.clone(), 1).await.map(drop);
@@ -119,15 +121,15 @@ async fn without_anything_kept_there_is_no_offer_and_nothing_to_go_on_behind() {
     assert!(keeper.begin(claim, 0).await.is_ok());
 }
 
-// --- The task -------------------------------------------------------------------------------------
+// --- Storage tasks ---
 
-/// A store in memory whose disk stands still when a test says so, and that counts its sinks.
+/// An in-memory store whose writes a test can block, and which counts its live sinks.
 #[derive(Clone)]
 struct Disk {
-    /// One permit for each write; closed, it lets all pass.
+    /// Each write needs one permit. Closing the semaphore unblocks all writes.
     writes: Arc<Semaphore>,
     sinks: Arc<AtomicUsize>,
-    /// What the next write does.
+    /// A fault to inject into the next write.
     fault: Arc<Mutex<Option<Fault>>>,
 }
 
@@ -139,12 +141,12 @@ enum Fault {
 
 impl Disk {
     fn new() -> Self {
-        let disk = Self::standing();
+        let disk = Self::blocked();
         disk.go();
         disk
     }
 
-    fn standing() -> Self {
+    fn blocked() -> Self {
         Self {
             writes: Arc::new(Semaphore::new(0)),
             sinks: Arc::default(),
@@ -196,7 +198,7 @@ impl SnapshotSink for DiskSink {
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let (first, second) = bytes.split_at(bytes.len() / 2);
         self.bytes.extend_from_slice(first);
-        // A write that were dropped here would have stored the half of its bytes.
+        // A write that is cancelled here would have stored only half of its bytes.
         if let Ok(permit) = self.disk.writes.acquire().await {
             permit.forget();
         }
@@ -217,7 +219,7 @@ impl SnapshotSink for DiskSink {
 type TestKeeper = Arc<SnapshotKeeper<TestIds, Disk>>;
 type Received = Result<Vec<u8>, ReceiveError>;
 
-/// Everything that a sender puts on the lane behind `offset` bytes.
+/// Returns the bytes that a sender writes to the lane when it resumes at `offset`.
 pub(super) async fn body(data: &[u8], offset: usize) -> Vec<u8> {
     let mut source = data;
     let hashed = hash_prefix(&mut source, offset as u64, LIMIT).await;
@@ -227,7 +229,7 @@ pub(super) async fn body(data: &[u8], offset: usize) -> Vec<u8> {
     joined(chunks).await.unwrap()
 }
 
-/// A transfer that is under way, into which the test writes.
+/// Starts a transfer, and returns a stream for writing to it and the receiving task.
 async fn start(
     keeper: &TestKeeper,
     claim: Claim<TestIds>,
@@ -239,7 +241,7 @@ async fn start(
     (sender, task)
 }
 
-/// Brings the first bytes of a snapshot and breaks.
+/// Delivers part of a snapshot, then interrupts the transfer.
 async fn broken(keeper: &TestKeeper, claim: Claim<TestIds>, offset: u64, bytes: &[u8]) {
     let receiving = keeper.begin(claim, offset).await.unwrap();
     let error = receiving.receive(&mut &bytes[..]).await.unwrap_err();
@@ -250,9 +252,10 @@ async fn offered(keeper: &TestKeeper, claim: &Claim<TestIds>) -> Option<Offer> {
     keeper.offer(claim.clone(), false).await.unwrap()
 }
 
-/// R14: the offer is true, and the snapshot is whole, wherever and however often it is cut.
+/// R14: wherever and however often a transfer is interrupted, the offer is accurate and the final
+/// snapshot is intact.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_goes_on_where_it_was_cut() {
+async fn snapshot_resumes_where_it_was_interrupted() {
     let data = bytes(3 * CHUNK + 7);
     let claim = claim(1, 1, data.len() as u64);
     let all = data.len();
@@ -260,7 +263,7 @@ async fn a_snapshot_goes_on_where_it_was_cut() {
         vec![1],
         vec![CHUNK - 1, CHUNK, CHUNK + 1],
         vec![10, 10, 2 * CHUNK],
-        // The cut comes before the hash, and inside of it.
+        // Interrupt just before the hash, and in the middle of it.
         vec![all, all + 5],
     ];
     for cuts in cuts {
@@ -282,10 +285,10 @@ async fn a_snapshot_goes_on_where_it_was_cut() {
     }
 }
 
-/// The link dies in the middle of a write: the write is not cut, and what it stored counts.
+/// If the link fails during a write, the write completes and its data is kept.
 #[tokio::test(start_paused = true)]
 async fn a_write_outlives_its_transfer() {
-    let disk = Disk::standing();
+    let disk = Disk::blocked();
     let keeper = keeper(disk.clone());
     let data = bytes(2 * CHUNK);
     let claim = claim(1, 1, data.len() as u64);
@@ -301,15 +304,15 @@ async fn a_write_outlives_its_transfer() {
     tokio::time::sleep(MS).await;
     assert!(!asking.is_finished(), "the disk still writes");
     disk.go();
-    // So do the bytes behind it, which were read and make no chunk yet.
+    // Bytes that were read but do not fill a chunk yet are kept too.
     let offer = asking.await.unwrap().unwrap();
     assert_eq!(offer.offset, CHUNK as u64 + 5);
     assert_eq!(offer.hash, blake3::hash(&data[..CHUNK + 5]));
 }
 
-/// R14: what is kept is thrown away when it is of no more use.
+/// R14: partial data is discarded once a different snapshot is requested.
 #[tokio::test(start_paused = true)]
-async fn another_snapshot_takes_the_place_of_what_is_kept() {
+async fn different_snapshot_replaces_the_partial_data() {
     let data = bytes(100);
     for by_offer in [true, false] {
         for other in [claim(1, 2, 100), claim(1, 1, 101)] {
@@ -331,9 +334,9 @@ async fn another_snapshot_takes_the_place_of_what_is_kept() {
     }
 }
 
-/// R14: a sender whose bytes are others has it thrown away.
+/// R14: a sender whose data differs can have the partial data discarded.
 #[tokio::test(start_paused = true)]
-async fn what_the_sender_disowns_is_thrown_away() {
+async fn discard_request_removes_the_partial_data() {
     let disk = Disk::new();
     let keeper = keeper(disk.clone());
     let (data, claim) = (bytes(100), claim(1, 1, 100));
@@ -343,15 +346,15 @@ async fn what_the_sender_disowns_is_thrown_away() {
     assert_eq!(offered(&keeper, &claim).await, None);
 }
 
-/// R14: at the limit it is still there, and an offer keeps it for as long again, because whoever goes on
-/// behind it has to hash as much first; past the limit it is gone, even if nobody asks.
+/// R14: partial data is kept until the age limit and then freed, even without a request. An offer
+/// restarts the timer, because the sender must hash the prefix before resuming.
 #[tokio::test(start_paused = true)]
-async fn what_is_kept_is_freed_when_it_is_too_old() {
+async fn partial_data_is_freed_when_it_expires() {
     let disk = Disk::new();
     let keeper = keeper(disk.clone());
     let (data, claim) = (bytes(100), claim(1, 1, 100));
     broken(&keeper, claim.clone(), 0, &data[..40]).await;
-    // The end of the transfer has reached the task.
+    // Make sure that the keeper has processed the end of the transfer.
     assert!(offered(&keeper, &claim).await.is_some());
     for _ in 0..2 {
         advance(PARTIAL_SNAPSHOT_AGE_MAX).await;
@@ -362,7 +365,7 @@ async fn what_is_kept_is_freed_when_it_is_too_old() {
     while disk.sinks() > 0 {
         tokio::task::yield_now().await;
     }
-    // The next snapshot is kept as long.
+    // Nothing is left, so the next transfer must start from the beginning.
     assert!(!keeper.keeps().await);
     assert_eq!(offered(&keeper, &claim).await, None);
     let error = keeper.begin(claim.clone(), 40).await.map(drop).unwrap_err();
@@ -372,9 +375,9 @@ async fn what_is_kept_is_freed_when_it_is_too_old() {
     assert_eq!(receiving.receive(&mut &sent[..]).await.unwrap(), data);
 }
 
-/// A snapshot that comes in slowly is not old.
+/// A slow transfer does not expire.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_under_way_is_never_too_old() {
+async fn transfer_in_progress_never_expires() {
     let keeper = keeper(Disk::new());
     let data = bytes(100);
     let claim = claim(1, 1, 100);
@@ -387,9 +390,9 @@ async fn a_transfer_under_way_is_never_too_old() {
     assert_eq!(transfer.await.unwrap().unwrap(), data);
 }
 
-/// R14: exactly the offset that is kept, or nothing.
+/// R14: a transfer can resume only at exactly the stored offset.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_from_elsewhere_is_refused_and_changes_nothing() {
+async fn transfer_from_the_wrong_offset_is_refused_and_changes_nothing() {
     let keeper = keeper(Disk::new());
     let (data, first) = (bytes(100), claim(1, 1, 100));
     broken(&keeper, first.clone(), 0, &data[..40]).await;
@@ -404,14 +407,14 @@ async fn a_transfer_from_elsewhere_is_refused_and_changes_nothing() {
         assert!(matches!(error, ReceiveError::NotKept { .. }), "{error}");
     }
     assert_eq!(offered(&keeper, &first).await.unwrap().offset, 40);
-    // From 0 is always allowed, and takes its place.
+    // Starting from 0 is always allowed, and replaces the stored data.
     broken(&keeper, first.clone(), 0, &data[..3]).await;
     assert_eq!(offered(&keeper, &first).await.unwrap().offset, 3);
 }
 
-/// R14: the hash at the end covers what was kept, so nothing wrong is ever installed.
+/// R14: the final hash covers the stored prefix, so corrupt data is never installed.
 #[tokio::test(start_paused = true)]
-async fn the_hash_at_the_end_covers_what_was_kept() {
+async fn final_hash_covers_the_stored_prefix() {
     let disk = Disk::new();
     let keeper = keeper(disk.clone());
     let claim = claim(1, 1, 100);
@@ -419,7 +422,7 @@ async fn the_hash_at_the_end_covers_what_was_kept() {
     let mut theirs = ours.clone();
     theirs[7] ^= 1;
     broken(&keeper, claim.clone(), 0, &theirs[..40]).await;
-    // A sender that did not compare goes on with its own bytes.
+    // A sender that skipped the comparison resumes with its own data.
     let sent = body(&ours, 40).await;
     let receiving = keeper.begin(claim.clone(), 40).await.unwrap();
     let error = receiving.receive(&mut &sent[..]).await.unwrap_err();
@@ -431,7 +434,7 @@ async fn the_hash_at_the_end_covers_what_was_kept() {
     assert_eq!(offered(&keeper, &claim).await, None, "it begins at 0 again");
 }
 
-/// R14: of two transfers at once, the later goes on with what both have brought.
+/// R14: of two concurrent transfers, the newer one continues from the data that is already stored.
 #[tokio::test(start_paused = true)]
 async fn a_newer_transfer_takes_over() {
     for asks_first in [true, false] {
@@ -451,7 +454,7 @@ async fn a_newer_transfer_takes_over() {
         let (mut new, transfer) = start(&keeper, claim.clone(), offset).await;
         let error = stopped.await.unwrap().unwrap_err();
         assert!(matches!(error, ReceiveError::Superseded), "{error}");
-        // What the old one sends from here on reaches nobody.
+        // The old transfer no longer accepts data.
         assert!(old.write_all(&[0; CHUNK]).await.is_err());
         let sent = body(&data, usize::try_from(offset).unwrap()).await;
         new.write_all(&sent).await.unwrap();
@@ -459,10 +462,10 @@ async fn a_newer_transfer_takes_over() {
     }
 }
 
-/// A sender that never stops does not keep the next one out, however slow the disk is.
+/// A sender that never stops cannot block the next one, however slow the disk is.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_keeps_coming_is_ended_too() {
-    let disk = Disk::standing();
+async fn endless_transfer_is_superseded_by_an_offer_request() {
+    let disk = Disk::blocked();
     let keeper = keeper(disk.clone());
     let claim = claim(1, 1, u64::MAX);
     let receiving = keeper.begin(claim.clone(), 0).await.unwrap();
@@ -483,7 +486,7 @@ async fn a_transfer_that_keeps_coming_is_ended_too() {
     assert!(matches!(error, ReceiveError::Superseded), "{error}");
 }
 
-/// R14: an earlier leader neither takes over nor throws away.
+/// R14: an earlier leader can neither take over a transfer nor discard its data.
 #[tokio::test(start_paused = true)]
 async fn an_earlier_leader_does_not_disturb_a_later_one() {
     let keeper = keeper(Disk::new());
@@ -510,9 +513,10 @@ async fn an_earlier_leader_does_not_disturb_a_later_one() {
     assert_eq!(transfer.await.unwrap().unwrap(), data);
 }
 
-/// R14: a later leader goes on with the bytes of an earlier one, and then outranks it.
+/// R14: a later leader resumes from an earlier leader's data, and then takes priority over that
+/// leader.
 #[tokio::test(start_paused = true)]
-async fn a_later_leader_goes_on_with_the_same_snapshot() {
+async fn later_leader_resumes_the_same_snapshot() {
     let keeper = keeper(Disk::new());
     let data = bytes(100);
     let (earlier, later) = (claim(4, 1, 100), claim(5, 1, 100));
@@ -523,12 +527,12 @@ async fn a_later_leader_goes_on_with_the_same_snapshot() {
     let receiving = keeper.begin(later, 40).await.unwrap();
     let sent = body(&data, 40).await;
     assert_eq!(receiving.receive(&mut &sent[..]).await.unwrap(), data);
-    // Nothing is kept any more that could outrank it.
+    // Nothing is stored any more, so the earlier leader is no longer refused.
     assert_eq!(offered(&keeper, &earlier).await, None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_fails_costs_what_was_kept_and_not_the_next_snapshot() {
+async fn disk_failure_discards_partial_data_but_allows_the_next_transfer() {
     for fault in [Fault::Error, Fault::Panic] {
         let disk = Disk::new();
         let keeper = keeper(disk.clone());
@@ -551,10 +555,10 @@ async fn a_disk_that_fails_costs_what_was_kept_and_not_the_next_snapshot() {
     }
 }
 
-/// While the disk stands still, only so many may wait for it.
+/// While the disk is blocked, at most `SNAPSHOT_CLAIMS_MAX` requests may wait for it.
 #[tokio::test(start_paused = true)]
 async fn claims_are_limited_at_the_limit_and_one_past_it() {
-    let disk = Disk::standing();
+    let disk = Disk::blocked();
     let keeper = keeper(disk.clone());
     let claim = claim(1, 1, 100);
     let (mut sender, transfer) = start(&keeper, claim.clone(), 0).await;
@@ -580,7 +584,7 @@ async fn claims_are_limited_at_the_limit_and_one_past_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropping_the_owner_drops_what_is_kept_at_once() {
+async fn dropping_the_keeper_frees_the_partial_data_promptly() {
     let disk = Disk::new();
     let keeper = keeper(disk.clone());
     broken(&keeper, claim(1, 1, 100), 0, &bytes(40)).await;
@@ -593,9 +597,9 @@ async fn dropping_the_owner_drops_what_is_kept_at_once() {
     assert!(dropped.elapsed() <= 2 * MS, "{:?}", dropped.elapsed());
 }
 
-/// A node that is given groups and leaves them, again and again, must not collect tasks.
+/// A node that repeatedly joins and leaves groups must not leak tasks.
 #[tokio::test(start_paused = true)]
-async fn no_task_waits_for_the_age_of_what_is_not_kept() {
+async fn expiry_task_ends_when_nothing_is_stored() {
     let ended = async || {
         let (began, now) = (Instant::now(), tokio::runtime::Handle::current());
         while now.metrics().num_alive_tasks() > 0 {

@@ -1,4 +1,4 @@
-//! Both ends of a snapshot, in memory and in files.
+//! Tests sending and receiving snapshots, in memory and in files.
 
 use std::io::Cursor;
 use std::path::Path;
@@ -18,7 +18,7 @@ fn bytes(length: usize) -> Vec<u8> {
         .collect()
 }
 
-/// All chunks as one.
+/// Concatenates all chunks of a stream.
 pub(super) async fn joined(chunks: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Vec<u8>> {
     let add = async |mut all: Vec<u8>, chunk: Bytes| {
         all.extend_from_slice(&chunk);
@@ -27,7 +27,7 @@ pub(super) async fn joined(chunks: impl Stream<Item = io::Result<Bytes>>) -> io:
     chunks.try_fold(Vec::new(), add).await
 }
 
-/// Everything that the sender puts on the lane.
+/// Returns the snapshot's length and the bytes that a sender writes to the lane.
 async fn send<I: SnapshotIo>(io: &I, data: I::Data) -> io::Result<(u64, Vec<u8>)> {
     let (length, source) = io.open(data).await?;
     let chunks = io.chunks(source, length);
@@ -35,7 +35,7 @@ async fn send<I: SnapshotIo>(io: &I, data: I::Data) -> io::Result<(u64, Vec<u8>)
     Ok((length, joined(chunks).await?))
 }
 
-/// All of a snapshot as one transfer brings it.
+/// Receives a whole snapshot in one transfer.
 async fn receive<I: SnapshotIo>(
     keeper: &Arc<SnapshotKeeper<TestIds, I>>,
     length: u64,
@@ -45,8 +45,8 @@ async fn receive<I: SnapshotIo>(
     receiving.receive(body).await
 }
 
-fn files(folder: &Path) -> usize {
-    std::fs::read_dir(folder).unwrap().count()
+fn files(dir: &Path) -> usize {
+    std::fs::read_dir(dir).unwrap().count()
 }
 
 const LENGTHS: [usize; 6] = [
@@ -59,11 +59,11 @@ const LENGTHS: [usize; 6] = [
 ];
 
 #[tokio::test]
-async fn a_snapshot_in_memory_arrives_as_it_was() {
+async fn in_memory_snapshot_round_trips() {
     let io = MemorySnapshots::<Cursor<Vec<u8>>>::new();
     for length in LENGTHS {
         let mut data = Cursor::new(bytes(length));
-        // Where the cursor stands does not matter.
+        // The cursor position must not matter.
         data.set_position(length as u64);
         let (announced, sent) = send(&io, data).await.unwrap();
         assert_eq!(announced, length as u64);
@@ -75,12 +75,12 @@ async fn a_snapshot_in_memory_arrives_as_it_was() {
 }
 
 #[tokio::test]
-async fn what_is_in_memory_is_sent_without_a_copy() {
+async fn in_memory_snapshot_is_sent_without_copying() {
     let data = bytes(LENGTHS[5]);
     let place = data.as_ptr_range();
     let io = MemorySnapshots::<Vec<u8>>::new();
     let (length, mut source) = io.open(data).await.unwrap();
-    // As much as a receiver has kept is only hashed.
+    // The prefix that a receiver already has is only hashed, not sent.
     source.set_position(9);
     let chunks = io.chunks(source, length - 9).try_collect::<Vec<_>>();
     let chunks = chunks.await.unwrap();
@@ -89,11 +89,11 @@ async fn what_is_in_memory_is_sent_without_a_copy() {
 }
 
 #[tokio::test]
-async fn a_snapshot_in_a_file_arrives_as_it_was_and_leaves_no_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let io = FileSnapshots::new(folder.path());
+async fn file_snapshot_round_trips_and_leaves_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let io = FileSnapshots::new(dir.path());
     for length in LENGTHS {
-        let path = folder.path().join("source");
+        let path = dir.path().join("source");
         std::fs::write(&path, bytes(length)).unwrap();
         let mut source = File::open(&path).await.unwrap();
         source.seek(io::SeekFrom::End(0)).await.unwrap();
@@ -103,15 +103,15 @@ async fn a_snapshot_in_a_file_arrives_as_it_was_and_leaves_no_name() {
         let mut content = Vec::new();
         back.read_to_end(&mut content).await.unwrap();
         assert_eq!(content, bytes(length));
-        assert_eq!(files(folder.path()), 1, "only the source has a name");
+        assert_eq!(files(dir.path()), 1, "only the source has a name");
     }
 }
 
 #[tokio::test]
 async fn two_readers_of_one_file_do_not_disturb_each_other() {
-    let folder = tempfile::tempdir().unwrap();
-    let io = FileSnapshots::new(folder.path());
-    let path = folder.path().join("source");
+    let dir = tempfile::tempdir().unwrap();
+    let io = FileSnapshots::new(dir.path());
+    let path = dir.path().join("source");
     std::fs::write(&path, bytes(LENGTHS[5])).unwrap();
     let first = File::open(&path).await.unwrap();
     // Clones of a handle share one cursor.
@@ -122,8 +122,8 @@ async fn two_readers_of_one_file_do_not_disturb_each_other() {
 
 #[tokio::test]
 async fn corrupt_snapshots_are_refused_and_removed_and_short_ones_are_kept() {
-    let folder = tempfile::tempdir().unwrap();
-    let io = keeper(FileSnapshots::new(folder.path()));
+    let dir = tempfile::tempdir().unwrap();
+    let io = keeper(FileSnapshots::new(dir.path()));
     let source = bytes(LENGTHS[5]);
     let length = source.len() as u64;
     let memory = MemorySnapshots::<Vec<u8>>::new();
@@ -142,7 +142,7 @@ async fn corrupt_snapshots_are_refused_and_removed_and_short_ones_are_kept() {
             matches!(error, ReceiveError::WrongHash { .. }),
             "byte {flip}: {error}"
         );
-        assert_eq!(files(folder.path()), 0);
+        assert_eq!(files(dir.path()), 0);
     }
     for end in [0, 1, source.len() - 1, source.len(), sent.len() - 1] {
         let error = receive(&io, length, &mut &sent[..end]).await.unwrap_err();
@@ -150,14 +150,14 @@ async fn corrupt_snapshots_are_refused_and_removed_and_short_ones_are_kept() {
             matches!(error, ReceiveError::Short { .. }),
             "cut at {end}: {error}"
         );
-        assert_eq!(files(folder.path()), 2, "kept, and the one before removed");
+        assert_eq!(files(dir.path()), 2, "kept, and the one before removed");
     }
 }
 
 #[tokio::test]
-async fn a_cut_transfer_keeps_its_file_and_a_dropped_service_removes_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let keeper = keeper(FileSnapshots::new(folder.path()));
+async fn interrupted_transfer_keeps_its_file_until_the_keeper_is_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let keeper = keeper(FileSnapshots::new(dir.path()));
     let (mut sender, mut body) = tokio::io::duplex(64);
     let receiving = keeper.begin(claim(1, 1, 1_000), 0).await.unwrap();
     tokio::select! {
@@ -165,18 +165,19 @@ async fn a_cut_transfer_keeps_its_file_and_a_dropped_service_removes_it() {
         _ = receiving.receive(&mut body) => panic!("ended before its bytes came"),
         () = async { sender.write_all(&[1; 500]).await.unwrap() } => {}
     }
-    assert_eq!(files(folder.path()), 2);
-    // There is no mark in it from which the next run could go on. The task notices in its own time that nobody can ask it any more.
+    assert_eq!(files(dir.path()), 2);
+    // The file has no checkpoint to resume from, so it is removed. That happens asynchronously
+    // after the keeper is dropped.
     drop(keeper);
-    while files(folder.path()) > 0 {
+    while files(dir.path()) > 0 {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
 async fn lengths_are_limited_at_the_limit_and_one_past_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let io = FileSnapshots::new(folder.path()).with_bytes_max(10);
+    let dir = tempfile::tempdir().unwrap();
+    let io = FileSnapshots::new(dir.path()).with_bytes_max(10);
     assert!(io.receive(10).await.is_ok());
     assert_eq!(
         io.receive(11).await.unwrap_err().kind(),
@@ -188,14 +189,14 @@ async fn lengths_are_limited_at_the_limit_and_one_past_it() {
         io.receive(11).await.unwrap_err().kind(),
         io::ErrorKind::FileTooLarge
     );
-    // A great announcement allocates next to nothing.
+    // A huge announced length allocates almost nothing.
     let io = MemorySnapshots::<Vec<u8>>::with_bytes_max(u64::MAX);
     assert!(io.receive(u64::MAX).await.is_ok());
-    assert_eq!(files(folder.path()), 0);
+    assert_eq!(files(dir.path()), 0);
 }
 
 #[tokio::test]
-async fn a_source_that_ends_early_is_an_error_and_one_that_is_longer_is_cut() {
+async fn short_source_is_an_error_and_long_source_is_truncated() {
     let hashed = |bytes: &'static [u8], length: u64| {
         let chunks = ReadChunks::new(bytes, u64::MAX);
         joined(HashedChunks::behind(
@@ -212,8 +213,8 @@ async fn a_source_that_ends_early_is_an_error_and_one_that_is_longer_is_cut() {
 }
 
 #[tokio::test]
-async fn a_missing_folder_is_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    let io = FileSnapshots::new(folder.path().join("missing"));
+async fn missing_directory_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let io = FileSnapshots::new(dir.path().join("missing"));
     assert!(io.receive(1).await.is_err());
 }

@@ -1,4 +1,4 @@
-//! One transfer that brings bytes of a snapshot to where they are kept. It must not know what they become.
+//! Reads one incoming snapshot transfer and passes its data to the keeper.
 
 use std::io;
 use std::sync::Arc;
@@ -15,21 +15,22 @@ use super::keeper::SnapshotKeeper;
 use super::{ReceiveError, SnapshotIo};
 use crate::raft_common::line::RaftTypes;
 
-/// A snapshot that may come in now. Dropping it keeps all that was read of it, for a later transfer.
+/// An accepted snapshot transfer. Dropping it keeps the data read so far for a later transfer.
 pub(crate) struct Transfer<C: RaftTypes, I: SnapshotIo> {
     keeper: Arc<SnapshotKeeper<C, I>>,
     number: u64,
-    /// Changes when another one takes its place.
+    /// Changes when a newer transfer replaces this one.
     newest: watch::Receiver<u64>,
-    /// Where the bytes begin that are not handed over yet.
+    /// The offset of the first byte that has not been passed to the keeper.
     offset: u64,
     length: u64,
-    /// These bytes, as far as they were read.
+    /// The bytes read so far, starting at `offset`.
     chunk: BytesMut,
 }
 
 impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
-    /// The newest, of a snapshot of `length` bytes of which those before `offset` are there.
+    /// Creates the newest transfer, for a snapshot of `length` bytes that is already stored up to
+    /// `offset`.
     pub(super) fn new(keeper: Arc<SnapshotKeeper<C, I>>, offset: u64, length: u64) -> Self {
         let newest = keeper.transfers();
         let number = *newest.borrow();
@@ -43,11 +44,11 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
         }
     }
 
-    /// Reads the bytes that are missing, and the hash of all, and returns the snapshot.
+    /// Reads the remaining bytes and the final hash, and returns the verified snapshot.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future keeps what was read, for a later transfer.
+    /// Dropping the future keeps the data read so far for a later transfer.
     pub(crate) async fn receive(
         mut self,
         body: &mut (impl AsyncRead + Unpin + Send),
@@ -63,8 +64,8 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
         self.keeper.run(finishing).await
     }
 
-    /// Hands over the bytes of a body, and returns the hash behind them. A chunk is read while the one before it
-    /// is stored.
+    /// Passes the data in `body` to the keeper and returns the hash that follows it. Each chunk is
+    /// read while the previous one is being stored.
     async fn hand_over(
         &mut self,
         body: &mut (impl AsyncRead + Unpin + Send),
@@ -82,7 +83,7 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
         Ok(hash.into())
     }
 
-    /// Fills a chunk, as far as there are bytes missing.
+    /// Reads one full chunk, or the rest of the snapshot if that is shorter.
     async fn read_chunk(
         &mut self,
         body: &mut (impl AsyncRead + Unpin + Send),
@@ -110,7 +111,7 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
         }
     }
 
-    /// Stores what was read, also if nobody waits for it.
+    /// Stores the buffered bytes. The write completes even if the returned future is dropped.
     fn store_chunk(&mut self) -> impl Future<Output = Result<(), ReceiveError>> + Send + use<C, I> {
         let (keeper, number, offset) = (Arc::clone(&self.keeper), self.number, self.offset);
         let chunk = self.chunk.split().freeze();
@@ -122,7 +123,7 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
 
 impl<C: RaftTypes, I: SnapshotIo> Drop for Transfer<C, I> {
     fn drop(&mut self) {
-        // Those before an error count, and those before the end of the link.
+        // Keep the bytes that arrived before an error or a link failure.
         drop(self.store_chunk());
     }
 }

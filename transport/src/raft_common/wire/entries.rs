@@ -1,6 +1,4 @@
-//! What stands in an append frame: parts with their length before each, and how large they may be.
-//!
-//! This room must not know what a head or an entry is.
+//! The length-prefixed layout of an append frame, and its size limits.
 
 use bytes::{BufMut, BytesMut};
 use serde::de::DeserializeOwned;
@@ -14,13 +12,13 @@ use crate::raft_common::host_value::{ValueForm, encode_value};
 use crate::raft_common::limits::{APPEND_ENTRIES_MAX, CODEC_INPUT_BYTES_MAX};
 use crate::raft_common::line::RaftTypes;
 
-/// Bytes of a length inside a frame.
+/// The size in bytes of a length prefix within a frame.
 pub(crate) const LENGTH_BYTES: usize = 4;
 
-/// Bytes that the head of an append frame may have beside its entries: a vote and two log ids.
+/// Bytes reserved in an append frame for the header, which holds a vote and two log IDs.
 const HEAD_BYTES_MAX: usize = 1_024;
 
-/// What stands before the entries.
+/// The header that precedes the entries in an append frame.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct AppendHead<C: RaftTypes> {
@@ -29,22 +27,23 @@ pub(crate) struct AppendHead<C: RaftTypes> {
     pub(crate) leader_commit: Option<C::LogId>,
 }
 
-/// How large a frame and an entry may be for the peer that they are for, and how it reads entries.
+/// The size limits and entry encoding for append frames sent to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameLimits {
-    /// Bytes of a frame's body.
+    /// The maximum size of a frame body in bytes.
     pub(crate) frame_bytes: usize,
-    /// Bytes of an encoded entry.
+    /// The maximum size of an encoded entry in bytes.
     pub(crate) entry_bytes: usize,
-    /// The form of the entries.
+    /// The encoding of the entries.
     pub(crate) form: ValueForm,
 }
 
 impl FrameLimits {
-    /// Those of the link to a peer; without one, those of this node.
+    /// Returns the limits of the link to `peer`, or this node's own limits if there is no link.
     ///
-    /// An entry over the limit for proposals may stand in a log all the same, and its group commits nothing
-    /// more before all have it. So whatever a frame holds is sent.
+    /// A log can contain an entry that exceeds the limit for proposals, and the group cannot commit
+    /// anything further until that entry is replicated. Any entry that fits in a frame is therefore
+    /// sent.
     pub(crate) fn of(peer: &Peer) -> Self {
         let frame_bytes = peer.frame_bytes_max();
         Self {
@@ -54,45 +53,47 @@ impl FrameLimits {
         }
     }
 
-    /// The most bytes of an entry in a frame whose head has so many.
+    /// Returns the maximum size of an entry in a frame whose header takes `head` bytes.
     pub(crate) fn entry_bytes_behind(&self, head: usize) -> usize {
         let room = self.frame_bytes.saturating_sub(head + LENGTH_BYTES);
         self.entry_bytes.min(CODEC_INPUT_BYTES_MAX).min(room)
     }
 
-    /// The most bytes of a value with names: these are worth less than the time that more of them take.
+    /// Returns the maximum size of a value encoded with field names. Beyond this size, the names
+    /// are not worth the extra time.
     pub(crate) fn named_bytes(&self) -> usize {
         self.entry_bytes.min(ENTRY_BYTES_MAX)
     }
 }
 
-/// An entry that no frame can carry.
+/// An entry that is too large for any frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OversizedEntry {
-    /// Its index in the log.
+    /// The entry's log index.
     pub(crate) index: u64,
-    /// Bytes of its encoding.
+    /// The entry's encoded size in bytes.
     pub(crate) size: usize,
-    /// Bytes that it may have.
+    /// The maximum size in bytes.
     pub(crate) limit: usize,
 }
 
-/// An entry that cannot be sent to a peer. The log cannot grow past it there.
+/// An entry that cannot be sent to a peer, which blocks replication to that peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum UnsendableEntry {
-    /// No frame can carry it.
+    /// The entry is too large for any frame.
     TooLarge(OversizedEntry),
-    /// The peer cannot read it, or would read another one.
+    /// The peer would fail to decode the entry, or decode it incorrectly.
     Undecodable {
-        /// Its index in the log.
+        /// The entry's log index.
         index: u64,
-        /// What the decoder says.
+        /// The decoder's error message.
         reason: String,
     },
 }
 
 impl UnsendableEntry {
-    /// What is wrong with an entry that was encoded, if so many bytes are the limit.
+    /// Checks the result of encoding entry `index` against `limit` bytes. Returns the reason if the
+    /// entry cannot be sent.
     pub(crate) fn find(
         index: u64,
         encoded: Result<usize, CodecError>,
@@ -111,7 +112,7 @@ impl UnsendableEntry {
     }
 }
 
-/// Appends a value with its length before it.
+/// Appends a length-prefixed value.
 pub(crate) fn encode_with_length<T: Serialize>(
     value: &T,
     body: &mut BytesMut,
@@ -119,8 +120,8 @@ pub(crate) fn encode_with_length<T: Serialize>(
     with_length(body, |body| RaftCodec::encode(value, body))
 }
 
-/// Appends an entry with its length before it, and returns how many bytes it has. If these are over the
-/// limit, no way to write it takes fewer.
+/// Appends a length-prefixed entry and returns its size in bytes. A size over the limit means that
+/// no smaller encoding is available.
 pub(crate) fn encode_entry<E: Serialize + DeserializeOwned>(
     entry: &E,
     limits: FrameLimits,
@@ -131,7 +132,7 @@ pub(crate) fn encode_entry<E: Serialize + DeserializeOwned>(
     })
 }
 
-/// Appends what `encode` does, with its length before it; nothing if that fails.
+/// Appends the output of `encode` with a length prefix. Appends nothing if `encode` fails.
 pub(crate) fn with_length<T>(
     body: &mut BytesMut,
     encode: impl FnOnce(&mut BytesMut) -> Result<T, CodecError>,
@@ -153,7 +154,8 @@ pub(crate) fn with_length<T>(
     encoded
 }
 
-/// The head of a frame, if a leader may send it, and what is behind it.
+/// Decodes a frame's header and checks that it has a leader's vote. Returns the header and the rest
+/// of the frame.
 pub(crate) fn decode_head<C: RaftTypes>(
     mut body: &[u8],
 ) -> Result<(AppendHead<C>, &[u8]), WireError> {
@@ -162,8 +164,11 @@ pub(crate) fn decode_head<C: RaftTypes>(
     Ok((head, body))
 }
 
-/// The entries behind the head of a frame, up to one that this node's application cannot read: only the first
-/// one is an error, so that the log gets as far as it can. `check` says the index of one that may stand in a log.
+/// Decodes the entries that follow a frame's header. `check` validates each entry and returns its
+/// index.
+///
+/// Decoding stops at an entry that the application cannot decode. That is an error only if it is
+/// the first entry, so that the log advances as far as possible.
 pub(crate) fn decode_entries<E>(
     mut body: &[u8],
     prev_index: Option<u64>,
@@ -171,7 +176,7 @@ pub(crate) fn decode_entries<E>(
     check: impl Fn(&E) -> Result<u64, WireError>,
 ) -> Result<Vec<E>, WireError> {
     let mut next_index = prev_index.map_or(Some(0), |prev| prev.checked_add(1));
-    // Most frames have fewer, and need one piece of memory then.
+    // Most frames have fewer entries than this, and so need only one allocation.
     let mut entries = Vec::with_capacity(16);
     while !body.is_empty() {
         if entries.len() == APPEND_ENTRIES_MAX {
@@ -185,7 +190,7 @@ pub(crate) fn decode_entries<E>(
                 return Err(WireError::Entry { index, source });
             }
         };
-        // openraft asserts that entries follow each other; a gap would corrupt its log.
+        // openraft asserts that entries are consecutive, and a gap would corrupt its log.
         let index = check(&entry)?;
         if next_index != Some(index) {
             return Err(WireError::Implausible(
@@ -198,16 +203,16 @@ pub(crate) fn decode_entries<E>(
     Ok(entries)
 }
 
-/// Takes the next part of a frame off its front.
+/// Splits the next length-prefixed field off the front of `body`.
 fn split_part<'a>(body: &mut &'a [u8]) -> Result<&'a [u8], WireError> {
     let (length, rest) = body
         .split_first_chunk::<LENGTH_BYTES>()
-        .ok_or(WireError::Malformed("a frame ends inside a length"))?;
+        .ok_or(WireError::Malformed("truncated length prefix"))?;
     let length = usize::try_from(u32::from_le_bytes(*length))
-        .map_err(|_| WireError::Malformed("a length of this frame is over our address space"))?;
+        .map_err(|_| WireError::Malformed("length prefix exceeds the address space"))?;
     let (part, rest) = rest
         .split_at_checked(length)
-        .ok_or(WireError::Malformed("a frame ends inside a part"))?;
+        .ok_or(WireError::Malformed("truncated header or entry"))?;
     *body = rest;
     Ok(part)
 }

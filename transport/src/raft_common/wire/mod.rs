@@ -1,7 +1,6 @@
-//! What the messages of all lines have in common: one value of the codec, sometimes behind a tag, and
-//! the checks that need no type of openraft.
+//! Encoding helpers and validity checks shared by the messages of both openraft versions.
 //!
-//! This room must not know which messages there are.
+//! A message is usually one codec value, sometimes preceded by a tag byte.
 
 pub(crate) mod entries;
 mod snapshot;
@@ -25,36 +24,37 @@ use super::host_value::{ValueForm, encode_value};
 use super::limits::CODEC_INPUT_BYTES_MAX;
 use super::line::RaftTypes;
 
-/// Why bytes are not the message that they should be.
+/// An error from decoding or validating a Raft message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    /// The codec does not take them.
+    /// The codec failed.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// An entry of the log is of a type that the application of this node does not know.
-    #[error("log entry {index} does not decode")]
+    /// This node's application cannot decode a log entry.
+    #[error("log entry {index} could not be decoded")]
     Entry {
-        /// Its index in the log.
+        /// The entry's log index.
         index: u64,
-        /// What the decoder says.
+        /// The decoder's error.
         source: CodecError,
     },
-    /// A length or tag of the message itself is wrong.
+    /// The message has an invalid length or tag.
     #[error("the message is malformed: {0}")]
     Malformed(&'static str),
-    /// The message decodes, but no correct node sends such a one.
-    #[error("no correct node sends this: {0}")]
+    /// The message decodes, but no correct node would send it.
+    #[error("the message violates the Raft protocol: {0}")]
     Implausible(&'static str),
 }
 
-/// A message that is one value of the codec.
+/// Encodes a message that consists of one codec value.
 pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::with_capacity(64);
     RaftCodec::encode(message, &mut bytes)?;
     Ok(bytes.freeze())
 }
 
-/// The head of a snapshot. It holds nodes, which are of a host's type.
+/// Encodes a snapshot header. It contains the application's node type, so it is encoded as an
+/// application value.
 pub(crate) fn encode_head<T: Serialize + DeserializeOwned>(
     head: &T,
     form: ValueForm,
@@ -64,12 +64,12 @@ pub(crate) fn encode_head<T: Serialize + DeserializeOwned>(
     Ok(bytes.freeze())
 }
 
-/// The message that is one value of the codec.
+/// Decodes a message that consists of one codec value.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     Ok(RaftCodec::decode(bytes)?)
 }
 
-/// Takes the first byte, which tells the variants of a message apart.
+/// Splits off the tag byte that identifies a message's variant.
 pub(crate) fn split_tag(bytes: &[u8]) -> Result<(u8, &[u8]), WireError> {
     bytes
         .split_first()
@@ -77,29 +77,31 @@ pub(crate) fn split_tag(bytes: &[u8]) -> Result<(u8, &[u8]), WireError> {
         .ok_or(WireError::Malformed("no tag"))
 }
 
-/// A tag byte and one value of the codec.
+/// Encodes a tag byte followed by one codec value.
 pub(crate) fn encode_tagged<T: Serialize>(tag: u8, value: &T) -> Result<Bytes, CodecError> {
-    // Memory that is full costs no second piece when it is handed on.
+    // With an exact capacity, `freeze` needs no second allocation.
     let mut bytes = BytesMut::with_capacity(1 + RaftCodec::encoded_size(value)?);
     bytes.extend_from_slice(&[tag]);
     RaftCodec::encode(value, &mut bytes)?;
     Ok(bytes.freeze())
 }
 
-/// A message of a leader must carry a leader's vote; openraft would take any other for granted.
+/// Checks that a leader's message carries a committed vote, which openraft assumes without
+/// checking.
 pub(crate) fn check_leader_vote<C: RaftTypes>(vote: &C::Vote) -> Result<(), WireError> {
     if C::is_leader(vote) {
         Ok(())
     } else {
         Err(WireError::Implausible(
-            "a leader's message with a candidate's vote",
+            "a leader's message with an uncommitted vote",
         ))
     }
 }
 
-/// Every group of voters has a member, and every voter a node: openraft takes the node of each
-/// voter for granted when it leads or asks for votes. No group of voters at all is what a log has
-/// before its first membership.
+/// Checks that every voter set is non-empty and every voter has a node.
+///
+/// openraft assumes that each voter has a node when it leads or campaigns. Having no voter sets at
+/// all is valid, because that is the state before the first membership entry.
 pub(crate) fn check_voters<N>(
     joint: &[BTreeSet<N>],
     has_node: impl Fn(&N) -> bool,

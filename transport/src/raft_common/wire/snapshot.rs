@@ -1,4 +1,5 @@
-//! What a receiver is asked for and says that it has of a snapshot, and how long a transfer is.
+//! Snapshot messages shared by both openraft versions, including the offer request used to resume a
+//! transfer.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -10,14 +11,14 @@ use crate::raft_common::limits::SNAPSHOT_HASH_BYTES;
 use crate::raft_common::line::RaftTypes;
 use crate::raft_common::snapshot::{Claim, Offer};
 
-/// Bytes that follow the head of a snapshot on the lane, the hash included; `None` if a transfer
-/// cannot count them.
+/// Returns the number of bytes that follow the snapshot header on the lane, including the hash.
+/// Returns `None` if `offset` exceeds `length` or the result overflows.
 pub(crate) fn transfer_length(length: u64, offset: u64) -> Option<u64> {
     (length.checked_sub(offset)?).checked_add(SNAPSHOT_HASH_BYTES as u64)
 }
 
-/// A snapshot is a leader's, and of no later term than its leader's: openraft asserts that there is none when
-/// it installs, which would end the group's core.
+/// Checks that a snapshot comes from a leader and is not from a later term than that leader.
+/// openraft asserts this during installation, and a panic would stop the group's core task.
 pub(crate) fn check_snapshot<C: RaftTypes>(
     vote: &C::Vote,
     last_log_id: Option<&C::LogId>,
@@ -25,25 +26,26 @@ pub(crate) fn check_snapshot<C: RaftTypes>(
     check_leader_vote::<C>(vote)?;
     match last_log_id {
         Some(last) if C::is_later(last, &C::leader(vote)) => Err(WireError::Implausible(
-            "a snapshot from beyond its leader's term",
+            "a snapshot from a later term than its leader",
         )),
         _ => Ok(()),
     }
 }
 
-/// Asks what the receiver has kept of a snapshot.
+/// A request asking how much of a snapshot the receiver already has.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct SnapshotOfferRequest<C: RaftTypes> {
     pub(crate) vote: C::Vote,
     pub(crate) last_log_id: Option<C::LogId>,
     pub(crate) length: u64,
-    /// Whether the receiver shall throw it away, because the sender's bytes are others.
+    /// Whether the receiver must discard its partial snapshot, because it differs from the
+    /// sender's.
     pub(crate) discard: bool,
 }
 
 impl<C: RaftTypes> SnapshotOfferRequest<C> {
-    /// The question for a snapshot of `length` bytes.
+    /// Creates an offer request for a snapshot of `length` bytes.
     pub(crate) const fn new(
         vote: C::Vote,
         last_log_id: Option<C::LogId>,
@@ -58,38 +60,42 @@ impl<C: RaftTypes> SnapshotOfferRequest<C> {
         }
     }
 
-    /// The question in `bytes`, if a leader may ask it.
+    /// Decodes a request and checks that a correct leader could have sent it.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let request: Self = decode(bytes)?;
         check_snapshot::<C>(&request.vote, request.last_log_id.as_ref())?;
         Ok(request)
     }
 
-    /// Whether a Raft with this vote follows the leader that asks, and has applied what is in its snapshot: the
-    /// answer to the snapshot itself was lost then. openraft would not install it again.
+    /// Returns whether a Raft with `vote` follows the requesting leader and has already applied
+    /// everything in the snapshot.
+    ///
+    /// This happens when the response to an earlier transfer was lost. openraft would not install
+    /// the snapshot again.
     pub(crate) fn is_applied(&self, vote: &C::Vote, applied: &Option<C::LogId>) -> bool {
         self.last_log_id.is_some() && *vote == self.vote && *applied >= self.last_log_id
     }
 
-    /// Which snapshot it is, and whose.
+    /// Returns the claim that identifies this snapshot and the leader sending it.
     pub(crate) fn claim(&self) -> Claim<C> {
         Claim::new(&self.vote, self.last_log_id.clone(), self.length)
     }
 }
 
-/// What the receiver has of a snapshot.
+/// The response to an offer request, which says how much of the snapshot the receiver has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotOfferReply<V> {
-    /// Nothing that can be continued.
+    /// The receiver has nothing to resume from.
     Nothing,
-    /// Its first bytes.
+    /// The receiver has a prefix of the snapshot.
     Kept(Offer),
-    /// All that is in it, under this vote: it need not be sent.
+    /// The receiver has this vote and has applied everything in the snapshot, so no transfer is
+    /// needed.
     Applied(V),
 }
 
 impl<V: Serialize + DeserializeOwned> SnapshotOfferReply<V> {
-    /// The bytes of the answer.
+    /// Encodes this response.
     pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         match self {
             Self::Nothing => encode_tagged(1, &()),
@@ -98,7 +104,7 @@ impl<V: Serialize + DeserializeOwned> SnapshotOfferReply<V> {
         }
     }
 
-    /// The answer in `bytes`.
+    /// Decodes a response.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let (tag, rest) = split_tag(bytes)?;
         match tag {
@@ -114,7 +120,7 @@ impl<V: Serialize + DeserializeOwned> SnapshotOfferReply<V> {
     }
 }
 
-/// The receiver's vote, after it has installed the snapshot or knows a higher one.
+/// The receiver's vote, returned after it has installed the snapshot or seen a higher vote.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct SnapshotReply<C: RaftTypes> {
