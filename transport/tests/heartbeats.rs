@@ -1,10 +1,10 @@
-//! Heartbeats of many groups between two transports on loopback sockets: how many frames they take,
-//! and what becomes of them when a group or the peer does not answer.
+//! Tests the heartbeats of many groups between two transports on loopback sockets, checking how
+//! many frames they need and what happens when a group or the peer does not respond.
 
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "a step of a test that fails ends the test, also outside its own function"
+    reason = "a panic in a test helper should fail the test"
 )]
 
 use std::collections::BTreeSet;
@@ -38,17 +38,18 @@ openraft::declare_raft_types!(Config: D = String, R = String);
 type Network = RaftNetwork<Config, MemorySnapshots>;
 type Answer = Result<StreamAppendResult<Config>, RPCError<Config>>;
 
-/// Far above anything that these tests wait for.
+/// A timeout far longer than any wait in these tests.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// The groups with a habit of their own.
+/// IDs of groups for which the mock follower behaves specially.
 const PANICS_AT_ONCE: u64 = 1_000_001;
 const PANICS_LATER: u64 = 1_000_002;
 const REFUSES: u64 = 1_000_003;
 const ANSWERS_TOO_MUCH: u64 = 1_000_004;
 const CONFLICTS: u64 = 1_000_005;
 
-/// Answers as a follower whose log matches; the groups in `held` only when they are let go.
+/// A mock follower whose log always matches. Groups in `held` respond only after they are removed
+/// from it.
 struct Follower {
     held: watch::Receiver<BTreeSet<u64>>,
 }
@@ -80,7 +81,7 @@ impl Service for Follower {
         _: CallContext,
         requests: AppendStreamRequests,
     ) -> Result<AppendStreamReplies, Refusal> {
-        // Matched, up to the log id of the one entry of the test.
+        // Reports a match up to the test's only entry.
         Ok(requests
             .map(|_| Ok(Bytes::from_static(&[1, 1, 1, 1, 0])))
             .boxed())
@@ -160,7 +161,7 @@ impl Pair {
         clients
     }
 
-    /// Calls that node 1 has made on Control so far.
+    /// Returns the number of calls that node 1 has made on the Control lane.
     fn calls(&self) -> u64 {
         let lanes = self.one.peer(id(2)).status().lanes;
         lanes
@@ -192,14 +193,14 @@ fn request() -> AppendEntriesRequest<Config> {
     }
 }
 
-/// One heartbeat, as openraft's worker sends it.
+/// Sends one heartbeat the way openraft's heartbeat worker does.
 async fn send(
     client: &mut Network,
     request: AppendEntriesRequest<Config>,
     limit: Duration,
 ) -> Answer {
     let input = Box::pin(futures_util::stream::once(std::future::ready(request)));
-    // What openraft enforces is 3/4 of what it says.
+    // The effective timeout is 3/4 of the value in `RPCOption`.
     let option = RPCOption::new(limit * 4 / 3);
     let mut output = client.stream_append(input, option).await?;
     let answer = output.next().await.expect("an answer");
@@ -223,9 +224,9 @@ fn unreachable(answer: Answer) -> String {
     }
 }
 
-/// R15: the heartbeats of all groups travel together.
+/// R15: the heartbeats of all groups are batched.
 #[tokio::test]
-async fn heartbeats_of_a_thousand_groups_leave_in_few_frames() {
+async fn heartbeats_of_a_thousand_groups_are_sent_in_few_frames() {
     let pair = Pair::start(1..=1_000).await;
     let mut clients = pair.clients(1..=1_000).await;
     for round in 0..3 {
@@ -237,9 +238,9 @@ async fn heartbeats_of_a_thousand_groups_leave_in_few_frames() {
     }
 }
 
-/// R15: answers that come late come in frames of their own.
+/// R15: late responses are sent in separate frames.
 #[tokio::test]
-async fn a_slow_group_keeps_no_other_back() {
+async fn slow_group_does_not_delay_other_groups() {
     let pair = Pair::start(1..=100).await;
     pair.held.send_replace(BTreeSet::from([1, 2]));
     let mut clients = pair.clients(1..=100).await;
@@ -259,19 +260,19 @@ async fn a_slow_group_keeps_no_other_back() {
     let others = async {
         let answers = join_all(others.iter_mut().map(|client| beat(client, LIMIT))).await;
         assert!(answers.iter().all(is_matched));
-        // They did not wait for it: it is let go only now.
+        // The slow group is released only now, so the others did not wait for it.
         pair.held.send_replace(BTreeSet::from([2]));
     };
     tokio::join!(slow, stuck, others);
-    // One that was given up has no effect on the next one of its group.
+    // An abandoned heartbeat does not affect the group's next heartbeat.
     pair.held.send_replace(BTreeSet::new());
     let mut again = pair.clients([2]).await;
     assert!(is_matched(&beat(&mut again[0], LIMIT).await));
 }
 
-/// R1, R3: what is wrong with one group is its own.
+/// R1, R3: one group's failure does not affect the others.
 #[tokio::test]
-async fn each_group_has_its_own_answer() {
+async fn each_group_gets_its_own_response() {
     let odd = [
         PANICS_AT_ONCE,
         PANICS_LATER,
@@ -311,9 +312,9 @@ async fn each_group_has_its_own_answer() {
     assert_eq!(panicked, BTreeSet::from([PANICS_AT_ONCE, PANICS_LATER]));
 }
 
-/// R7: an append with entries is no heartbeat, whatever client it comes from.
+/// R7: an append with entries is never sent as a heartbeat, even by a heartbeat client.
 #[tokio::test]
-async fn what_has_entries_goes_as_any_append() {
+async fn heartbeat_client_sends_entries_as_a_regular_append() {
     let pair = Pair::start([1]).await;
     let mut clients = pair.clients([1]).await;
     let before = pair.calls();
@@ -337,9 +338,9 @@ fn tasks() -> usize {
         .num_alive_tasks()
 }
 
-/// A dead peer costs the same for one group and for ten thousand.
+/// A dead peer costs no more for ten thousand groups than for one.
 #[tokio::test]
-async fn a_peer_that_is_down_costs_nothing_for_each_group() {
+async fn down_peer_has_no_per_group_cost() {
     let pair = Pair::start([]).await;
     let mut clients = pair.clients(1..=10_000).await;
     pair.two.shutdown(Duration::ZERO).await;
@@ -349,12 +350,12 @@ async fn a_peer_that_is_down_costs_nothing_for_each_group() {
     let lanes = || pair.one.peer(id(2)).status().lanes;
     let (lanes_before, tasks_before) = (lanes(), tasks());
     for client in other {
-        // At once: the first poll says so.
+        // The heartbeat fails on the first poll.
         let mut beating = std::pin::pin!(beat(client, LIMIT));
         let answer = futures_util::FutureExt::now_or_never(&mut beating);
-        unreachable(answer.expect("no wait"));
+        unreachable(answer.expect("the heartbeat fails immediately"));
     }
-    assert_eq!(lanes(), lanes_before, "not a frame, not a call");
+    assert_eq!(lanes(), lanes_before, "no frame or call was sent");
     assert!(
         tasks() <= tasks_before + 1,
         "{} and {tasks_before}",
@@ -362,9 +363,9 @@ async fn a_peer_that_is_down_costs_nothing_for_each_group() {
     );
 }
 
-/// Nor does a slow one: no task and no frame for each group, at either end.
+/// A slow peer costs no task or frame per group, at either end.
 #[tokio::test]
-async fn a_peer_that_is_slow_costs_no_task_for_each_group() {
+async fn slow_peer_needs_no_task_per_group() {
     let groups = 2_000;
     let pair = Pair::start(1..=groups).await;
     pair.held.send_replace((1..=groups).collect());
@@ -373,7 +374,7 @@ async fn a_peer_that_is_slow_costs_no_task_for_each_group() {
     let limit = Duration::from_secs(2);
     let beats = join_all(clients.iter_mut().map(|client| beat(client, limit)));
     let watched = async {
-        // All of them have been handed out when the last group was asked.
+        // Wait until every group has received its heartbeat.
         while pair.held.receiver_count() <= usize::try_from(groups).unwrap() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -394,9 +395,9 @@ async fn a_peer_that_is_slow_costs_no_task_for_each_group() {
     assert!(answers.iter().all(is_matched));
 }
 
-/// Wall 8: nobody waits for a transport that is gone.
+/// No caller keeps waiting after the transport has shut down.
 #[tokio::test]
-async fn dropping_the_transport_ends_what_waits() {
+async fn shutdown_fails_pending_heartbeats() {
     let pair = Pair::start([1, 2]).await;
     pair.held.send_replace(BTreeSet::from([1, 2]));
     let mut clients = pair.clients([1, 2]).await;
@@ -420,9 +421,9 @@ async fn dropping_the_transport_ends_what_waits() {
     }
 }
 
-/// R15: the id of the node's own service is nobody else's.
+/// R15: the group ID of the node's heartbeat service is reserved.
 #[tokio::test]
-async fn the_group_of_heartbeats_is_taken_from_the_start() {
+async fn heartbeat_group_id_cannot_be_registered() {
     let pair = Pair::start([]).await;
     let taken = GroupId::new(u64::MAX - 1);
     let follower = Arc::clone(&pair.follower);

@@ -1,14 +1,14 @@
-//! What an idle link and an idle group hold at each end, counted by the allocator.
+//! Measures the heap memory that an idle link and an idle group use at each end.
 //!
-//! A binary with one test, because the allocator counts for the whole process. What is asked of the
-//! system and not of the allocator is not in it: the socket's buffers in the kernel, which belong to
-//! an endpoint and not to a link. So does the buffer into which quinn receives, 3 MiB an endpoint, of
-//! which only what was ever written to is memory.
+//! This binary has a single test, because the allocator counts the whole process. The figures
+//! exclude memory that belongs to the endpoint rather than a link. That means the kernel's socket
+//! buffers, and quinn's receive buffer of 3 MiB per endpoint, of which only the written pages are
+//! resident.
 
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "a step of a test that fails ends the test, also outside its own function"
+    reason = "a panic in a test helper should fail the test"
 )]
 
 use std::alloc::System;
@@ -43,16 +43,16 @@ type Network = RaftNetwork<Config, MemorySnapshots>;
 const LIMIT: Duration = Duration::from_secs(30);
 const KIB: usize = 1_024;
 
-/// Nodes of the mesh: 28 links, 56 ends.
+/// The number of nodes in the mesh, which gives 28 links and 56 link ends.
 const NODES: u64 = 8;
-/// The target of an end of an idle link is 512 KiB. It takes 169; half of the target leaves room for
-/// another version of quinn, and none for as many streams granted as there may ever be.
+/// The memory limit for one end of an idle link, which is half of the 512 KiB target. This leaves
+/// room for changes in quinn, but catches granting the maximum number of streams up front.
 const LINK_END_BYTES_MAX: usize = 256 * KIB;
 
 const GROUPS: u64 = 1_000;
 const GROUP_BYTES_MAX: usize = 4 * KIB;
 
-/// Bytes that are allocated now.
+/// Returns the number of bytes currently allocated.
 fn live() -> usize {
     let stats = ALLOCATOR.stats();
     stats.bytes_allocated - stats.bytes_deallocated
@@ -62,7 +62,7 @@ fn grown(before: usize, shares: usize) -> usize {
     live().saturating_sub(before) / shares
 }
 
-/// A follower that has the log.
+/// A mock follower whose log always matches.
 struct Follower;
 
 impl Service for Follower {
@@ -96,7 +96,8 @@ async fn linked(transport: &Transport, peer: NodeId) {
     }
 }
 
-/// Tells each of all others, waits for all links, and makes a call of each lane on each, both ways.
+/// Connects every pair of transports, and makes one call in each direction on the Control and Call
+/// lanes.
 async fn mesh(transports: &[Transport]) {
     let pairs = || {
         transports.iter().flat_map(|one| {
@@ -142,7 +143,8 @@ async fn beat(client: &mut Network) {
     assert_eq!(matched.ok(), Some(log_id));
 }
 
-/// What openraft makes for one follower: a client to replicate with, and one for heartbeats.
+/// Creates the two clients that openraft uses for each follower, one for replication and one for
+/// heartbeats.
 async fn clients(leader: &Transport, group: u64) -> (Network, Network) {
     let group = GroupId::new(group);
     let mut factory = RaftFactory::<Config, _>::new(leader, group, MemorySnapshots::new());
@@ -152,7 +154,7 @@ async fn clients(leader: &Transport, group: u64) -> (Network, Network) {
 }
 
 #[tokio::test]
-async fn an_idle_link_and_an_idle_group_hold_little() {
+async fn idle_links_and_groups_stay_within_their_memory_limits() {
     let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
     let transports: Vec<_> = (1..=NODES).map(|node| start(&authority, node)).collect();
     let serve = |transport: &Transport, group: u64| -> Registration {
@@ -179,10 +181,10 @@ async fn an_idle_link_and_an_idle_group_hold_little() {
     futures_util::future::join_all(beats).await;
     let led_group = grown(before, groups);
     println!(
-        "bytes: {link_end} of an end of a link, {followed} of a group followed, {led_group} led"
+        "bytes: {link_end} per link end, {followed} per group followed, {led_group} per group led"
     );
     assert!(link_end <= LINK_END_BYTES_MAX, "{link_end}");
-    // What it measures is there.
+    // Check that the measurement really includes the links.
     assert!(link_end > 8 * KIB, "{link_end}");
     assert!(followed <= GROUP_BYTES_MAX, "{followed}");
     assert!(led_group <= GROUP_BYTES_MAX, "{led_group}");

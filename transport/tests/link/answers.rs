@@ -1,4 +1,4 @@
-//! What a service answers that its caller cannot take, and what it does not answer at all.
+//! Tests service responses, including oversized responses and unsupported requests.
 
 use std::net::UdpSocket;
 
@@ -8,12 +8,12 @@ use super::*;
 
 const OTHER: GroupId = GroupId::new(8);
 
-/// Serves nothing but what every service does.
+/// A service that uses only the default implementations.
 struct Silent;
 
 impl Service for Silent {}
 
-/// Answers with as many bytes as the request says.
+/// A service that responds with as many bytes as the request asks for.
 struct Generous;
 
 impl Generous {
@@ -43,7 +43,7 @@ fn asks_for(bytes: usize) -> Bytes {
 }
 
 #[tokio::test]
-async fn a_service_refuses_what_it_does_not_serve() {
+async fn default_service_refuses_every_request() {
     let pair = pair().await;
     let _serving = pair.two.register(OTHER, Arc::new(Silent)).unwrap();
     let peer = pair.one.peer(id(2));
@@ -59,9 +59,10 @@ async fn a_service_refuses_what_it_does_not_serve() {
     assert_eq!(peer.status().links_total, 1);
 }
 
-/// F5: an answer at its lane's limit passes; one past it is a refusal, and the link lives on.
+/// F5: a response at the lane's limit is delivered. A larger one becomes a refusal, and the link
+/// stays up.
 #[tokio::test]
-async fn answers_at_the_limit_pass_and_one_past_it_is_refused_there() {
+async fn response_at_the_limit_passes_and_a_larger_one_is_refused() {
     let pair = pair().await;
     let _serving = pair.two.register(OTHER, Arc::new(Generous)).unwrap();
     let peer = pair.one.peer(id(2));
@@ -84,7 +85,7 @@ async fn answers_at_the_limit_pass_and_one_past_it_is_refused_there() {
     assert_eq!(peer.status().links_total, 1);
 }
 
-/// Answers with the trace that came with the call.
+/// A service that responds with the call's trace ID.
 struct Traced;
 
 impl Service for Traced {
@@ -95,7 +96,7 @@ impl Service for Traced {
 }
 
 #[tokio::test]
-async fn a_call_brings_the_trace_of_its_caller() {
+async fn call_carries_the_callers_trace_context() {
     let pair = pair().await;
     let _serving = pair.two.register(OTHER, Arc::new(Traced)).unwrap();
     let peer = pair.one.peer(id(2));
@@ -110,9 +111,9 @@ async fn a_call_brings_the_trace_of_its_caller() {
     }
 }
 
-/// The path of a node fails, and it goes on with another socket.
+/// A node whose network path has failed continues on a different socket.
 #[tokio::test]
-async fn a_node_goes_on_from_another_socket() {
+async fn node_reconnects_after_rebinding_its_socket() {
     let pair = pair().await;
     let before = pair.one.local_addr().unwrap();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -121,7 +122,7 @@ async fn a_node_goes_on_from_another_socket() {
     pair.one.rebind(socket).unwrap();
     assert_ne!(before, after);
     assert_eq!(pair.one.local_addr(), Some(after));
-    // The new link stands when the other end has it from there.
+    // The new link is up once the peer sees the new address.
     let moved = async {
         while pair.two.peer(id(1)).status().address != Some(after) {
             events.recv().await.unwrap();

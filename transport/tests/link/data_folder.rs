@@ -1,18 +1,18 @@
-//! A node that restarts inside one process.
+//! Tests restarting a node on the same data directory within one process.
 
 use quicraft_transport::{Incarnation, IncarnationError};
 
 use super::*;
 
 #[tokio::test]
-async fn a_shut_down_transport_leaves_its_folder_to_the_next_run() {
-    let folder = tempfile::tempdir().unwrap();
+async fn shutdown_releases_the_data_directory_to_the_next_incarnation() {
+    let dir = tempfile::tempdir().unwrap();
     let name = ClusterName::new("restart.test").unwrap();
     let authority = Authority::new(name).unwrap();
     let start = || {
         let issued = authority.issue(NodeId::new(1).unwrap()).unwrap();
         let store = CredentialStore::new(issued.credentials(&authority).unwrap());
-        let incarnation = Incarnation::persisted(folder.path()).unwrap();
+        let incarnation = Incarnation::persisted(dir.path()).unwrap();
         let builder = Transport::builder(store).incarnation(incarnation);
         builder
             .bind("127.0.0.1:0".parse().unwrap())
@@ -20,13 +20,13 @@ async fn a_shut_down_transport_leaves_its_folder_to_the_next_run() {
             .unwrap()
     };
     let first = start();
-    let kept_by_the_host = first.handle();
-    kept_by_the_host.keep("note", "of the first").unwrap();
+    let old_handle = first.handle();
+    old_handle.keep("note", "of the first").unwrap();
     first.shutdown(LIMIT).await;
     let second = start();
     assert_eq!(second.epoch(), 2);
-    // What is left of the first run may not write beside it.
-    let refused = kept_by_the_host.keep("note", "too late").unwrap_err();
+    // A handle from the first incarnation must not write alongside the second.
+    let refused = old_handle.keep("note", "too late").unwrap_err();
     assert!(
         matches!(refused, IncarnationError::ShutDown(_)),
         "{refused}"

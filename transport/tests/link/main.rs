@@ -1,9 +1,9 @@
-//! Two transports on loopback sockets: what the lanes carry, and what they refuse.
+//! Tests what the lanes carry and refuse between two transports on loopback sockets.
 
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "a step of a test that fails ends the test, also outside its own function"
+    reason = "a panic in a test helper should fail the test"
 )]
 
 mod answers;
@@ -41,7 +41,7 @@ const GROUP: GroupId = GroupId::new(7);
 const OTHER_GROUP: GroupId = GroupId::new(8);
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Echoes, panics, or waits for ever, as its method says.
+/// A service that echoes, refuses, panics or hangs, depending on the method number.
 struct Echo;
 
 impl Service for Echo {
@@ -189,7 +189,7 @@ async fn call(
         .await
 }
 
-/// The other end has refused with this code.
+/// Asserts that the peer refused the request with the `expected` code.
 #[track_caller]
 fn refused(expected: RefusalCode, error: CallError) {
     match error {
@@ -198,7 +198,7 @@ fn refused(expected: RefusalCode, error: CallError) {
     }
 }
 
-/// H7, L3, L6: calls both ways, on Control and on Call.
+/// H7, L3, L6: calls work in both directions on the Control and Call lanes.
 #[tokio::test]
 async fn calls_flow_both_ways_on_one_link() {
     let pair = pair().await;
@@ -225,9 +225,9 @@ async fn calls_flow_both_ways_on_one_link() {
     assert_eq!(pair.two.peer(id(1)).status().links_max, 1);
 }
 
-/// R1, R2, S2, L12: a no is an answer, and the link lives on.
+/// R1, R2, S2, L12: a refusal is a normal response, and the link stays up.
 #[tokio::test]
-async fn refusals_are_typed_and_the_link_lives_on() {
+async fn refusals_are_typed_and_keep_the_link_up() {
     let pair = pair().await;
     for lane in [CallLane::Control, CallLane::Call] {
         let body = Bytes::from_static(b"x");
@@ -258,9 +258,9 @@ async fn refusals_are_typed_and_the_link_lives_on() {
     assert_eq!(pair.one.peer(id(2)).status().links_total, 1);
 }
 
-/// F5, H8: the limit of a lane, and one past it.
+/// F5, H8: request bodies at a lane's limit and one byte over it.
 #[tokio::test]
-async fn bodies_at_the_limit_pass_and_one_past_it_is_refused_here() {
+async fn body_at_the_limit_passes_and_a_larger_one_fails_locally() {
     let pair = pair().await;
     for (lane, limit) in [
         (CallLane::Control, 64 * 1024),
@@ -279,7 +279,7 @@ async fn bodies_at_the_limit_pass_and_one_past_it_is_refused_here() {
     }
 }
 
-/// L7: a session.
+/// L7: an append session.
 #[tokio::test]
 async fn a_session_answers_in_order_and_outlives_its_stream() {
     let pair = pair().await;
@@ -300,9 +300,10 @@ async fn a_session_answers_in_order_and_outlives_its_stream() {
     assert!(receiver.next().await.is_none());
 }
 
-/// L8, L9: more than the budget passes, because it is given back.
+/// L8, L9: a transfer can exceed the lane's budget, because the budget is returned as data is
+/// consumed.
 #[tokio::test]
-async fn a_transfer_arrives_whole() {
+async fn transfer_larger_than_the_budget_arrives_intact() {
     let pair = pair().await;
     let length = 20_000_000_u64;
     let source = tokio::io::repeat(3).take(length);
@@ -325,8 +326,8 @@ async fn a_transfer_arrives_whole() {
     assert!(matches!(error, CallError::Source { .. }), "{error}");
 }
 
-/// Both the largest datagram that this end looks for and the largest that the other one takes follow
-/// the setting; quinn's own bound of the second is 1,472 bytes. Loopback carries more than any frame.
+/// Both the sender's MTU discovery and the receiver's maximum datagram size follow the setting.
+/// quinn's default for the latter is 1,472 bytes. The loopback MTU is larger than any jumbo frame.
 #[tokio::test]
 async fn datagrams_grow_to_a_jumbo_frame_where_the_path_carries_it() {
     let pair = pair().await;
@@ -339,9 +340,9 @@ async fn datagrams_grow_to_a_jumbo_frame_where_the_path_carries_it() {
     timeout(LIMIT, grown).await.expect("datagrams that grow");
 }
 
-/// L4: going away.
+/// L4: a peer announces that it is shutting down.
 #[tokio::test]
-async fn a_shutdown_tells_the_peer_and_a_dropped_one_too() {
+async fn shutdown_notifies_the_peer() {
     let Pair { one, two, _serving } = pair().await;
     let report = two.shutdown(LIMIT).await;
     assert!(report.tasks_ended, "{report:?}");
@@ -352,7 +353,7 @@ async fn a_shutdown_tells_the_peer_and_a_dropped_one_too() {
             .expect("an event")
             .expect("events");
     }
-    // Dialling again begins at once, so a call may wait for it or be told that the peer is down.
+    // Redialing starts immediately, so the call may either wait for the dial or find the peer down.
     let error = call(&one, 2, CallLane::Control, 0, Bytes::new())
         .await
         .unwrap_err();
@@ -360,7 +361,7 @@ async fn a_shutdown_tells_the_peer_and_a_dropped_one_too() {
 }
 
 #[tokio::test]
-async fn who_is_unknown_or_oneself_is_unreachable_at_once() {
+async fn call_to_self_or_an_unknown_node_is_unreachable() {
     let pair = pair().await;
     let reason = |error| match error {
         CallError::Unreachable { reason, .. } => reason,
@@ -376,10 +377,10 @@ async fn who_is_unknown_or_oneself_is_unreachable_at_once() {
     assert!(matches!(reason(error), UnreachableReason::Down(_)));
 }
 
-/// L3, L4: a full lane refuses at once, and what is in flight goes on.
-/// Nothing runs between the two lines but the call itself, so whoever follows the roster is behind.
+/// No other task runs between the roster insert and the call, so the task that watches the roster
+/// has not seen the new peer yet.
 #[tokio::test]
-async fn who_was_just_inserted_is_called_at_once() {
+async fn peer_can_be_called_right_after_its_roster_insert() {
     let authority = Authority::new(ClusterName::new("link.test").unwrap()).unwrap();
     let (one, two) = (start(&authority, 1), start(&authority, 2));
     let _serving = two.register(GROUP, Arc::new(Echo)).unwrap();
@@ -391,8 +392,9 @@ async fn who_was_just_inserted_is_called_at_once() {
     assert_eq!(answer.await.unwrap(), "first");
 }
 
+/// L3, L4: a full lane refuses new calls immediately, while calls in flight continue.
 #[tokio::test]
-async fn a_lane_at_its_limit_is_full_and_one_past_it_is_refused_at_once() {
+async fn call_on_a_full_lane_is_refused_immediately() {
     let pair = pair().await;
     let peer = pair.one.peer(id(2));
     for (lane, limit) in [
@@ -400,12 +402,12 @@ async fn a_lane_at_its_limit_is_full_and_one_past_it_is_refused_at_once() {
         (CallLane::Control, CONTROL_QUEUE_FRAMES_MAX),
     ] {
         let deadline = Instant::now() + LIMIT;
-        // One group alone may not fill the Call lane.
+        // Use two groups, because one group alone cannot fill the Call lane.
         let never = |number: usize| {
             let group = [GROUP, OTHER_GROUP][number % 2];
             Box::pin(peer.call(lane, Request::new(group, 3, Bytes::new()), deadline))
         };
-        // Polled once each, without a chance for the lane's writer to run in between.
+        // Poll each call once, without letting the lane's writer run in between.
         let mut calls: Vec<_> = (0..limit).map(never).collect();
         for call in &mut calls {
             assert!(futures_util::poll!(call.as_mut()).is_pending(), "{lane:?}");
@@ -420,7 +422,7 @@ async fn a_lane_at_its_limit_is_full_and_one_past_it_is_refused_at_once() {
     assert_eq!(answer.unwrap(), body);
 }
 
-/// The bound of a lane that has refused a call at once.
+/// Asserts that a call failed immediately because its lane was full, and returns the lane's limit.
 fn full(answer: Poll<Result<Bytes, CallError>>) -> usize {
     match answer {
         Poll::Ready(Err(CallError::Unreachable {
@@ -431,7 +433,7 @@ fn full(answer: Poll<Result<Bytes, CallError>>) -> usize {
     }
 }
 
-/// L6: a group that does not answer has its part of the lane, and the others are answered meanwhile.
+/// L6: an unresponsive group uses only its share of the lane, and other groups are still served.
 #[tokio::test]
 async fn calls_of_a_group_are_bounded_and_leave_room_to_the_others() {
     let pair = pair().await;
@@ -448,14 +450,14 @@ async fn calls_of_a_group_are_bounded_and_leave_room_to_the_others() {
     let past = futures_util::poll!(ask(GROUP, 0).as_mut());
     assert_eq!(full(past), GROUP_CALLS_MAX);
     assert_eq!(ask(OTHER_GROUP, 0).await.unwrap(), "x");
-    // One that is given up makes room for the next.
+    // Cancelling a call makes room for the next.
     drop(calls.pop());
     assert_eq!(ask(GROUP, 0).await.unwrap(), "x");
 }
 
-/// L9: a group that does not answer large calls does not keep the small ones of others waiting.
+/// L9: one group's unanswered large calls do not block other groups' small calls.
 #[tokio::test]
-async fn large_calls_without_an_answer_leave_room_for_small_ones() {
+async fn unanswered_large_calls_leave_room_for_small_ones() {
     let pair = pair().await;
     let peer = pair.one.peer(id(2));
     let (body, deadline) = (
@@ -466,7 +468,7 @@ async fn large_calls_without_an_answer_leave_room_for_small_ones() {
         let request = Request::new(GROUP, 3, body.clone());
         Box::pin(peer.call(CallLane::Call, request, deadline))
     };
-    // Two of them want more than the lane has.
+    // Two such calls exceed the lane's budget.
     let mut calls = [never(), never()];
     for call in &mut calls {
         assert!(futures_util::poll!(call.as_mut()).is_pending());
@@ -474,13 +476,13 @@ async fn large_calls_without_an_answer_leave_room_for_small_ones() {
     let small = Bytes::from_static(b"small");
     let answer = call(&pair.one, 2, CallLane::Call, 0, small.clone()).await;
     assert_eq!(answer.unwrap(), small);
-    // What they held comes back when they are given up.
+    // Cancelling the calls returns their budget.
     drop(calls);
     let answer = call(&pair.one, 2, CallLane::Call, 0, body.clone()).await;
     assert_eq!(answer.unwrap(), body);
 }
 
-/// L7: a session stops taking requests at its limit, and goes on when it may.
+/// L7: a session stops accepting requests while its window is full.
 #[tokio::test]
 async fn a_session_takes_as_many_requests_as_its_window_and_not_one_more() {
     let pair = pair().await;
@@ -494,7 +496,7 @@ async fn a_session_takes_as_many_requests_as_its_window_and_not_one_more() {
     assert!(futures_util::poll!(past.as_mut()).is_pending());
 }
 
-/// L9: one transfer more than a link carries at once waits, and gives up at its stall limit.
+/// L9: a transfer beyond the link's concurrency limit waits, and fails at its stall timeout.
 #[tokio::test]
 async fn transfers_of_a_link_are_bounded() {
     let pair = pair().await;
@@ -508,7 +510,7 @@ async fn transfers_of_a_link_are_bounded() {
         futures_util::future::select_all(all).await.0
     };
     let past = async {
-        // The others are polled first and have taken their places.
+        // Let the other transfers take their slots first.
         tokio::task::yield_now().await;
         send(Duration::from_millis(200)).await
     };
@@ -519,9 +521,9 @@ async fn transfers_of_a_link_are_bounded() {
     }
 }
 
-/// A peer whose snapshots nobody reads holds up its own, and not those of others.
+/// A peer that does not read its snapshots delays only its own transfers.
 #[tokio::test]
-async fn transfers_that_wait_for_a_link_take_no_place_of_the_node() {
+async fn transfers_waiting_for_a_link_hold_no_node_slot() {
     let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
     let mut config = TransportConfig::default();
     config.snapshots_sent_max = SNAPSHOT_STREAMS_MAX + 1;
@@ -539,7 +541,7 @@ async fn transfers_that_wait_for_a_link_take_no_place_of_the_node() {
         let request = Request::new(GROUP, method, Bytes::new());
         peer.snapshot_stream(request, 1_000_000, tokio::io::repeat(0), LIMIT)
     };
-    // One more than the link carries: it waits.
+    // This is one more transfer than the link allows, so the last one waits.
     let stuck = (0..=SNAPSHOT_STREAMS_MAX).map(|_| Box::pin(send(&slow, 3)));
     let stuck = futures_util::future::select_all(stuck);
     let passing = async {
@@ -553,13 +555,13 @@ async fn transfers_that_wait_for_a_link_take_no_place_of_the_node() {
     }
 }
 
-/// The port is free when a shutdown is over, although quinn would wait longer for the last packets of
-/// a peer that does not answer.
+/// The port is free after a shutdown, even though quinn would keep waiting for the last packets of
+/// an unresponsive peer.
 #[tokio::test]
 async fn the_port_is_free_after_a_shutdown() {
     let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
     let mut config = TransportConfig::default();
-    // quinn drains a closed connection for nine of these, as long as it has measured no round trip.
+    // Without a measured round trip, quinn drains a closed connection for nine times this value.
     config.initial_rtt = Duration::from_secs(2);
     let one = start_with(&authority, 1, config);
     let mute = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -578,19 +580,22 @@ async fn the_port_is_free_after_a_shutdown() {
     std::net::UdpSocket::bind(own).expect("the port is free");
 }
 
-/// The resolver is the host's. When it panics the dial has failed, and another follows.
+/// A panic in the application's resolver fails only that dial, and another dial follows.
 #[tokio::test]
 async fn a_resolver_that_panics_fails_only_its_dial() {
-    struct Stumbles(AtomicBool, SocketAddr);
-    impl Resolver for Stumbles {
+    struct PanicsOnce(AtomicBool, SocketAddr);
+    impl Resolver for PanicsOnce {
         fn resolve(&self, _: PeerAddress) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-            assert!(self.0.swap(true, Ordering::Relaxed), "asked to stumble");
+            assert!(
+                self.0.swap(true, Ordering::Relaxed),
+                "asked to panic on the first call"
+            );
             std::future::ready(Ok(vec![self.1])).boxed()
         }
     }
     let authority = Authority::new(ClusterName::new("test.example").unwrap()).unwrap();
     let two = start(&authority, 2);
-    let resolver = Stumbles(AtomicBool::new(false), two.local_addr().unwrap());
+    let resolver = PanicsOnce(AtomicBool::new(false), two.local_addr().unwrap());
     let one = builder(&authority, 1).resolver(Arc::new(resolver));
     let one = one.start().unwrap();
     let name = "two.example:1".parse().unwrap();

@@ -1,4 +1,4 @@
-//! What a caller asks for that cannot be sent, or not yet.
+//! Tests requests that cannot be sent, or that must wait before they are sent.
 
 use futures_util::poll;
 
@@ -6,8 +6,8 @@ use super::*;
 
 const MIB: usize = 1 << 20;
 
-/// L9: large calls share 7 MiB of their lane; whoever finds no room waits until its deadline. Nothing was sent
-/// then, and the error says so.
+/// L9: large calls share 7 MiB of their lane, and a call that does not fit waits until its
+/// deadline. The error then shows that nothing was sent.
 #[tokio::test]
 async fn a_large_call_waits_for_room() {
     let pair = pair().await;
@@ -16,7 +16,7 @@ async fn a_large_call_waits_for_room() {
         let request = Request::new(GROUP, method, Bytes::from(vec![1; 5 * MIB]));
         peer.call(CallLane::Call, request, Instant::now() + limit)
     };
-    // Never answered.
+    // This call is never answered.
     let mut first = Box::pin(call(3, LIMIT));
     assert!(poll!(&mut first).is_pending());
     let error = call(0, Duration::from_millis(200)).await.unwrap_err();
@@ -36,8 +36,8 @@ async fn a_large_call_waits_for_room() {
     assert_eq!(second.await.unwrap().len(), 5 * MIB);
 }
 
-/// L9: replies have bytes of their own. The largest calls of both ends take all that their lane has for
-/// calls, and each is answered with as much.
+/// L9: responses have their own budget. Both ends use their entire call budget on a maximum-size
+/// call, and each still gets an equally large response.
 #[tokio::test]
 async fn large_calls_that_cross_are_answered() {
     let pair = pair().await;
@@ -50,9 +50,9 @@ async fn large_calls_that_cross_are_answered() {
     assert_eq!(answered, (limit, limit));
 }
 
-/// F5: one past the limit never leaves; the session is over, and the link is not.
+/// F5: a request over the limit is never sent. It ends the session, but the link stays up.
 #[tokio::test]
-async fn requests_past_the_limit_are_refused_here() {
+async fn requests_over_the_limit_fail_locally() {
     let pair = pair().await;
     let peer = pair.one.peer(id(2));
     let limit = peer.frame_bytes_max();
@@ -62,7 +62,7 @@ async fn requests_past_the_limit_are_refused_here() {
     let past = sender.send(Bytes::from(vec![1; limit + 1])).await;
     let error = past.unwrap_err();
     assert!(matches!(error, CallError::TooLarge { .. }), "{error}");
-    // The head of a transfer has its length before the request's own body.
+    // A transfer's header has an 8-byte length before the request body.
     for (head, passes) in [(limit - 8, true), (limit - 7, false)] {
         let request = Request::new(GROUP, 0, Bytes::from(vec![b'a'; head]));
         match peer.snapshot_stream(request, 3, &b"abc"[..], LIMIT).await {
@@ -74,9 +74,9 @@ async fn requests_past_the_limit_are_refused_here() {
     assert_eq!(peer.status().links_total, 1);
 }
 
-/// No wait is too long to be asked for: it ends when its limit would, and that is never.
+/// `Duration::MAX` is a valid timeout, which never expires.
 #[tokio::test]
-async fn a_limit_without_end_is_one_like_others() {
+async fn maximum_duration_is_a_valid_timeout() {
     let pair = pair().await;
     let peer = pair.one.peer(id(2));
     let (mut sender, mut receiver) = peer.append_stream(GROUP, 0, Duration::MAX);
@@ -93,9 +93,9 @@ async fn a_limit_without_end_is_one_like_others() {
     assert!(report.tasks_ended, "{report:?}");
 }
 
-/// A host may keep a session for longer than its node runs, and with it a stream of quinn.
+/// An application may keep a session, and so a quinn stream, after its node has shut down.
 #[tokio::test]
-async fn a_session_that_is_kept_holds_up_no_shutdown() {
+async fn open_session_does_not_delay_shutdown() {
     let pair = pair().await;
     let (mut sender, mut receiver) = pair.one.peer(id(2)).append_stream(GROUP, 0, LIMIT);
     sender.send(Bytes::from_static(b"one")).await.unwrap();
@@ -108,7 +108,7 @@ async fn a_session_that_is_kept_holds_up_no_shutdown() {
     drop((sender, receiver));
 }
 
-/// Its connection knows it in turn, and is not printed again for that.
+/// The peer and its connection refer to each other, so `Debug` must not recurse.
 #[tokio::test]
 async fn a_peer_that_has_a_link_can_be_printed() {
     let pair = pair().await;
