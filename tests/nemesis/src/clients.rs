@@ -1,7 +1,5 @@
-//! Clients of all groups: they read, write and swap registers through whatever node is there, and note what
-//! they were told.
-//!
-//! It must not know why nodes come and go.
+//! Clients that read, write and compare-and-swap the registers of every group through any live
+//! node, and record the outcomes in a history.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,63 +16,65 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::house::{Door, Doors, Hosted};
-use crate::kv::{Change, KvCommand, Order, Request, Wording, hashed};
+use crate::cluster::{ClientAccess, Hosted, ServingNodes};
+use crate::kv::{Change, Encoding, KvCommand, Order, Request, hashed};
 use crate::trace::Trace;
 
-/// Clients of each group. Three, so that a read and two writes overlap.
+/// The number of clients per group. With three, a read and two writes can overlap.
 const CLIENTS: u64 = 3;
-/// The most registers of a group that clients use.
+/// The maximum number of registers that clients use in one group.
 const REGISTERS_MAX: u64 = 4;
-/// One change of so many comes behind so many other writes, to a register that nobody reads: more than the network
-/// takes for a crowd, or more than go to a Raft one by one.
-const CROWDS: [(u64, usize); 2] = [(256, APPEND_CROWD_ENTRIES + 8), (32, 6)];
-/// How long a client waits for an answer at most. Longer than an election, shorter than many faults.
-const PATIENCE: Duration = Duration::from_secs(4);
+/// Pairs of `(every, count)`: one change in `every` follows a burst of `count` writes to a register
+/// that no client reads. The first burst exceeds `APPEND_CROWD_ENTRIES`, and the second is large
+/// enough for proposals to be batched.
+const BURSTS: [(u64, usize); 2] = [(256, APPEND_CROWD_ENTRIES + 8), (32, 6)];
+/// The request timeout. It is longer than an election and shorter than many faults.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How busy clients are.
+/// How much load the clients generate.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
-    /// How long a client rests between two requests at most. Each costs the simulation what it costs a cluster.
+    /// The longest pause between two requests. Requests cost the simulation as much CPU time as
+    /// they cost a real cluster.
     rest: Duration,
-    /// Registers of each group: few, so that clients meet at each of them.
+    /// The number of registers per group. It is small so that clients contend for each one.
     registers: u64,
 }
 
 impl Pace {
-    /// For a day with eight groups: some 2,000 requests in a minute.
+    /// The pace for a run with eight groups: about 2,000 requests a minute.
     pub(crate) const CALM: Self = Self {
         rest: Duration::from_millis(1_100),
         registers: REGISTERS_MAX,
     };
-    /// For a short day with few groups: a read follows each write within the second in which a leader may
-    /// not know yet that it has been replaced.
+    /// The pace for a short run with few groups. A read follows each write within a second, while a
+    /// deposed leader may not yet know that it was replaced.
     pub(crate) const BUSY: Self = Self {
         rest: Duration::from_millis(200),
         registers: 2,
     };
 }
 
-/// What clients do, and how often.
+/// The rate and the kind of client requests.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Habits {
+pub(crate) struct Workload {
     pub(crate) pace: Pace,
-    /// How they write commands, in turn.
-    pub(crate) wordings: &'static [Wording],
+    /// The command encodings, which clients use in turn.
+    pub(crate) encodings: &'static [Encoding],
 }
 
-/// What all clients share.
+/// State shared by all clients.
 #[derive(Debug, Clone)]
 struct Shared {
-    doors: Doors,
+    serving: ServingNodes,
     history: Arc<Mutex<History>>,
-    /// Answers to another question than the one that was asked, in words.
-    strange: Arc<Mutex<Vec<String>>>,
+    /// Descriptions of responses that do not match their request.
+    mismatched: Arc<Mutex<Vec<String>>>,
     operations: Arc<AtomicU64>,
     trace: Trace,
 }
 
-/// Clients that run.
+/// The running clients.
 #[derive(Debug)]
 pub(crate) struct Clients {
     shared: Shared,
@@ -85,16 +85,16 @@ pub(crate) struct Clients {
 impl Clients {
     /// Starts the clients of all groups.
     pub(crate) fn start(
-        doors: &Doors,
+        serving: &ServingNodes,
         groups: &[GroupName],
-        habits: Habits,
+        workload: Workload,
         seed: u64,
         trace: &Trace,
     ) -> Self {
         let shared = Shared {
-            doors: doors.clone(),
+            serving: serving.clone(),
             history: Arc::default(),
-            strange: Arc::default(),
+            mismatched: Arc::default(),
             operations: Arc::default(),
             trace: trace.clone(),
         };
@@ -109,10 +109,10 @@ impl Clients {
                     group: group.clone(),
                     rng: SmallRng::seed_from_u64(seed ^ (id << 16)),
                     known: [None; REGISTERS_MAX as usize],
-                    habits,
+                    workload,
                     shared: shared.clone(),
                 };
-                tasks.push(tokio::spawn(client.ask(stop.subscribe())));
+                tasks.push(tokio::spawn(client.run(stop.subscribe())));
             }
         }
         Self {
@@ -122,13 +122,13 @@ impl Clients {
         }
     }
 
-    /// How many requests have begun.
-    pub(crate) fn asked(&self) -> usize {
+    /// Returns the number of requests started so far.
+    pub(crate) fn started(&self) -> usize {
         lock(&self.shared.history).operations().len()
     }
 
-    /// Ends the clients after the requests that are under way. Returns what they were told, and what of
-    /// it answers another question.
+    /// Stops the clients and waits for requests in flight. Returns the history and descriptions of
+    /// any responses that did not match their request.
     ///
     /// # Panics
     ///
@@ -137,12 +137,12 @@ impl Clients {
         self.stop.send_replace(true);
         for ended in join_all(self.tasks).await {
             if let Err(error) = ended {
-                panic!("a client: {error}");
+                panic!("a client panicked: {error}");
             }
         }
         let history = lock(&self.shared.history).clone();
-        let strange = lock(&self.shared.strange).clone();
-        (history, strange)
+        let mismatched = lock(&self.shared.mismatched).clone();
+        (history, mismatched)
     }
 }
 
@@ -152,23 +152,28 @@ struct Client {
     number: u64,
     group: GroupName,
     rng: SmallRng,
-    habits: Habits,
-    /// What it knows of each register.
+    workload: Workload,
+    /// The last value that this client saw in each register.
     known: [Option<u64>; REGISTERS_MAX as usize],
     shared: Shared,
 }
 
 impl Client {
-    async fn ask(mut self, stopped: watch::Receiver<bool>) {
+    async fn run(mut self, stopped: watch::Receiver<bool>) {
         while !*stopped.borrow() {
-            sleep(self.rng.random_range(Duration::ZERO..self.habits.pace.rest)).await;
-            let Some((hosted, door)) = self.shared.doors.draw(&self.group, &mut self.rng) else {
+            sleep(
+                self.rng
+                    .random_range(Duration::ZERO..self.workload.pace.rest),
+            )
+            .await;
+            let Some((hosted, access)) = self.shared.serving.choose(&self.group, &mut self.rng)
+            else {
                 continue;
             };
-            let register = self.rng.random_range(0..self.habits.pace.registers);
-            let drawn = self.rng.random_range(0..5);
-            let action = match drawn {
-                _ if self.shared.doors.is_quiet() => Action::Read,
+            let register = self.rng.random_range(0..self.workload.pace.registers);
+            let choice = self.rng.random_range(0..5);
+            let action = match choice {
+                _ if self.shared.serving.is_read_only() => Action::Read,
                 0 | 1 => Action::Read,
                 2 | 3 => Action::Write(self.operation()),
                 _ => Action::Swap {
@@ -180,24 +185,25 @@ impl Client {
                 group: self.number,
                 number: register,
             };
-            let ticket = lock(&self.shared.history).begin(self.id, door.node, key, action);
+            let ticket = lock(&self.shared.history).begin(self.id, access.node, key, action);
             let begun = Instant::now();
             let outcome = match action {
                 Action::Read => {
-                    // Clocks run equally fast here, so both promise the same.
+                    // All monotonic clocks run at the same rate here, so both policies are
+                    // linearizable.
                     let lease = self.rng.random();
                     let policy = if lease {
                         ReadPolicy::LeaseRead
                     } else {
                         ReadPolicy::ReadIndex
                     };
-                    self.read(&hosted, &door, register, policy).await
+                    self.read(&hosted, &access, register, policy).await
                 }
                 Action::Write(operation) => {
                     let change = Change::Write(operation);
                     self.change(
                         &hosted,
-                        &door,
+                        &access,
                         Request {
                             operation,
                             register,
@@ -216,7 +222,7 @@ impl Client {
                         register,
                         change,
                     };
-                    self.change(&hosted, &door, request).await
+                    self.change(&hosted, &access, request).await
                 }
             };
             lock(&self.shared.history).end(ticket, outcome);
@@ -228,17 +234,17 @@ impl Client {
                 }
                 _ => {}
             }
-            self.shared.trace.note(format_args!(
+            self.shared.trace.record(format_args!(
                 "client {} at node {}: {}/{register} {action:?} {outcome:?} in {:?}",
                 self.id,
-                door.node,
+                access.node,
                 self.group,
                 begun.elapsed()
             ));
         }
     }
 
-    /// A number that no other operation of the day has.
+    /// Returns an operation number that is unique within the run.
     fn operation(&self) -> u64 {
         self.shared.operations.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -246,12 +252,12 @@ impl Client {
     async fn read(
         &self,
         hosted: &Hosted,
-        door: &Door,
+        access: &ClientAccess,
         register: u64,
         policy: ReadPolicy,
     ) -> Outcome {
-        let mut down = door.down.clone();
-        let deadline = Instant::now() + PATIENCE;
+        let mut down = access.down.clone();
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let read = tokio::select! {
             biased;
             _ = down.wait_for(|&down| down) => return Outcome::NotDone,
@@ -263,45 +269,46 @@ impl Client {
         }
     }
 
-    /// Asks for a change, now and then behind others with which it makes a batch.
-    async fn change(&self, hosted: &Hosted, door: &Door, request: Request) -> Outcome {
-        let mut crowds = CROWDS.into_iter();
-        let crowd = crowds.find(|&(every, _)| request.operation.is_multiple_of(every));
-        let others = (0..crowd.map_or(0, |(_, others)| others)).map(|_| {
+    /// Proposes a change, occasionally after a burst of other writes so that they form a batch.
+    async fn change(&self, hosted: &Hosted, access: &ClientAccess, request: Request) -> Outcome {
+        let mut bursts = BURSTS.into_iter();
+        let burst = bursts.find(|&(every, _)| request.operation.is_multiple_of(every));
+        let others = (0..burst.map_or(0, |(_, others)| others)).map(|_| {
             let operation = self.operation();
             let other = Request {
                 operation,
                 register: REGISTERS_MAX,
                 change: Change::Write(operation),
             };
-            self.propose(hosted, door, other)
+            self.propose(hosted, access, other)
         });
-        let (_, outcome) = join(join_all(others), self.propose(hosted, door, request)).await;
+        let (_, outcome) = join(join_all(others), self.propose(hosted, access, request)).await;
         outcome
     }
 
-    async fn propose(&self, hosted: &Hosted, door: &Door, request: Request) -> Outcome {
-        let mut down = door.down.clone();
-        let wordings = self.habits.wordings;
-        let wording = wordings[(request.operation % wordings.len() as u64) as usize];
-        let options = RequestOptions::until(Instant::now() + PATIENCE);
+    async fn propose(&self, hosted: &Hosted, access: &ClientAccess, request: Request) -> Outcome {
+        let mut down = access.down.clone();
+        let encodings = self.workload.encodings;
+        let encoding = encodings[(request.operation % encodings.len() as u64) as usize];
+        let options = RequestOptions::until(Instant::now() + REQUEST_TIMEOUT);
         let proposed = tokio::select! {
             biased;
             _ = down.wait_for(|&down| down) => return Outcome::Unknown,
-            proposed = hosted.propose(request, wording, options) => proposed,
+            proposed = hosted.propose(request, encoding, options) => proposed,
         };
-        let answer = match proposed {
-            Ok(answer) => answer.applied(),
-            Err(error) => return fate(&error),
+        let response = match proposed {
+            Ok(response) => response.applied(),
+            Err(error) => return outcome_of(&error),
         };
-        // In which release it was written does not matter: this is what they have in common.
-        let meaning = KvCommand::<Order>::new(request, wording).meaning();
-        if (answer.operation, answer.meaning) != (request.operation, hashed(&meaning)) {
+        // The meaning is the same in both application releases, so either command type will do.
+        let meaning = KvCommand::<Order>::new(request, encoding).meaning();
+        if (response.operation, response.meaning) != (request.operation, hashed(&meaning)) {
             let group = &self.group;
-            let strange = format!("{group}: {request:?}, {wording:?}, was answered {answer:?}");
-            lock(&self.shared.strange).push(strange);
+            let mismatched =
+                format!("{group}: {request:?} ({encoding:?}) got the response {response:?}");
+            lock(&self.shared.mismatched).push(mismatched);
         }
-        match (request.change, answer.took) {
+        match (request.change, response.took) {
             (Change::Write(_), _) => Outcome::Written,
             (Change::Swap { .. }, true) => Outcome::Swapped,
             (Change::Swap { .. }, false) => Outcome::KeptUnseen,
@@ -309,8 +316,8 @@ impl Client {
     }
 }
 
-/// What a client knows of a command that has no result.
-const fn fate(error: &RequestError) -> Outcome {
+/// Returns the outcome of a command that failed with `error`.
+const fn outcome_of(error: &RequestError) -> Outcome {
     if error.is_unknown() {
         Outcome::Unknown
     } else {

@@ -1,19 +1,20 @@
-//! The nemesis: whole simulated clusters under all faults at once, from seeds.
+//! The nemesis: seeded simulations of complete clusters under many concurrent faults.
 //!
-//! A day is a cluster of whole nodes (transport, manager, openraft, registers, and disks that lose what was
-//! not synced) on the in-memory switch of `quicraft-tests` under tokio's paused clock, clients of it, and
-//! faults that a seed has drawn. `quicraft-checker` judges what is seen of it.
+//! A simulation run consists of a cluster, its clients and the faults generated from a seed. Each
+//! node has a transport, a manager, openraft, registers, and disks that lose unsynced writes. The
+//! nodes run on the in-memory switch of `quicraft-tests` with tokio's clock paused, and
+//! `quicraft-checker` validates their behaviour.
 //!
-//! - [`kv`]: what the groups replicate;
-//! - [`disk`]: where a node keeps it;
-//! - [`house`]: the nodes, and what can be done to them;
-//! - [`day`]: what is done to them on the day of a seed;
-//! - [`runner`]: many days, one line for each.
+//! - [`kv`]: the replicated application.
+//! - [`disk`]: the simulated storage.
+//! - [`cluster`]: the nodes and the faults that can be injected into them.
+//! - [`simulation`]: generates and plays the faults of one seed.
+//! - [`runner`]: runs many seeds and prints one line for each.
 
 mod clients;
-pub mod day;
+pub mod cluster;
 pub mod disk;
-pub mod house;
 pub mod kv;
 pub mod runner;
+pub mod simulation;
 mod trace;

@@ -1,14 +1,14 @@
-//! Plays the days of seeds.
+//! Runs randomized fault simulations, one for each seed.
 
 use std::process::ExitCode;
 
-use quicraft_nemesis::runner::{Order, run, twice};
+use quicraft_nemesis::runner::{Options, run, twice};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 fn main() -> ExitCode {
-    // Seeds are many, so nothing is logged unless it is asked for.
+    // A run covers many seeds, so logging is off unless `RUST_LOG` is set.
     let chosen = std::env::var("RUST_LOG").ok();
     if let Some(filter) = chosen.and_then(|text| text.parse::<Targets>().ok()) {
         let lines = tracing_subscriber::fmt::layer();
@@ -18,29 +18,29 @@ fn main() -> ExitCode {
             .with(filter)
             .init();
     }
-    let order = match Order::parse(std::env::args().skip(1)) {
-        Ok(order) => order,
+    let options = match Options::parse(std::env::args().skip(1)) {
+        Ok(options) => options,
         Err(usage) => {
             eprintln!("{usage}");
             return ExitCode::FAILURE;
         }
     };
     let line = |line: String| println!("{line}");
-    if order.twice {
-        let same = twice(&order, line);
+    if options.twice {
+        let same = twice(&options, line);
         println!(
-            "{same} of {} seeds went the same way twice",
-            order.seeds.len()
+            "{same} of {} seeds produced the same trace twice",
+            options.seeds.len()
         );
         return ExitCode::SUCCESS;
     }
-    match run(&order, line) {
+    match run(&options, line) {
         Ok(failed) if failed.is_empty() => ExitCode::SUCCESS,
         Ok(failed) => {
             println!(
                 "{} of {} seeds failed: {failed:?}",
                 failed.len(),
-                order.seeds.len()
+                options.seeds.len()
             );
             ExitCode::FAILURE
         }

@@ -1,11 +1,11 @@
-//! What happened, in order, and one number for all of it: two runs with the same number went the same way.
+//! An ordered trace of events and its hash. Two runs with the same hash behaved identically.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-/// The events of a run. Clones are the same trace.
+/// The events of a run. Clones share the same trace.
 #[derive(Debug, Clone)]
 pub(crate) struct Trace {
     begin: Instant,
@@ -13,7 +13,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// A trace that begins now.
+    /// Creates a trace that starts now.
     pub(crate) fn new() -> Self {
         Self {
             begin: Instant::now(),
@@ -21,19 +21,19 @@ impl Trace {
         }
     }
 
-    /// Notes that something happened now.
-    pub(crate) fn note(&self, what: impl std::fmt::Display) {
+    /// Records an event at the current time.
+    pub(crate) fn record(&self, what: impl std::fmt::Display) {
         let at = self.begin.elapsed().as_micros();
         self.lines().push(format!("{at:>10} {what}"));
     }
 
-    /// The events in their order, each with the microsecond at which it happened.
+    /// Returns the events in order, each prefixed with its time in microseconds.
     pub(crate) fn events(&self) -> Vec<String> {
         self.lines().clone()
     }
 
-    /// One number for all events. In which order those of one microsecond were noted does not count: tokio
-    /// polls what is ready at the same moment in an order of its own.
+    /// Hashes all events. The order of events within one microsecond is ignored, because tokio
+    /// polls tasks that are ready at the same time in an unspecified order.
     pub(crate) fn hash(&self) -> u64 {
         let mut lines = self.events();
         lines.sort_unstable();

@@ -1,4 +1,4 @@
-//! The disk by itself: openraft's own suite on it, and what a loss of power takes.
+//! Tests the simulated disk with openraft's storage suite and with power losses.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ fn power(sync: Duration) -> Power {
     Power::new(1, sync, || {})
 }
 
-/// A fresh disk and machine for each test of the suite.
+/// Builds a fresh disk and state machine for each test in the suite.
 struct Fresh(Duration);
 
 impl StoreBuilder<KvTypes, Disk<KvTypes>, KvMachine<KvTypes>> for Fresh {
@@ -51,11 +51,11 @@ fn entry(index: u64) -> EntryOf<KvTypes> {
     openraft::entry::RaftEntry::new_blank(log_id::<KvTypes>(1, 1, index))
 }
 
-/// Appends entries, and says whether the disk has told of their sync.
+/// Appends entries and returns whether the disk acknowledged their sync.
 async fn append(disk: &mut Disk<KvTypes>, indexes: std::ops::RangeInclusive<u64>) -> bool {
-    let (told, synced) = Channel::channel();
+    let (notify, synced) = Channel::channel();
     let entries = indexes.map(entry).collect::<Vec<_>>();
-    let appended = disk.append(entries, IOFlushed::signal(told)).await;
+    let appended = disk.append(entries, IOFlushed::signal(notify)).await;
     appended.is_ok() && matches!(synced.await, Ok(Ok(())))
 }
 
@@ -65,10 +65,10 @@ async fn indexes(disk: &mut Disk<KvTypes>) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_acknowledged_survives_and_the_rest_survives_in_order() {
+async fn power_loss_keeps_acknowledged_writes_and_a_prefix_of_the_rest() {
     let mut disk = Disk::new(power(10 * MS));
     assert!(append(&mut disk, 1..=3).await);
-    // Acknowledged is synced: after 10 ms, not before.
+    // A write is acknowledged only once it is synced, which takes 10 ms.
     let begin = Instant::now();
     disk.save_vote(&Vote::new(1, 1)).await.unwrap();
     assert!(begin.elapsed() >= 10 * MS);
@@ -80,7 +80,7 @@ async fn what_is_acknowledged_survives_and_the_rest_survives_in_order() {
     disk.power().fail();
     assert!(
         !late.await.unwrap(),
-        "nobody is told of what was not synced"
+        "an unsynced write must not be acknowledged"
     );
 
     let mut two = disk.powered(power(MS), 2);
@@ -90,16 +90,16 @@ async fn what_is_acknowledged_survives_and_the_rest_survives_in_order() {
     assert_eq!(
         indexes(&mut none).await,
         [1, 2, 3, 4, 5],
-        "what was kept is kept"
+        "writes that survived one power loss must survive the next"
     );
-    // What is left of the former run changes nothing any more.
+    // Leftover tasks of the previous incarnation can no longer change the disk.
     assert!(!append(&mut disk, 7..=7).await);
     assert_eq!(indexes(&mut none).await, [1, 2, 3, 4, 5]);
 }
 
-/// What a look at the disk shows of entries that changed and of those that are gone.
+/// Returns the purged index and the changed entries from a view of the disk.
 fn seen(disk: &Disk<KvTypes>) -> (Option<u64>, Option<(u64, Vec<u64>)>) {
-    let view = disk.look();
+    let view = disk.view();
     let changed = view.changed.map(|(from, entries)| {
         let entries = entries.iter().map(|entry| entry.log_id.index);
         (from, entries.collect())
@@ -107,9 +107,9 @@ fn seen(disk: &Disk<KvTypes>) -> (Option<u64>, Option<(u64, Vec<u64>)>) {
     (view.purged.map(|id| id.index), changed)
 }
 
-/// A gap in a log is a violation, and a purge between two looks is none.
+/// A gap in the log is a violation, so a purge between two views must not look like one.
 #[tokio::test(start_paused = true)]
-async fn a_look_shows_no_gap_where_entries_were_purged() {
+async fn view_has_no_gap_after_a_purge() {
     let mut disk = Disk::<KvTypes>::new(power(Duration::ZERO));
     assert!(append(&mut disk, 0..=2).await);
     assert_eq!(seen(&disk), (None, Some((0, vec![0, 1, 2]))));
@@ -119,9 +119,10 @@ async fn a_look_shows_no_gap_where_entries_were_purged() {
     assert_eq!(seen(&disk), (Some(6), None));
 }
 
-/// openraft appends behind an installed snapshot before it purges what that replaces.
+/// openraft can append after an installed snapshot before it purges the entries that the snapshot
+/// replaces.
 #[tokio::test(start_paused = true)]
-async fn a_look_shows_no_gap_before_an_installed_snapshot_is_purged() {
+async fn view_has_no_gap_between_snapshot_install_and_purge() {
     let mut disk = Disk::<KvTypes>::new(power(Duration::ZERO));
     assert!(append(&mut disk, 0..=2).await);
     let meta = SnapshotMeta {
@@ -133,18 +134,18 @@ async fn a_look_shows_no_gap_before_an_installed_snapshot_is_purged() {
     assert_eq!(seen(&disk), (Some(6), Some((7, vec![7, 8]))));
 }
 
-/// Who applies has said before up to where entries are committed; openraft's metrics say it later.
+/// openraft saves the committed log ID before it applies entries, but its metrics report it later.
 #[tokio::test(start_paused = true)]
-async fn a_look_shows_what_is_committed() {
+async fn view_includes_the_committed_log_id() {
     let mut disk = Disk::<KvTypes>::new(power(Duration::ZERO));
-    assert_eq!(disk.look().committed, None);
+    assert_eq!(disk.view().committed, None);
     let committed = Some(log_id::<KvTypes>(1, 1, 1));
     disk.save_committed(committed).await.unwrap();
-    assert_eq!(disk.look().committed, committed);
+    assert_eq!(disk.view().committed, committed);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_power_fails_at_the_point_that_was_drawn() {
+async fn power_fails_at_the_scheduled_crash_point() {
     for points in 0..4 {
         let disk = Disk::new(power(Duration::ZERO));
         disk.power().fail_after(points);

@@ -1,30 +1,32 @@
-//! The gate's share of the nemesis: fixed seeds.
+//! The fixed seeds that CI runs.
 //!
-//! Its days are small, because the gate builds without optimisation; `make seeds` plays whole ones.
+//! The runs are small because CI builds without optimisation. `make seeds` runs full-size ones.
 
-use quicraft_nemesis::runner::{Order, run};
+use quicraft_nemesis::runner::{Options, run};
 
-/// Plays seeds and expects that none fails.
+/// Runs the seeds in this command line and asserts that none fails.
 fn holds(line: &str) {
-    let order = Order::parse(line.split_whitespace().map(str::to_owned)).unwrap();
-    let failed = run(&order, |line| println!("{line}")).unwrap();
+    let options = Options::parse(line.split_whitespace().map(str::to_owned)).unwrap();
+    let failed = run(&options, |line| println!("{line}")).unwrap();
     assert!(
         failed.is_empty(),
-        "seeds {failed:?}; what was seen is above"
+        "seeds {failed:?} failed; see the output above"
     );
 }
 
-/// Whatever happens on these days, nothing that was acknowledged is lost, and the checkers see nothing that
-/// no correct cluster shows. What passed once is looked at again. Fresh days are for `make seeds`: about one in
-/// sixty of this size leaves a node without a group that it was taken out of and given again at once.
+/// No acknowledged write is lost, and the checkers find no violation.
+///
+/// These seeds are known to pass and guard against regressions. Random seeds are left to
+/// `make seeds`, because about one in sixty of this size leaves a node without a group that it was
+/// removed from and immediately added back to.
 #[test]
-fn no_small_day_breaks_a_promise() {
+fn small_runs_have_no_violations() {
     holds("--seeds 1-40 --nodes 3 --groups 2 --seconds 10 --jobs 2 --shrink 0");
 }
 
-/// The same on a day of whole size: five nodes, eight groups, a minute of faults.
+/// The same check on a full-size run: five nodes, eight groups and a minute of faults.
 #[test]
-#[ignore = "minutes without optimisation; `make seeds` plays as many as one likes"]
-fn a_whole_day_breaks_no_promise() {
+#[ignore = "takes minutes without optimisation; use `make seeds` instead"]
+fn full_size_run_has_no_violations() {
     holds("--seeds 1 --shrink 0");
 }

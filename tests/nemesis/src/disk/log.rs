@@ -1,4 +1,4 @@
-//! A disk as openraft's log: every await is a point at which the power may fail.
+//! Implements openraft's log storage on a simulated disk. The power can fail at every await.
 
 use std::fmt::Debug;
 use std::io;
@@ -9,8 +9,8 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{LogState, OptionalSend, RaftLogReader, RaftTypeConfig};
 
-use super::platter::Write;
-use super::{Disk, Told};
+use super::journal::Write;
+use super::{Disk, Notify};
 
 impl<C: RaftTypeConfig<Entry: Clone>> RaftLogReader<C> for Disk<C> {
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<EntryOf<C>>, io::Error>
@@ -19,13 +19,13 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogReader<C> for Disk<C> {
     {
         self.power.point().await?;
         let state = self.state();
-        let found = state.platter.live.entries.range(range);
+        let found = state.journal.live.entries.range(range);
         Ok(found.map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<C>>, io::Error> {
         self.power.point().await?;
-        Ok(self.state().platter.live.vote.clone())
+        Ok(self.state().journal.live.vote.clone())
     }
 }
 
@@ -35,7 +35,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for Disk<C> {
     async fn get_log_state(&mut self) -> Result<LogState<C>, io::Error> {
         self.power.point().await?;
         let state = self.state();
-        let live = &state.platter.live;
+        let live = &state.journal.live;
         let last = live.entries.values().next_back().map(RaftEntry::log_id);
         Ok(LogState {
             last_purged_log_id: live.purged.clone(),
@@ -57,7 +57,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for Disk<C> {
 
     async fn read_committed(&mut self) -> Result<Option<LogIdOf<C>>, io::Error> {
         self.power.point().await?;
-        Ok(self.state().platter.live.committed.clone())
+        Ok(self.state().journal.live.committed.clone())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> Result<(), io::Error>
@@ -67,12 +67,12 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for Disk<C> {
     {
         self.power.point().await?;
         for entry in entries {
-            self.state().platter.write(Write::Entry(entry));
-            // A batch may be torn.
+            self.state().journal.write(Write::Entry(entry));
+            // A power loss can tear a batch.
             self.power.tick()?;
         }
-        let written = self.state().platter.written();
-        self.sync(written, Told::Raft(callback));
+        let written = self.state().journal.written();
+        self.sync(written, Notify::Raft(callback));
         self.power.point().await
     }
 

@@ -1,13 +1,14 @@
-//! A disk that can lose what was not synced: the log, the vote and the snapshot of one group on one node.
+//! A simulated disk that can lose unsynced writes. It stores the log, the vote and the snapshot of
+//! one group on one node.
 //!
-//! What this room is for: be the storage of a Raft on its worst day. It has no thread; its time is
-//! tokio's. It must not know the network or the state machine.
+//! The disk has no thread of its own and runs on tokio's clock.
 //!
-//! - [`Power`]: of one run of a node; it can fail at any point of the storage, and a disk can be slow;
-//! - [`Disk`]: what openraft writes to. One that is [`Disk::powered`] anew holds what was left of it.
+//! - [`Power`]: the power supply of one incarnation. It can fail at any crash point, and it also
+//!   controls disk latency.
+//! - [`Disk`]: openraft's storage. [`Disk::powered`] returns the disk as it is after a restart.
 
+mod journal;
 mod log;
-mod platter;
 mod power;
 
 use std::collections::VecDeque;
@@ -21,10 +22,10 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, VoteOf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use self::platter::{Platter, Write};
+use self::journal::{Journal, Write};
 pub use self::power::{Power, SyncTime};
 
-/// The disk of one group on one node. Clones are the same disk in the same run.
+/// The disk of one group on one node. Clones share the same disk within one incarnation.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Disk<C: RaftTypeConfig<Entry: Clone>> {
@@ -35,27 +36,27 @@ pub struct Disk<C: RaftTypeConfig<Entry: Clone>> {
 
 #[derive(Debug)]
 struct State<C: RaftTypeConfig<Entry: Clone>> {
-    platter: Platter<C>,
+    journal: Journal<C>,
     syncs: VecDeque<Sync<C>>,
-    /// Whether the task runs that ends the syncs in their order.
+    /// Whether the task that completes syncs in order is running.
     syncing: bool,
 }
 
 impl<C: RaftTypeConfig<Entry: Clone>> Default for State<C> {
     fn default() -> Self {
         Self {
-            platter: Platter::default(),
+            journal: Journal::default(),
             syncs: VecDeque::new(),
             syncing: false,
         }
     }
 }
 
-/// A sync that has begun.
+/// A sync in progress.
 struct Sync<C: RaftTypeConfig> {
     due: Instant,
     number: u64,
-    told: Told<C>,
+    notify: Notify<C>,
 }
 
 impl<C: RaftTypeConfig> std::fmt::Debug for Sync<C> {
@@ -64,36 +65,36 @@ impl<C: RaftTypeConfig> std::fmt::Debug for Sync<C> {
     }
 }
 
-/// Who is told of the end of a sync.
-enum Told<C: RaftTypeConfig> {
+/// The recipient of the notification that a sync has completed.
+enum Notify<C: RaftTypeConfig> {
     Raft(IOFlushed<C>),
     Waiter(oneshot::Sender<()>),
 }
 
-/// What a disk shows of itself to whoever observes the node.
+/// The state of a disk as the observer sees it.
 #[derive(Debug)]
 pub struct DiskView<C: RaftTypeConfig> {
     /// The vote.
     pub vote: Option<VoteOf<C>>,
-    /// The vote that would be left if the power failed now.
+    /// The vote that would survive a power failure now.
     pub synced_vote: Option<VoteOf<C>>,
-    /// Up to where openraft has said that entries are committed; it says so before it applies them.
+    /// The committed log ID, which openraft saves before it applies the entries.
     pub committed: Option<LogIdOf<C>>,
-    /// What is purged.
+    /// The last purged log ID.
     pub purged: Option<LogIdOf<C>>,
-    /// What the snapshot holds.
+    /// The metadata of the current snapshot.
     pub snapshot: Option<SnapshotMetaOf<C>>,
-    /// From which index on the log changed, and all entries from there on.
+    /// The first index at which the log changed, and all entries from that index on.
     pub changed: Option<(u64, Vec<EntryOf<C>>)>,
 }
 
 impl<C: RaftTypeConfig<Entry: Clone>> Disk<C> {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new(power: Power) -> Self {
         Self::numbered(0, power)
     }
 
-    /// The same with a number that tells it from those that were here before.
+    /// Creates an empty disk with a number that distinguishes it from the node's earlier disks.
     pub fn numbered(number: u64, power: Power) -> Self {
         Self {
             number,
@@ -102,25 +103,26 @@ impl<C: RaftTypeConfig<Entry: Clone>> Disk<C> {
         }
     }
 
-    /// The same disk in the next run. Of the writes that were not synced so many are kept.
+    /// Returns this disk for the next incarnation, keeping the first `keep` unsynced writes.
     pub fn powered(&self, power: Power, keep: usize) -> Self {
-        // Another state: what is left of the former run holds the former one.
+        // Use a new state, because leftover tasks of the previous incarnation still hold the old
+        // one.
         let mut former = self.state();
-        former.platter.lose(keep);
-        let platter = std::mem::take(&mut former.platter);
+        former.journal.lose(keep);
+        let journal = std::mem::take(&mut former.journal);
         drop(former);
         Self {
             number: self.number,
             state: Arc::new(Mutex::new(State {
-                platter,
+                journal,
                 ..State::default()
             })),
             power,
         }
     }
 
-    /// The same disk for a program whose entries have other types, which has to begin with it: nothing is being
-    /// written.
+    /// Converts the disk's entries to the types of another application release. Call this at
+    /// startup, when no writes are pending.
     pub fn reread<B>(self, read: impl Fn(&EntryOf<C>) -> EntryOf<B>) -> Disk<B>
     where
         B: RaftTypeConfig<
@@ -131,52 +133,53 @@ impl<C: RaftTypeConfig<Entry: Clone>> Disk<C> {
                 Node = C::Node,
             >,
     {
-        let platter = self.state().platter.reread(read);
+        let journal = self.state().journal.reread(read);
         Disk {
             number: self.number,
             state: Arc::new(Mutex::new(State {
-                platter,
+                journal,
                 ..State::default()
             })),
             power: self.power,
         }
     }
 
-    /// Its number, in all runs.
+    /// Returns the disk's number, which stays the same across restarts.
     pub const fn number(&self) -> u64 {
         self.number
     }
 
-    /// How many writes a loss of power may take now.
+    /// Returns the number of writes that a power loss could discard now.
     pub fn unsynced(&self) -> usize {
-        self.state().platter.unsynced()
+        self.state().journal.unsynced()
     }
 
-    /// The snapshot that is here, synced or not.
+    /// Returns the current snapshot, whether or not it has been synced.
     pub fn snapshot(&self) -> Option<(SnapshotMetaOf<C>, Bytes)> {
-        self.state().platter.live.snapshot.clone()
+        self.state().journal.live.snapshot.clone()
     }
 
-    /// What is here now, with the part of the log that changed since this was asked last.
-    pub fn look(&self) -> DiskView<C> {
+    /// Returns the current state, including the part of the log that changed since the last call.
+    pub fn view(&self) -> DiskView<C> {
         let mut state = self.state();
-        let platter = &mut state.platter;
-        let changed = platter.changed_from.take();
-        let live = &platter.live;
+        let journal = &mut state.journal;
+        let changed = journal.changed_from.take();
+        let live = &journal.live;
         let snapshot = live.snapshot.as_ref().map(|(meta, _)| meta.clone());
-        // openraft appends behind a snapshot that it has installed before it purges what the snapshot
-        // replaces: until then the log has a gap, and nobody reads what is before it.
+        // openraft can append after an installed snapshot before it purges the entries that the
+        // snapshot replaces. Until then the log has a gap, and entries before the gap are never
+        // read.
         let replaced = snapshot.as_ref().and_then(|meta| meta.last_log_id.clone());
         let replaced = replaced.filter(|id| {
             let purged = live.purged.as_ref().map(|purged| purged.index);
             Some(id.index) > purged && !live.entries.contains_key(&id.index)
         });
         let purged = replaced.or_else(|| live.purged.clone());
-        // What changed may be purged by now.
+        // The changed entries may have been purged since.
         let first = purged.as_ref().map_or(0, |id| id.index + 1);
         DiskView {
             vote: live.vote.clone(),
-            synced_vote: platter.kept.vote.clone(),
+            synced_vote: journal.kept.vote.clone(),
             committed: live.committed.clone(),
             purged,
             snapshot,
@@ -188,12 +191,12 @@ impl<C: RaftTypeConfig<Entry: Clone>> Disk<C> {
         }
     }
 
-    /// The power of this run.
+    /// Returns the power supply of this incarnation.
     pub const fn power(&self) -> &Power {
         &self.power
     }
 
-    /// Notes a snapshot, and returns when it is synced.
+    /// Writes a snapshot and waits until it is synced.
     ///
     /// # Errors
     ///
@@ -202,7 +205,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> Disk<C> {
         self.write_and_sync(Write::Snapshot(meta, bytes)).await
     }
 
-    /// A point at which the power may fail, for the machine that is kept here.
+    /// Passes a crash point on behalf of the state machine that uses this disk.
     ///
     /// # Errors
     ///
@@ -213,34 +216,38 @@ impl<C: RaftTypeConfig<Entry: Clone>> Disk<C> {
 
     async fn write(&self, write: Write<C>) -> io::Result<()> {
         self.power.point().await?;
-        self.state().platter.write(write);
+        self.state().journal.write(write);
         self.power.point().await
     }
 
     async fn write_and_sync(&self, write: Write<C>) -> io::Result<()> {
         self.power.point().await?;
-        let number = self.state().platter.write(write);
+        let number = self.state().journal.write(write);
         self.power.point().await?;
-        let (told, synced) = oneshot::channel();
-        self.sync(number, Told::Waiter(told));
+        let (notify, synced) = oneshot::channel();
+        self.sync(number, Notify::Waiter(notify));
         synced.await.map_err(|_| power::off())?;
         self.power.point().await
     }
 
-    /// Begins a sync of all writes up to this number.
-    fn sync(&self, number: u64, told: Told<C>) {
+    /// Starts a sync of all writes up to `number`.
+    fn sync(&self, number: u64, notify: Notify<C>) {
         let took = self.power.sync_time();
         let mut state = self.state();
         let earliest = state.syncs.back().map(|sync| sync.due);
         let due = (Instant::now() + took).max(earliest.unwrap_or_else(Instant::now));
-        state.syncs.push_back(Sync { due, number, told });
+        state.syncs.push_back(Sync {
+            due,
+            number,
+            notify,
+        });
         if !std::mem::replace(&mut state.syncing, true) {
             drop(state);
             tokio::spawn(self.clone().end_syncs());
         }
     }
 
-    /// Ends the syncs that have begun, each at its time, until there is none.
+    /// Completes each pending sync at its due time, until none is left.
     async fn end_syncs(self) {
         loop {
             let due = {
@@ -253,7 +260,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> Disk<C> {
                     }
                 }
             };
-            // A timer that is due now would still wait for the end of the millisecond.
+            // Sleeping on an expired deadline would still wait for the end of the current
+            // millisecond.
             if due > Instant::now() {
                 sleep_until(due).await;
             }
@@ -262,14 +270,14 @@ impl<C: RaftTypeConfig<Entry: Clone>> Disk<C> {
                 let mut state = self.state();
                 let ended = state.syncs.pop_front();
                 if let (Ok(()), Some(sync)) = (&powered, &ended) {
-                    state.platter.sync(sync.number);
+                    state.journal.sync(sync.number);
                 }
                 ended
             };
-            match ended.map(|sync| sync.told) {
-                Some(Told::Raft(callback)) => callback.io_completed(powered),
-                Some(Told::Waiter(told)) if powered.is_ok() => drop(told.send(())),
-                Some(Told::Waiter(_)) | None => {}
+            match ended.map(|sync| sync.notify) {
+                Some(Notify::Raft(callback)) => callback.io_completed(powered),
+                Some(Notify::Waiter(notify)) if powered.is_ok() => drop(notify.send(())),
+                Some(Notify::Waiter(_)) | None => {}
             }
         }
     }

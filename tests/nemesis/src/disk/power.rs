@@ -1,6 +1,5 @@
-//! The power of one run of a node: when it fails, nothing of the run is written or told any more.
-//!
-//! It must not know what is on the disks.
+//! The power supply of one incarnation of a node. Once it fails, the incarnation can neither write
+//! nor acknowledge anything.
 
 use std::fmt;
 use std::io;
@@ -11,24 +10,24 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep_until};
 
-/// How long a disk takes to sync: evenly distributed between two durations.
+/// The duration of a disk sync, uniformly distributed between two bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SyncTime {
-    /// The shortest.
+    /// The minimum duration.
     pub min: Duration,
-    /// The longest.
+    /// The maximum duration.
     pub max: Duration,
 }
 
 impl SyncTime {
-    /// That of a disk that is well: up to two milliseconds, as a datacentre's SSD.
-    pub const WELL: Self = Self {
+    /// The sync time of a healthy disk: up to two milliseconds, like a data centre SSD.
+    pub const HEALTHY: Self = Self {
         min: Duration::ZERO,
         max: Duration::from_millis(2),
     };
 }
 
-/// The power of one run of a node. Clones are the same.
+/// The power supply of one incarnation. Clones share the same state.
 #[derive(Clone)]
 pub struct Power {
     state: Arc<Mutex<State>>,
@@ -36,9 +35,9 @@ pub struct Power {
 
 struct State {
     on: bool,
-    /// After how many points of the storage the power fails.
+    /// The number of crash points left before the power fails.
     fails_after: Option<u32>,
-    /// Told at the moment at which it fails, wherever that is.
+    /// A callback that runs at the moment the power fails.
     cut: Option<Box<dyn FnOnce() + Send>>,
     sync: SyncTime,
     stalled_until: Option<Instant>,
@@ -54,7 +53,7 @@ impl fmt::Debug for Power {
 }
 
 impl Power {
-    /// The power of a run that begins. `cut` is called once, when it fails.
+    /// Creates the power supply for a new incarnation. `cut` is called once, when it fails.
     pub fn new(seed: u64, sync: SyncTime, cut: impl FnOnce() + Send + 'static) -> Self {
         Self {
             state: Arc::new(Mutex::new(State {
@@ -68,12 +67,12 @@ impl Power {
         }
     }
 
-    /// Whether it has not failed.
+    /// Returns whether the power is still on.
     pub fn is_on(&self) -> bool {
         self.state().on
     }
 
-    /// Fails now, if it has not yet.
+    /// Cuts the power now, unless it is already off.
     pub fn fail(&self) {
         let cut = {
             let mut state = self.state();
@@ -85,27 +84,27 @@ impl Power {
         }
     }
 
-    /// Fails at a point of the storage: the next one for 0.
+    /// Schedules a failure after `points` more crash points. With 0, it fails at the next one.
     pub fn fail_after(&self, points: u32) {
         self.state().fails_after = Some(points);
     }
 
-    /// Does not fail by itself any more.
+    /// Cancels a scheduled failure.
     pub fn never_fail(&self) {
         self.state().fails_after = None;
     }
 
-    /// How long a sync takes from now on.
+    /// Sets the duration of future syncs.
     pub fn set_sync(&self, sync: SyncTime) {
         self.state().sync = sync;
     }
 
-    /// Nothing is written or read before then.
+    /// Blocks all reads and writes until `until`.
     pub fn stall_until(&self, until: Instant) {
         self.state().stalled_until = Some(until);
     }
 
-    /// A point of the storage at which the power may fail, between two steps of one write.
+    /// Passes a crash point between two steps of a write. The power may fail here.
     pub(super) fn tick(&self) -> io::Result<()> {
         let fails = {
             let mut state = self.state();
@@ -128,7 +127,7 @@ impl Power {
         Ok(())
     }
 
-    /// The same between two calls, where a disk that stalls is waited for.
+    /// Passes a crash point between two operations, and waits if the disk is stalled.
     pub(super) async fn point(&self) -> io::Result<()> {
         self.tick()?;
         let stalled_until = self.state().stalled_until;
@@ -139,7 +138,7 @@ impl Power {
         Ok(())
     }
 
-    /// How long the next sync takes.
+    /// Returns a random duration for the next sync.
     pub(super) fn sync_time(&self) -> Duration {
         let mut state = self.state();
         let SyncTime { min, max } = state.sync;
@@ -151,7 +150,7 @@ impl Power {
     }
 }
 
-/// What whoever still believes in the run is told.
+/// Returns the error that leftover tasks get after the power has failed.
 pub(super) fn off() -> io::Error {
     io::Error::other("the power is off")
 }

@@ -1,4 +1,4 @@
-//! Commands on registers as applications have them: with all attributes of serde that are in use.
+//! Register commands that use the serde attributes common in real applications.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
@@ -9,55 +9,55 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// What happens to a register.
+/// A change to a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Change {
-    /// It has this value from now on.
+    /// Sets the register to this value.
     Write(u64),
-    /// The same, if it has the value `from` now. A register that was never written has none.
+    /// Sets the register if its current value is `from`.
     Swap {
-        /// What it must have.
+        /// The expected value. A register that was never written holds `None`.
         from: Option<u64>,
-        /// What it gets then.
+        /// The new value.
         to: u64,
     },
 }
 
-/// What a client asks for. No two of a run have the same number.
+/// A client's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Request {
-    /// The number of the operation.
+    /// The operation number, which is unique within a run.
     pub operation: u64,
-    /// The register.
+    /// The register to change.
     pub register: u64,
-    /// What happens to it.
+    /// The change to make.
     pub change: Change,
 }
 
-/// How a request is written.
+/// The way that a request is represented as a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wording {
-    /// With all fields in their places: any codec can carry it.
+pub enum Encoding {
+    /// All fields are present and in order, so any codec can encode it.
     Plain,
-    /// With fields that are left out. What reads fields by their places reads another command, and may not
-    /// notice.
+    /// Some fields are omitted. A positional decoder reads a different command, possibly without
+    /// noticing.
     Sparse,
-    /// With all else that needs the names of fields.
+    /// Uses all the other serde features that need field names.
     Full,
 }
 
-/// A command. `O` is what a release of the application has for [`Wording::Full`].
+/// A command. `O` is the type that an application release uses for [`Encoding::Full`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum KvCommand<O> {
-    /// As [`Wording::Plain`].
+    /// A command in [`Encoding::Plain`].
     Plain(Request),
-    /// As [`Wording::Sparse`].
+    /// A command in [`Encoding::Sparse`].
     Sparse(Transfer),
-    /// As [`Wording::Full`].
+    /// A command in [`Encoding::Full`].
     Full(Box<O>),
 }
 
-/// Fields may be left out.
+/// A command with a field that may be omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
     request: Request,
@@ -66,7 +66,7 @@ pub struct Transfer {
     moves: Vec<(u64, u64)>,
 }
 
-/// A field of which the type decides.
+/// An untagged enum, whose variant is determined by the type of its value.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum Subject {
@@ -75,7 +75,7 @@ pub(super) enum Subject {
     Several { names: Vec<String> },
 }
 
-/// A variant that is a field.
+/// An internally tagged enum, whose variant is stored as a field.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub(super) enum TaggedChange {
@@ -89,7 +89,7 @@ pub(super) enum TaggedChange {
     },
 }
 
-/// Fields that stand among those of the command.
+/// Fields that are flattened into the command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Origin {
     address: IpAddr,
@@ -97,15 +97,15 @@ pub(super) struct Origin {
     port: Option<u16>,
 }
 
-/// Fields that nobody has named.
+/// A flattened map with arbitrary keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Labels {
     #[serde(flatten)]
     all: BTreeMap<String, Value>,
 }
 
-/// The full command of a release. What a later one adds is not part of what a command means as long as nodes
-/// of the release before are there.
+/// Defines the full command type of a release. Fields added by a later release are not part of a
+/// command's meaning, because nodes on the earlier release cannot see them.
 macro_rules! full_command {
     ($(#[$about:meta])* $name:ident { $($(#[$attribute:meta])* $added:ident: $type:ty = $filled:expr,)* }) => {
         $(#[$about])*
@@ -168,15 +168,15 @@ macro_rules! full_command {
     };
 }
 
-/// What all releases have in common.
+/// The interface that the full commands of all releases share.
 pub trait Full:
     Debug + Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {
-    /// A command with all fields, some of them empty.
+    /// Creates a command that uses every field, leaving some of them empty.
     fn new(request: Request) -> Self;
-    /// What is asked for.
+    /// Returns the request in this command.
     fn request(&self) -> Request;
-    /// All that each release knows of it.
+    /// Returns a text form of the fields that all releases know.
     fn meaning(&self) -> String;
 }
 
@@ -242,21 +242,21 @@ impl From<Change> for TaggedChange {
 }
 
 impl<O: Full> KvCommand<O> {
-    /// The command for a request.
-    pub fn new(request: Request, wording: Wording) -> Self {
+    /// Creates the command for `request`.
+    pub fn new(request: Request, encoding: Encoding) -> Self {
         let operation = request.operation;
-        match wording {
-            Wording::Plain => Self::Plain(request),
-            Wording::Sparse => Self::Sparse(Transfer {
+        match encoding {
+            Encoding::Plain => Self::Plain(request),
+            Encoding::Sparse => Self::Sparse(Transfer {
                 request,
                 memo: operation.is_multiple_of(3).then_some(operation),
                 moves: vec![(operation, 0)],
             }),
-            Wording::Full => Self::Full(Box::new(O::new(request))),
+            Encoding::Full => Self::Full(Box::new(O::new(request))),
         }
     }
 
-    /// What is asked for.
+    /// Returns the request in this command.
     pub fn request(&self) -> Request {
         match self {
             Self::Plain(request) | Self::Sparse(Transfer { request, .. }) => *request,
@@ -264,7 +264,7 @@ impl<O: Full> KvCommand<O> {
         }
     }
 
-    /// All that each release of the application knows of it.
+    /// Returns a text form of the fields that all application releases know.
     pub fn meaning(&self) -> String {
         match self {
             Self::Plain(request) => format!("{request:?}"),
@@ -284,14 +284,14 @@ impl<O: Full> fmt::Display for KvCommand<O> {
 mod tests {
     use super::*;
 
-    /// What serde_json reads of it, as a release may store it for the other.
+    /// Converts a command through JSON, as when one release reads what the other stored.
     fn reread<A: Full, B: Full>(command: &KvCommand<A>) -> KvCommand<B> {
         let bytes = serde_json::to_vec(command).unwrap();
         serde_json::from_slice(&bytes).unwrap()
     }
 
     #[test]
-    fn both_releases_read_the_same_in_a_command() {
+    fn commands_mean_the_same_in_both_releases() {
         for operation in 0..60 {
             let change = match operation % 3 {
                 0 => Change::Write(operation),
@@ -305,9 +305,9 @@ mod tests {
                 register: 1,
                 change,
             };
-            for wording in [Wording::Plain, Wording::Sparse, Wording::Full] {
-                let one = KvCommand::<Order>::new(request, wording);
-                let two = KvCommand::<PricedOrder>::new(request, wording);
+            for encoding in [Encoding::Plain, Encoding::Sparse, Encoding::Full] {
+                let one = KvCommand::<Order>::new(request, encoding);
+                let two = KvCommand::<PricedOrder>::new(request, encoding);
                 assert_eq!((one.request(), two.request()), (request, request));
                 assert_eq!(one.meaning(), two.meaning());
                 assert_eq!(reread::<_, PricedOrder>(&two), two);

@@ -1,5 +1,5 @@
-//! The state machine of one group on one node, in one release. A crash takes all of it but the snapshot on
-//! its disk.
+//! The state machine of one group on one node. A crash loses everything except the snapshot on its
+//! disk.
 
 use std::io::{self, Cursor};
 
@@ -9,12 +9,12 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
 
-use super::answer::{Applied, KvAnswer, hashed};
 use super::registers::{Content, Registers, State};
 use super::release::{Command as _, EntryId, PayloadOf, Release};
+use super::response::{Applied, KvResponse, hashed};
 use crate::disk::Disk;
 
-/// The state machine of one group on one node. Clones are the same machine.
+/// The state machine of one group on one node. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct KvMachine<C: Release> {
     registers: Registers,
@@ -22,11 +22,11 @@ pub struct KvMachine<C: Release> {
 }
 
 impl<C: Release> KvMachine<C> {
-    /// The machine of a run that begins: what the snapshot on the disk holds.
+    /// Creates the state machine of a new incarnation from the snapshot on `disk`.
     ///
     /// # Panics
     ///
-    /// If the snapshot is none of this machine's.
+    /// If the snapshot is invalid.
     pub fn new(disk: Disk<C>) -> Self {
         let state = disk
             .snapshot()
@@ -37,23 +37,23 @@ impl<C: Release> KvMachine<C> {
         }
     }
 
-    /// What it holds.
+    /// Returns the registers.
     pub const fn registers(&self) -> &Registers {
         &self.registers
     }
 
-    /// The disk below.
+    /// Returns the underlying disk.
     pub const fn disk(&self) -> &Disk<C> {
         &self.disk
     }
 
-    fn apply_one(&self, id: EntryId, payload: PayloadOf<C::D>) -> KvAnswer {
+    fn apply_one(&self, id: EntryId, payload: PayloadOf<C::D>) -> KvResponse {
         match payload {
             EntryPayload::Normal(command) => {
                 let command = command.command();
                 let asked = (command.request(), hashed(&command.meaning()));
                 let took = self.registers.apply(id, Some(asked));
-                return KvAnswer::to(command, took);
+                return KvResponse::to(command, took);
             }
             EntryPayload::Blank => {}
             EntryPayload::Membership(members) => {
@@ -62,11 +62,11 @@ impl<C: Release> KvMachine<C> {
             }
         }
         self.registers.apply(id, None);
-        KvAnswer::Plain(Applied::default())
+        KvResponse::Plain(Applied::default())
     }
 }
 
-/// What a snapshot makes of a machine.
+/// Restores the state from a snapshot.
 fn state<C: Release>(meta: &SnapshotMetaOf<C>, bytes: &[u8]) -> State {
     State {
         last: meta.last_log_id,
@@ -93,11 +93,11 @@ impl<C: Release> RaftStateMachine<C> for KvMachine<C> {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             self.disk.point().await?;
-            let answer = self.apply_one(entry.log_id, entry.payload);
-            // It may be applied, and nobody be told.
+            let response = self.apply_one(entry.log_id, entry.payload);
+            // The node can crash after applying an entry but before responding.
             self.disk.point().await?;
             if let Some(responder) = responder {
-                responder.send(answer);
+                responder.send(response);
             }
         }
         Ok(())

@@ -1,22 +1,21 @@
-//! What the groups replicate: registers that are written, read and compared, so that a history of what
-//! clients were told can be judged. The commands have all that commands of real applications have.
+//! The replicated application: registers with read, write and compare-and-swap, so that client
+//! histories can be checked for linearizability. The commands use the same serde features as those
+//! of real applications.
 //!
-//! It must not know the cluster or the clients.
-//!
-//! - [`Request`], [`Wording`], [`KvCommand`]: what is asked for, and how that is written;
-//! - [`KvAnswer`]: what applying it gave;
-//! - [`Release`]: the application, of which two releases run side by side;
-//! - [`KvMachine`]: the state machine, which lives in memory and on its disk's snapshot; [`Registers`] are what
-//!   it holds.
+//! - [`Request`], [`Encoding`], [`KvCommand`]: a request and its representation as a command.
+//! - [`KvResponse`]: the result of applying a command.
+//! - [`Release`]: a release of the application. Two releases run side by side.
+//! - [`KvMachine`]: the in-memory state machine, with its snapshot on disk. [`Registers`] holds its
+//!   data.
 
-mod answer;
 mod command;
 mod machine;
 mod registers;
 mod release;
+mod response;
 
-pub use self::answer::{Applied, KvAnswer, hashed};
-pub use self::command::{Change, Full, KvCommand, Order, PricedOrder, Request, Wording};
+pub use self::command::{Change, Encoding, Full, KvCommand, Order, PricedOrder, Request};
 pub use self::machine::KvMachine;
 pub use self::registers::{Registers, Step};
 pub use self::release::{Command, EntryId, KvTypes, PricedTypes, Release, Version, reread};
+pub use self::response::{Applied, KvResponse, hashed};

@@ -1,4 +1,5 @@
-//! What a machine holds: registers, and a digest of all that was applied. The same in all releases.
+//! The state machine's data: the registers and a digest of all applied entries. Both releases use
+//! the same format.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,19 +14,21 @@ use serde::{Deserialize, Serialize};
 use super::command::{Change, Request};
 use super::release::{EntryId, KvTypes};
 
-/// Bytes before the content of a snapshot: some fifty datagrams, so that faults meet it on its way.
-const FILLING: usize = 64 << 10;
+/// The padding before a snapshot's content. It fills about fifty datagrams, so that faults can hit
+/// a transfer in flight.
+const PADDING: usize = 64 << 10;
 
-/// What a machine became with one entry. Machines that applied the same entries have the same digest.
+/// The state after applying one entry. State machines that applied the same entries have the same
+/// digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// The entry.
+    /// The entry's log ID.
     pub id: EntryId,
-    /// Of the registers and of everything that was applied up to it.
+    /// A digest of the registers and of all entries up to this one.
     pub digest: u64,
 }
 
-/// The registers of one group on one node. Clones are the same.
+/// The registers of one group on one node. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct Registers {
     state: Arc<Mutex<State>>,
@@ -36,11 +39,11 @@ pub(super) struct State {
     pub(super) last: Option<EntryId>,
     pub(super) membership: StoredMembershipOf<KvTypes>,
     pub(super) content: Content,
-    /// What was applied since somebody looked last.
+    /// The entries applied since the last observation.
     pub(super) unseen: Vec<Step>,
 }
 
-/// What a snapshot holds.
+/// The content of a snapshot.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Content {
     registers: BTreeMap<u64, u64>,
@@ -48,7 +51,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// Applies an entry: what is asked for, if anything, and all that it means.
+    /// Applies an entry, given its request and the hash of its meaning if it is a command.
     fn apply(&mut self, index: u64, command: Option<(Request, u64)>) -> bool {
         let took = command.is_some_and(|(request, _)| {
             let value = self.registers.get(&request.register).copied();
@@ -67,17 +70,18 @@ impl Content {
     }
 
     pub(super) fn encode(&self) -> io::Result<Bytes> {
-        let mut bytes = BytesMut::zeroed(FILLING);
+        let mut bytes = BytesMut::zeroed(PADDING);
         RaftCodec::encode(self, &mut bytes).map_err(io::Error::other)?;
         Ok(bytes.freeze())
     }
 
-    /// The content of a snapshot. Whoever brings one promises that it is whole.
+    /// Decodes a snapshot. Panics if it is incomplete, because the transport must deliver it
+    /// intact.
     pub(super) fn decode(bytes: &[u8]) -> Self {
-        let content = bytes.get(FILLING..).map(RaftCodec::decode::<Self>);
+        let content = bytes.get(PADDING..).map(RaftCodec::decode::<Self>);
         match content {
             Some(Ok(content)) => content,
-            other => panic!("{} bytes are no snapshot: {other:?}", bytes.len()),
+            other => panic!("invalid snapshot of {} bytes: {other:?}", bytes.len()),
         }
     }
 }
@@ -89,28 +93,28 @@ impl Registers {
         }
     }
 
-    /// The value of a register here and now.
+    /// Returns the current local value of a register.
     pub fn value(&self, register: u64) -> Option<u64> {
         self.state().content.registers.get(&register).copied()
     }
 
-    /// The last entry that was applied, and the digest of everything that was.
+    /// Returns the last applied entry and the digest of all applied entries.
     pub fn applied(&self) -> (Option<EntryId>, u64) {
         let state = self.state();
         (state.last, state.content.digest)
     }
 
-    /// All registers.
+    /// Returns all registers.
     pub fn all(&self) -> BTreeMap<u64, u64> {
         self.state().content.registers.clone()
     }
 
-    /// What was applied since this was asked last.
+    /// Returns the entries applied since the last call.
     pub fn unseen(&self) -> Vec<Step> {
         std::mem::take(&mut self.state().unseen)
     }
 
-    /// Applies an entry, and says whether a register has a new value.
+    /// Applies an entry and returns whether it set a register.
     pub(super) fn apply(&self, id: EntryId, command: Option<(Request, u64)>) -> bool {
         let mut state = self.state();
         state.last = Some(id);

@@ -1,5 +1,5 @@
-//! The releases of the application: each has a type of command, reads what the other has stored, and runs
-//! beside it while nodes are upgraded one by one.
+//! The two releases of the application. Each has its own command type and can read what the other
+//! stored. They run side by side during a rolling upgrade.
 
 use openraft::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::RaftLeaderId;
@@ -8,50 +8,50 @@ use quicraft_tests::raft::SeededRuntime;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::answer::KvAnswer;
 use super::command::{Full, KvCommand, Order, PricedOrder};
+use super::response::KvResponse;
 
 openraft::declare_raft_types!(
-    /// Groups that replicate registers, in release 1.
+    /// Raft types for the register groups in release 1.
     pub KvTypes:
         D = KvCommand<Order>,
-        R = KvAnswer,
+        R = KvResponse,
         NodeId = u64,
         Node = openraft::BasicNode,
         AsyncRuntime = SeededRuntime,
 );
 
 openraft::declare_raft_types!(
-    /// The same groups in release 2.
+    /// Raft types for the register groups in release 2.
     pub PricedTypes:
         D = KvCommand<PricedOrder>,
-        R = KvAnswer,
+        R = KvResponse,
         NodeId = u64,
         Node = openraft::BasicNode,
         AsyncRuntime = SeededRuntime,
 );
 
-/// A release, by its number.
+/// The number of an application release.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Version {
-    /// [`KvTypes`].
+    /// Release 1, which uses [`KvTypes`].
     #[default]
     One,
-    /// [`PricedTypes`].
+    /// Release 2, which uses [`PricedTypes`].
     Two,
 }
 
-/// The id of an entry, in each release.
+/// A log ID, which has the same type in both releases.
 pub type EntryId = LogIdOf<KvTypes>;
-/// What an entry has, where commands are `D`.
+/// The payload of an entry whose command type is `D`.
 pub(super) type PayloadOf<D> = EntryPayload<D, u64, BasicNode>;
 type Committed = <LeaderIdOf<KvTypes> as RaftLeaderId>::Committed;
 
-/// The types of one release.
+/// The Raft types of one release.
 pub trait Release:
     RaftTypeConfig<
         D: Command,
-        R = KvAnswer,
+        R = KvResponse,
         NodeId = u64,
         Node = BasicNode,
         Term = u64,
@@ -66,13 +66,13 @@ pub trait Release:
 impl Release for KvTypes {}
 impl Release for PricedTypes {}
 
-/// A command of some release.
+/// A command of either release.
 pub trait Command: openraft::AppData + Clone + Serialize + DeserializeOwned {
-    /// The part that only this release knows.
+    /// The full command type, which is specific to this release.
     type Full: Full;
-    /// It, as all releases see it.
+    /// Returns the command in the form that all releases share.
     fn command(&self) -> &KvCommand<Self::Full>;
-    /// One of this release.
+    /// Creates a command of this release.
     fn of(command: KvCommand<Self::Full>) -> Self;
 }
 
@@ -88,11 +88,11 @@ impl<O: Full> Command for KvCommand<O> {
     }
 }
 
-/// An entry that one release has stored, as another one reads it from its disk.
+/// Converts an entry stored by release `A` into the entry that release `B` reads from disk.
 ///
 /// # Panics
 ///
-/// If it cannot read it.
+/// If `B` cannot decode the entry.
 pub fn reread<A: Release, B: Release>(entry: &EntryOf<A>) -> EntryOf<B> {
     let payload = match &entry.payload {
         EntryPayload::Blank => EntryPayload::Blank,

@@ -1,18 +1,18 @@
-//! Many days: one line for each, and for one that fails what replays it.
+//! Runs many seeds. Prints one line for each, and a replay command for each failure.
 //!
-//! - [`play`]: the day of one seed; [`Settings`] say how large it is;
-//! - [`run`]: all seeds of an [`Order`], several at a time;
-//! - [`twice`]: whether a seed determines its day;
-//! - [`shrink`]: a small part of a day that still fails.
+//! - [`play`]: runs one seed, with the size given by [`Settings`].
+//! - [`run`]: runs all seeds in the [`Options`], several at a time.
+//! - [`twice`]: checks that seeds are reproducible.
+//! - [`shrink`]: finds a small subset of a run's faults that still fails.
 
 mod one;
-mod order;
+mod options;
 mod run;
 mod seeds;
 mod shrink;
 
 pub use self::one::{Settings, play};
-pub use self::order::Order;
+pub use self::options::Options;
 pub use self::run::{run, twice};
 pub use self::seeds::{Passed, parse};
 pub use self::shrink::shrink;

@@ -1,4 +1,4 @@
-//! The day of one seed, on a runtime of its own.
+//! Runs the simulation of one seed on its own runtime.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -9,52 +9,52 @@ use quicraft_tests::raft::SeededRuntime;
 use quicraft_transport::chance;
 use tokio::runtime::Builder;
 
-use crate::day::{Day, DaySpec, Kind, Report};
-use crate::house::{Plan, Protocol};
+use crate::cluster::{Plan, Protocol};
+use crate::simulation::{Kind, Report, Simulation, SimulationSpec};
 
-/// What is asked of all days; the rest is as each seed has it.
+/// Overrides that apply to all runs. The seed determines anything that is not set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// What they are about.
+    /// The focus of every run.
     pub kind: Option<Kind>,
-    /// Nodes of the cluster.
+    /// The number of nodes.
     pub nodes: Option<u64>,
-    /// Groups of registers.
+    /// The number of register groups.
     pub groups: Option<u32>,
-    /// How long faults are on, in virtual seconds.
+    /// The duration of the fault phase, in virtual seconds.
     pub seconds: Option<u64>,
 }
 
 impl Settings {
-    /// The day of a seed.
-    pub fn day(&self, seed: u64) -> DaySpec {
-        let drawn = DaySpec::of(self.kind.unwrap_or_else(|| Kind::of(seed)));
-        DaySpec {
-            nodes: self.nodes.unwrap_or(drawn.nodes),
-            groups: self.groups.unwrap_or(drawn.groups),
-            seconds: self.seconds.unwrap_or(drawn.seconds),
-            ..drawn
+    /// Returns the size and focus of the run for `seed`.
+    pub fn spec(&self, seed: u64) -> SimulationSpec {
+        let default = SimulationSpec::of(self.kind.unwrap_or_else(|| Kind::of(seed)));
+        SimulationSpec {
+            nodes: self.nodes.unwrap_or(default.nodes),
+            groups: self.groups.unwrap_or(default.groups),
+            seconds: self.seconds.unwrap_or(default.seconds),
+            ..default
         }
     }
 }
 
-/// Plays the day of a seed with these of its faults, or all.
+/// Runs the simulation for `seed` with the given subset of its faults, or with all of them.
 pub fn play(seed: u64, settings: Settings, faults: Option<&BTreeSet<usize>>) -> Report {
-    let spec = settings.day(seed);
+    let spec = settings.spec(seed);
     let schedule = spec.schedule(seed);
     let schedule = faults.map_or_else(|| schedule.clone(), |faults| schedule.only(faults));
     let mut plan = Plan::new(seed, spec.nodes, spec.groups);
-    if spec.kind.begins_formerly() {
-        plan.protocol = Protocol::Former;
+    if spec.kind.starts_on_oldest_protocol() {
+        plan.protocol = Protocol::Oldest;
     }
     plan.managed = spec.kind != Kind::Takeovers;
-    let day = Day {
+    let simulation = Simulation {
         plan,
         spec,
         schedule,
     };
     let runtime = Builder::new_current_thread()
-        // Without sockets there is nothing to ask the kernel for.
+        // There are no real sockets, so the I/O driver is not needed.
         .enable_time()
         .start_paused(true)
         .build();
@@ -65,16 +65,16 @@ pub fn play(seed: u64, settings: Settings, faults: Option<&BTreeSet<usize>>) -> 
     SeededRuntime::seed(seed);
     chance::seed(Some(seed));
     watch_panics();
-    let played = catch_unwind(AssertUnwindSafe(|| runtime.block_on(day.play())));
+    let played = catch_unwind(AssertUnwindSafe(|| runtime.block_on(simulation.play())));
     drop(runtime);
     SeededRuntime::forget();
     chance::seed(None);
     let mut report = played.unwrap_or_default();
-    // Also of tasks that nobody waits for.
+    // This includes panics in tasks that are never joined.
     let panics = PANICS.take();
     report
         .violations
-        .extend(panics.into_iter().map(|panic| format!("a panic: {panic}")));
+        .extend(panics.into_iter().map(|panic| format!("panic: {panic}")));
     report
 }
 
@@ -82,7 +82,7 @@ thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Notes every panic of a thread with the thread, from now on.
+/// Installs a hook that records each panic in the panicking thread's `PANICS`.
 fn watch_panics() {
     static WATCHED: Once = Once::new();
     WATCHED.call_once(|| {

@@ -1,4 +1,4 @@
-//! Plays all seeds of an order, several at a time, and prints what came of them.
+//! Runs the requested seeds, several at a time, and prints the results.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -10,34 +10,35 @@ use std::thread;
 use std::time::Instant;
 
 use super::one::{Settings, play};
-use super::order::Order;
+use super::options::Options;
 use super::seeds::Passed;
 use super::shrink::shrink;
-use crate::day::Report;
+use crate::simulation::Report;
 
-/// How many violations of one day are printed: the first one is what matters, and many follow from it.
+/// The maximum number of violations printed for one run. The first matters most, and many others
+/// follow from it.
 const SHOWN: usize = 12;
 
-/// Plays all seeds of an order; `line` is told one line, or several, for each. Returns the seeds that
+/// Runs all requested seeds and passes the output for each to `line`. Returns the seeds that
 /// failed.
 ///
 /// # Errors
 ///
-/// If the file of what has passed, or a trace, cannot be read or written.
-pub fn run(order: &Order, line: impl Fn(String) + Sync) -> io::Result<Vec<u64>> {
-    let passed = order.state.as_deref().map(Passed::read).transpose()?;
+/// If the state file or the trace cannot be read or written.
+pub fn run(options: &Options, line: impl Fn(String) + Sync) -> io::Result<Vec<u64>> {
+    let passed = options.state.as_deref().map(Passed::read).transpose()?;
     let done = |seed: &u64| passed.as_ref().is_some_and(|passed| passed.has(*seed));
-    let left: VecDeque<_> = order
+    let left: VecDeque<_> = options
         .seeds
         .iter()
         .copied()
         .filter(|seed| !done(seed))
         .collect();
-    if left.len() < order.seeds.len() {
-        let before = order.seeds.len() - left.len();
+    if left.len() < options.seeds.len() {
+        let before = options.seeds.len() - left.len();
         line(format!(
-            "{before} of {} seeds have passed before",
-            order.seeds.len()
+            "{before} of {} seeds already passed",
+            options.seeds.len()
         ));
     }
     let (left, passed) = (Mutex::new(left), Mutex::new(passed));
@@ -45,30 +46,30 @@ pub fn run(order: &Order, line: impl Fn(String) + Sync) -> io::Result<Vec<u64>> 
     let error = Mutex::new(None);
     let played = AtomicUsize::new(0);
     thread::scope(|scope| {
-        for _ in 0..order.jobs {
+        for _ in 0..options.jobs {
             scope.spawn(|| {
                 loop {
                     let Some(seed) = lock(&left).pop_front() else {
                         return;
                     };
                     let begin = Instant::now();
-                    let report = play(seed, order.settings, order.faults.as_ref());
+                    let report = play(seed, options.settings, options.faults.as_ref());
                     let took = begin.elapsed().as_secs_f64();
                     let mut text = format!("{}; {took:.1} s", summary(seed, &report));
                     let played = played.fetch_add(1, Ordering::Relaxed) + 1;
-                    let kept = keep(order, seed, &report, &mut lock(&passed));
+                    let kept = keep(options, seed, &report, &mut lock(&passed));
                     if let Err(failure) = kept {
                         *lock(&error) = Some(failure);
                     }
                     if !report.violations.is_empty() {
                         lock(&failed).push(seed);
-                        text.push_str(&explain(seed, order, &report));
-                        // What is known is told at once: a smaller part may take minutes.
+                        text.push_str(&explain(seed, options, &report));
+                        // Report the failure immediately, because shrinking can take minutes.
                         line(std::mem::take(&mut text));
-                        text.push_str(&reduce(seed, order));
-                        if order.first {
+                        text.push_str(&reduce(seed, options));
+                        if options.first {
                             lock(&left).clear();
-                            text.push_str(&format!("the first that failed, of {played} seeds"));
+                            text.push_str(&format!("first failure after {played} seeds"));
                         }
                     }
                     line(text);
@@ -84,11 +85,11 @@ pub fn run(order: &Order, line: impl Fn(String) + Sync) -> io::Result<Vec<u64>> 
     Ok(failed)
 }
 
-/// Plays each seed twice, and tells whether both days went the same way. Returns how many did.
-pub fn twice(order: &Order, line: impl Fn(String)) -> usize {
+/// Runs each seed twice and reports whether the traces match. Returns the number that do.
+pub fn twice(options: &Options, line: impl Fn(String)) -> usize {
     let mut same = 0;
-    for &seed in &order.seeds {
-        let [one, two] = [(); 2].map(|()| play(seed, order.settings, order.faults.as_ref()));
+    for &seed in &options.seeds {
+        let [one, two] = [(); 2].map(|()| play(seed, options.settings, options.faults.as_ref()));
         let [one, two] = [one, two].map(|mut report| {
             report.events.sort_unstable();
             report
@@ -97,7 +98,7 @@ pub fn twice(order: &Order, line: impl Fn(String)) -> usize {
         line(format!("{}; again {:016x}", summary(seed, &one), two.hash));
         match first {
             None if one.hash == two.hash => same += 1,
-            None => line("  one ended earlier".to_owned()),
+            None => line("  one run ended earlier".to_owned()),
             Some(first) => line(format!(
                 "  the first {first} events are the same, then\n    {}\n    {}",
                 one.events[first], two.events[first]
@@ -123,50 +124,57 @@ fn summary(seed: u64, report: &Report) -> String {
     )
 }
 
-/// Notes that a seed has passed, and writes its trace.
-fn keep(order: &Order, seed: u64, report: &Report, passed: &mut Option<Passed>) -> io::Result<()> {
-    if let Some(trace) = &order.trace {
+/// Writes the trace if requested, and records the seed if it passed.
+fn keep(
+    options: &Options,
+    seed: u64,
+    report: &Report,
+    passed: &mut Option<Passed>,
+) -> io::Result<()> {
+    if let Some(trace) = &options.trace {
         fs::write(trace, report.events.join("\n") + "\n")?;
     }
     match passed {
-        Some(passed) if report.violations.is_empty() => passed.note(seed),
+        Some(passed) if report.violations.is_empty() => passed.record(seed),
         _ => Ok(()),
     }
 }
 
-/// What went wrong, and how to see it again.
-fn explain(seed: u64, order: &Order, report: &Report) -> String {
+/// Formats the violations and the command that reproduces them.
+fn explain(seed: u64, options: &Options, report: &Report) -> String {
     let mut text = String::new();
-    // Writing into a string cannot fail.
-    let mut say = |what: std::fmt::Arguments<'_>| {
+    // Writing to a string cannot fail.
+    let mut add = |what: std::fmt::Arguments<'_>| {
         let (Ok(()) | Err(_)) = writeln!(text, "{what}");
     };
-    say(format_args!(""));
+    add(format_args!(""));
     let shown = report.violations.iter().take(SHOWN);
     for violation in shown {
-        say(format_args!("  VIOLATION {violation}"));
+        add(format_args!("  VIOLATION {violation}"));
     }
     let more = report.violations.len().saturating_sub(SHOWN);
     if more > 0 {
-        say(format_args!("  and {more} more"));
+        add(format_args!("  and {more} more"));
     }
     text.push_str("  replay: ");
-    text.push_str(&command(seed, order.settings, order.faults.as_ref()));
+    text.push_str(&command(seed, options.settings, options.faults.as_ref()));
     text
 }
 
-/// The faults of a day that failed, or of a smaller part of it that fails too.
-fn reduce(seed: u64, order: &Order) -> String {
-    let all = order.settings.day(seed).schedule(seed);
-    let mut faults = order.faults.clone().unwrap_or_else(|| all.numbers());
+/// Shrinks a failed run if possible, and formats its faults.
+fn reduce(seed: u64, options: &Options) -> String {
+    let all = options.settings.spec(seed).schedule(seed);
+    let mut faults = options.faults.clone().unwrap_or_else(|| all.numbers());
     let mut text = String::new();
-    if order.attempts > 0 {
-        let kept = shrink(&faults, order.attempts, |some| {
-            !play(seed, order.settings, Some(some)).violations.is_empty()
+    if options.attempts > 0 {
+        let kept = shrink(&faults, options.attempts, |some| {
+            !play(seed, options.settings, Some(some))
+                .violations
+                .is_empty()
         });
         if kept.len() < faults.len() {
-            let smaller = command(seed, order.settings, Some(&kept));
-            text = format!("  smaller, seed {seed}: {smaller}\n");
+            let smaller = command(seed, options.settings, Some(&kept));
+            text = format!("  seed {seed} also fails with fewer faults: {smaller}\n");
             faults = kept;
         }
     }
@@ -176,18 +184,18 @@ fn reduce(seed: u64, order: &Order) -> String {
     )
 }
 
-/// The command that plays a day again.
+/// Returns the command that replays a run.
 fn command(seed: u64, settings: Settings, faults: Option<&BTreeSet<usize>>) -> String {
     let mut command = format!("cargo run --release -p quicraft-nemesis -- --seeds {seed}");
-    let mut say = |option: &str, value: Option<String>| {
+    let mut add = |option: &str, value: Option<String>| {
         if let Some(value) = value {
             command.push_str(&format!(" --{option} {value}"));
         }
     };
-    say("kind", settings.kind.map(|kind| kind.to_string()));
-    say("nodes", settings.nodes.map(|nodes| nodes.to_string()));
-    say("groups", settings.groups.map(|groups| groups.to_string()));
-    say(
+    add("kind", settings.kind.map(|kind| kind.to_string()));
+    add("nodes", settings.nodes.map(|nodes| nodes.to_string()));
+    add("groups", settings.groups.map(|groups| groups.to_string()));
+    add(
         "seconds",
         settings.seconds.map(|seconds| seconds.to_string()),
     );

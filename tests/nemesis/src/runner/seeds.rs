@@ -1,21 +1,21 @@
-//! Which seeds are played, and which were already.
+//! Parses lists of seeds, and records which seeds have already passed.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-/// Seeds as a user writes them: `17`, `1-50`, `1-50,99`.
+/// Parses a list of seeds such as `17`, `1-50` or `1-50,99`.
 ///
 /// # Errors
 ///
-/// Says what of it is no seed.
+/// Returns a message that names the invalid part.
 pub fn parse(text: &str) -> Result<Vec<u64>, String> {
     let mut seeds = Vec::new();
     for part in text.split(',') {
         let number = |text: &str| {
             let number = text.trim().parse::<u64>();
-            number.map_err(|_| format!("{text:?} is no seed, nor a range of them"))
+            number.map_err(|_| format!("{text:?} is not a seed or a range of seeds"))
         };
         match part.split_once('-') {
             Some((first, last)) => seeds.extend(number(first)?..=number(last)?),
@@ -25,7 +25,7 @@ pub fn parse(text: &str) -> Result<Vec<u64>, String> {
     Ok(seeds)
 }
 
-/// The seeds that passed, in a file with one of them a line, so that a long run goes on where it stopped.
+/// The seeds that passed, stored one per line in a file so that a long run can resume.
 #[derive(Debug)]
 pub struct Passed {
     path: PathBuf,
@@ -33,18 +33,18 @@ pub struct Passed {
 }
 
 impl Passed {
-    /// What the file says; nothing if there is none.
+    /// Reads the file at `path`. A missing file counts as empty.
     ///
     /// # Errors
     ///
-    /// If it cannot be read.
+    /// If the file cannot be read.
     pub fn read(path: &Path) -> io::Result<Self> {
         let text = match fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
-        // A line that was cut by the end of a run is played again.
+        // Skip any line that an interrupted run left unparsable. That seed runs again.
         let seeds = text.lines().filter_map(|line| line.trim().parse().ok());
         Ok(Self {
             path: path.to_owned(),
@@ -52,17 +52,17 @@ impl Passed {
         })
     }
 
-    /// Whether a seed has passed.
+    /// Returns whether `seed` has passed.
     pub fn has(&self, seed: u64) -> bool {
         self.seeds.contains(&seed)
     }
 
-    /// Notes that a seed has passed.
+    /// Records that `seed` has passed.
     ///
     /// # Errors
     ///
     /// If the file cannot be written.
-    pub fn note(&mut self, seed: u64) -> io::Result<()> {
+    pub fn record(&mut self, seed: u64) -> io::Result<()> {
         self.seeds.insert(seed);
         let mut file = OpenOptions::new()
             .create(true)
@@ -85,13 +85,13 @@ mod tests {
     }
 
     #[test]
-    fn what_passed_is_known_to_the_next_run() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state");
+    fn passed_seeds_persist_across_runs() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state");
         let mut passed = Passed::read(&path).unwrap();
         assert!(!passed.has(3));
-        passed.note(3).unwrap();
-        passed.note(5).unwrap();
+        passed.record(3).unwrap();
+        passed.record(5).unwrap();
         let again = Passed::read(&path).unwrap();
         assert!(again.has(3) && again.has(5) && !again.has(4));
     }

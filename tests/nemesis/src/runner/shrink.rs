@@ -1,9 +1,9 @@
-//! Looks for a small part of a day that still fails.
+//! Finds a small subset of a run's faults that still fails.
 
 use std::collections::BTreeSet;
 
-/// The smallest set of faults that was found within `attempts` plays and that still fails, as `fails` says.
-/// First it leaves out halves, then quarters, and in the end one fault at a time.
+/// Returns the smallest set of faults for which `fails` is true that can be found within `attempts`
+/// calls. Removes halves first, then quarters, and finally single faults.
 pub fn shrink(
     faults: &BTreeSet<usize>,
     attempts: usize,
@@ -32,7 +32,7 @@ pub fn shrink(
                 smaller = true;
             }
         }
-        // Single faults are tried again for as long as one of them could be left out.
+        // Keep retrying single faults as long as one of them could be removed.
         if !(size == 1 && smaller) {
             size /= 2;
         }
@@ -45,14 +45,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_faults_that_matter_are_left() {
+    fn keeps_only_the_faults_needed_to_fail() {
         let all: BTreeSet<usize> = (1..=40).collect();
         let fails = |faults: &BTreeSet<usize>| faults.contains(&7) && faults.contains(&31);
         assert_eq!(shrink(&all, 1_000, fails), BTreeSet::from([7, 31]));
     }
 
     #[test]
-    fn it_stops_after_so_many_attempts() {
+    fn stops_at_the_attempt_limit() {
         let all: BTreeSet<usize> = (1..=40).collect();
         let mut attempts = 0;
         let kept = shrink(&all, 5, |faults| {

@@ -1,0 +1,553 @@
+//! Starts and stops the nodes of a simulated cluster, and injects faults into them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quicraft_manager::{ClusterSpec, NewGroup, NodeRecord, RaftManager};
+use quicraft_tests::switch::{Switch, address};
+use quicraft_transport::{GroupId, Incarnation, Roster, RosterEntry, Transport};
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+use tempfile::TempDir;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::clocks::Clocks;
+use super::credentials::{Issuer, store};
+use super::disks::{Disks, Tail};
+use super::names::Names;
+use super::node::{Node, Opened, Opener};
+use super::plan::{Plan, begins_alone};
+use super::serving::{ClientAccess, ServingNodes};
+use super::state::{Directory, Next, NodeState, new_directory, node_id, take_epoch};
+use crate::disk::{Power, SyncTime};
+use crate::kv::Version;
+
+/// How long the manager of a crashed node keeps running. By then everything it had started has
+/// failed, and any side effects would be visible.
+const LEFTOVER_LIFETIME: Duration = Duration::from_secs(1);
+/// The ID of the first group in runs that start without a managed cluster.
+const FIRST_GROUP: u64 = 2;
+/// The capacity of the queue of power failures. Each incarnation fails at most once.
+const FAILURES_MAX: usize = 64;
+
+/// A power failure: the node ID and the number of the incarnation.
+type Failed = (u64, u64);
+
+/// All nodes of a cluster on a switch.
+#[derive(Debug)]
+pub struct Cluster {
+    /// The simulated network.
+    pub switch: Switch,
+    plan: Plan,
+    issuer: Issuer,
+    clocks: Clocks,
+    names: Names,
+    states: BTreeMap<u64, NodeState>,
+    nodes: BTreeMap<u64, Node>,
+    serving: ServingNodes,
+    rng: SmallRng,
+    failed: (mpsc::Sender<Failed>, mpsc::Receiver<Failed>),
+    /// Each node's second process, its directory, and whether that is a copy of the node's own.
+    duplicates: BTreeMap<u64, (Transport, TempDir, bool)>,
+    /// Descriptions of failures in background tasks.
+    problems: Arc<Mutex<Vec<String>>>,
+    /// Tasks that shut down the managers of crashed nodes.
+    leftovers: JoinSet<()>,
+}
+
+impl Cluster {
+    /// Creates a cluster with a network but no nodes.
+    pub fn new(plan: Plan) -> Self {
+        let switch = Switch::new(plan.seed);
+        switch.set_default(plan.conditions.clone());
+        let clocks = Clocks::new();
+        Self {
+            switch,
+            rng: SmallRng::seed_from_u64(plan.seed ^ 0x0068_6f75_7365),
+            plan,
+            issuer: Issuer::new(clocks.reference()),
+            clocks,
+            names: Names::default(),
+            states: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            serving: ServingNodes::default(),
+            failed: mpsc::channel(FAILURES_MAX),
+            duplicates: BTreeMap::new(),
+            problems: Arc::default(),
+            leftovers: JoinSet::new(),
+        }
+    }
+
+    /// Returns the cluster's settings.
+    pub const fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
+    /// Returns the nodes that clients can reach.
+    pub const fn serving(&self) -> &ServingNodes {
+        &self.serving
+    }
+
+    /// Returns node `id` if it is running.
+    pub fn node(&self, id: u64) -> Option<&Node> {
+        self.nodes.get(&id)
+    }
+
+    /// Returns node `id` mutably if it is running, so that tasks can be spawned on it.
+    pub fn node_mut(&mut self, id: u64) -> Option<&mut Node> {
+        self.nodes.get_mut(&id)
+    }
+
+    /// Returns whether any running node still has a request in progress.
+    pub fn is_busy(&mut self) -> bool {
+        // Visit every node, so that each one reaps its finished tasks.
+        let busy = self
+            .nodes
+            .values_mut()
+            .filter_map(|node| node.is_busy().then_some(()));
+        busy.count() > 0
+    }
+
+    /// Returns the running nodes, ordered by ID.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> + Clone {
+        self.nodes.values()
+    }
+
+    /// Returns the address at which the network sees `node`, or would see it if it were running.
+    pub fn seen(&self, node: u64) -> SocketAddr {
+        let state = self.states.get(&node);
+        state.map_or_else(|| address_of(node), NodeState::seen)
+    }
+
+    /// Returns the failures in background tasks since the last call.
+    pub fn problems(&self) -> Vec<String> {
+        std::mem::take(&mut *self.problems.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Advances the wall clocks to the current virtual time.
+    pub fn tick(&self) {
+        self.clocks.follow();
+    }
+
+    /// Skews the wall clock of `node` by `seconds`.
+    pub fn skew(&mut self, node: u64, seconds: i64) {
+        self.clocks.skew(node, seconds);
+    }
+
+    /// Sets whether name lookups fail.
+    pub fn set_names_fail(&self, fail: bool) {
+        self.names.set_fail(fail);
+    }
+
+    /// Returns the record of `node`, which contains either its host name or its bound address.
+    pub fn record(&self, node: u64) -> NodeRecord {
+        let state = self.states.get(&node);
+        let bound = state.map_or_else(|| address_of(node), |state| state.bound);
+        let address = if self.plan.has_names {
+            format!("{}:{}", Names::of(node), bound.port())
+        } else {
+            bound.to_string()
+        };
+        NodeRecord::new(node, [address])
+    }
+
+    /// Returns the cluster configuration of `node`.
+    fn cluster_spec(&self, node: u64) -> ClusterSpec {
+        let members: BTreeSet<u64> = (1..=self.plan.nodes).chain([node]).collect();
+        let groups = self.plan.groups.iter().zip(members.iter().cycle());
+        let groups = (0..).zip(groups).map(|(number, (name, &founder))| {
+            let voters = members.iter().copied();
+            let voters = voters.filter(|&node| node == founder || !begins_alone(number));
+            NewGroup::new(name.clone(), voters).founded_by(founder)
+        });
+        let records = members.iter().map(|&member| self.record(member));
+        let spec = ClusterSpec::new(node, records);
+        if self.plan.managed {
+            return spec.with_groups(groups.collect::<Vec<_>>());
+        }
+        let groups = (FIRST_GROUP..).zip(&self.plan.groups);
+        groups.fold(spec, |spec, (id, name)| {
+            let group = NewGroup::new(name.clone(), 1..=self.plan.nodes);
+            spec.taking_over(group, GroupId::new(id))
+        })
+    }
+
+    /// Returns a roster of the configured members, which `node` may contact before it knows the
+    /// cluster.
+    fn roster(&self, node: u64) -> Roster {
+        let roster = Roster::closed();
+        for record in self.cluster_spec(node).members {
+            let entry = RosterEntry::new(node_id(record.node), record.peer_addresses());
+            if let Err(error) = roster.insert(entry) {
+                panic!("node {} does not fit the roster: {error}", record.node);
+            }
+        }
+        roster
+    }
+
+    fn ensure_state(&mut self, id: u64) {
+        if self.states.contains_key(&id) {
+            return;
+        }
+        let issued = self.issuer.issue(id, None);
+        let clock = self.clocks.of(id);
+        let Some(credentials) = self.issuer.credentials(&issued, &clock) else {
+            panic!("node {id}: the new credentials are invalid");
+        };
+        let bound = address_of(id);
+        let state = NodeState {
+            directory: new_directory(),
+            backup: None,
+            issued,
+            credentials: store(credentials),
+            disks: None,
+            bound,
+            seen: Arc::new(Mutex::new(bound)),
+            tail: Tail::Kept,
+            version: Version::default(),
+            protocol: self.plan.protocol,
+            managed: self.plan.managed,
+            runs: 0,
+        };
+        self.states.insert(id, state);
+    }
+
+    /// Starts a new or stopped node with the data on its disks, and initializes its cluster
+    /// membership. Does nothing if the node is running.
+    ///
+    /// # Panics
+    ///
+    /// If the node fails to start.
+    pub fn start(&mut self, id: u64) {
+        if self.nodes.contains_key(&id) {
+            return;
+        }
+        self.ensure_state(id);
+        let spec = self.cluster_spec(id);
+        let roster = self.roster(id);
+        let seed = self.rng.random();
+        let failed = self.failed.0.clone();
+        let Some(state) = self.states.get_mut(&id) else {
+            return;
+        };
+        state.runs += 1;
+        state.set_seen(state.bound);
+        self.names.set(id, state.bound);
+        let (down, _) = watch::channel(false);
+        let run = state.runs;
+        let power = Power::new(seed, SyncTime::HEALTHY, {
+            let (switch, seen, down) = (self.switch.clone(), Arc::clone(&state.seen), down.clone());
+            move || {
+                let seen = *seen.lock().unwrap_or_else(PoisonError::into_inner);
+                switch.crash(seen);
+                down.send_replace(true);
+                // If the receiver is gone, the simulation run is over.
+                let (Ok(()) | Err(_)) = failed.try_send((id, run));
+            }
+        });
+        let disks = match &state.disks {
+            Some(disks) => disks.powered(&power, state.version, state.tail, &mut self.rng),
+            None => Disks::new(power.clone(), state.version),
+        };
+        state.disks = Some(disks.clone());
+        let incarnation = Incarnation::persisted(state.directory.path());
+        let incarnation = incarnation.unwrap_or_else(|error| panic!("node {id}: {error}"));
+        let socket = self.switch.bind(state.bound, self.plan.socket(id, run));
+        let socket = socket.unwrap_or_else(|error| panic!("node {id} cannot bind: {error}"));
+        let started = Transport::builder(Arc::clone(&state.credentials))
+            .incarnation(incarnation)
+            .config(self.plan.transport.clone())
+            .roster(roster)
+            .resolver(Arc::new(self.names.clone()))
+            .abstract_socket(socket, self.switch.runtime())
+            .speaking(state.protocol.versions())
+            .start();
+        let transport =
+            started.unwrap_or_else(|error| panic!("node {id} failed to start: {error}"));
+        let manager = RaftManager::new(transport.handle(), self.plan.manager.clone());
+        let manager = manager.unwrap_or_else(|error| panic!("node {id}: {error}"));
+        let opener = Opener {
+            raft: Arc::new(self.plan.raft.clone()),
+            disks: disks.clone(),
+            opened: Opened::default(),
+        };
+        let mut node = Node {
+            id,
+            run,
+            begun: Instant::now(),
+            transport,
+            manager: manager.clone(),
+            meta: disks.meta_machine.clone(),
+            opened: opener.opened.clone(),
+            power,
+            meta_disk: disks.meta.clone(),
+            down,
+            tasks: JoinSet::new(),
+        };
+        self.serving.open(ClientAccess {
+            node: id,
+            opened: node.opened.clone(),
+            down: node.down.subscribe(),
+        });
+        let problems = Arc::clone(&self.problems);
+        let managed = state.managed;
+        node.run(|_| async move {
+            let begun = if managed {
+                let begun = opener.begin(&manager, spec).await;
+                begun.map_err(|error| error.to_string())
+            } else {
+                opener.begin_alone(&manager, spec).await
+            };
+            if let Err(error) = begun
+                && opener.disks.power.is_on()
+            {
+                let problem = format!("node {id} failed to initialize: {error}");
+                problems
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(problem);
+            }
+        });
+        self.nodes.insert(id, node);
+    }
+
+    /// Changes a node's configuration for its next start.
+    pub fn prepare(&mut self, id: u64, next: Next) {
+        if let Some(state) = self.states.get_mut(&id) {
+            state.prepare(next);
+        }
+    }
+
+    /// Makes an unmanaged node join the cluster at its next start, and crashes it if it is running.
+    pub fn manage(&mut self, id: u64) {
+        if self.states.get(&id).is_some_and(|state| !state.managed) {
+            self.crash(id, Tail::Kept);
+            self.prepare(id, Next::Managed);
+        }
+    }
+
+    /// Waits until every running node reports that the cluster has formed. Returns `false` on
+    /// timeout.
+    pub async fn formed(&self, limit: Duration) -> bool {
+        let waiting = async {
+            for node in self.nodes.values() {
+                while node.manager.formation().is_err() {
+                    sleep(Duration::from_millis(10)).await;
+                }
+                if node
+                    .manager
+                    .wait_for_cluster_formation(limit)
+                    .await
+                    .is_err()
+                {
+                    return false;
+                }
+            }
+            true
+        };
+        timeout(limit, waiting).await.unwrap_or(false)
+    }
+
+    /// Waits until a node loses power, cleans it up, and returns its ID.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn failure(&mut self, tail: Tail) -> u64 {
+        loop {
+            let Some((id, run)) = self.failed.1.recv().await else {
+                return std::future::pending().await;
+            };
+            if self.nodes.get(&id).is_some_and(|node| node.run == run) {
+                self.remove_crashed(id, tail);
+                return id;
+            }
+        }
+    }
+
+    /// Crashes a running node like `kill -9` or a power loss: it sends and stores nothing more, and
+    /// peers are not notified.
+    pub fn crash(&mut self, id: u64, tail: Tail) {
+        if let Some(node) = self.nodes.get(&id) {
+            node.power.fail();
+            self.remove_crashed(id, tail);
+        }
+    }
+
+    /// Removes a node whose power has failed, and ends its tasks.
+    fn remove_crashed(&mut self, id: u64, tail: Tail) {
+        let (Some(node), Some(state)) = (self.nodes.remove(&id), self.states.get_mut(&id)) else {
+            return;
+        };
+        self.serving.close(id);
+        state.cut_off();
+        state.tail = tail;
+        let Node {
+            transport,
+            manager,
+            mut tasks,
+            ..
+        } = node;
+        tasks.abort_all();
+        drop(transport);
+        while self.leftovers.try_join_next().is_some() {}
+        self.leftovers.spawn(async move {
+            sleep(LEFTOVER_LIFETIME).await;
+            drop(manager.shut_down().await);
+        });
+    }
+
+    /// Shuts a running node down gracefully. Anything still running after `limit` is aborted.
+    pub async fn stop(&mut self, id: u64, limit: Duration) {
+        let Some(node) = self.nodes.get(&id) else {
+            return;
+        };
+        self.serving.close(id);
+        let stopping = timeout(limit, node.manager.shut_down()).await;
+        node.power.fail();
+        let _late = stopping.is_err();
+        self.remove_crashed(id, Tail::Kept);
+    }
+
+    /// Pauses a node like SIGSTOP. Returns `false` if it is not running.
+    pub fn pause(&self, id: u64) -> bool {
+        self.nodes.contains_key(&id) && self.switch.pause(self.seen(id))
+    }
+
+    /// Resumes a paused node.
+    pub fn resume(&self, id: u64) {
+        self.switch.resume(self.seen(id));
+    }
+
+    /// Changes a running node's address while its socket stays open, as a NAT does. No node is
+    /// notified.
+    pub fn rebind(&mut self, id: u64, number: u8) {
+        let Some(state) = self
+            .states
+            .get(&id)
+            .filter(|_| self.nodes.contains_key(&id))
+        else {
+            return;
+        };
+        let to = address(number);
+        if self.switch.rebind(state.seen(), to).is_ok() {
+            state.set_seen(to);
+        }
+    }
+
+    /// Moves a running node back to its bound address.
+    pub fn rebind_back(&mut self, id: u64) {
+        let Some(state) = self
+            .states
+            .get(&id)
+            .filter(|_| self.nodes.contains_key(&id))
+        else {
+            return;
+        };
+        if state.seen() != state.bound && self.switch.rebind(state.seen(), state.bound).is_ok() {
+            state.set_seen(state.bound);
+        }
+    }
+
+    /// Gives a node a new certificate and key, valid for `valid` or for the default lifetime.
+    pub fn renew(&mut self, id: u64, valid: Option<Duration>) {
+        let issued = self.issuer.issue(id, valid);
+        if let Some(state) = self.states.get_mut(&id) {
+            state.issued = issued;
+        }
+        self.load_credentials(id);
+    }
+
+    /// Revokes a node's certificate and distributes the new CRL.
+    pub fn revoke(&mut self, id: u64) {
+        let Some(state) = self.states.get(&id) else {
+            return;
+        };
+        self.issuer.revoke(&state.issued);
+        for other in self.states.keys().copied().collect::<Vec<_>>() {
+            self.load_credentials(other);
+        }
+    }
+
+    /// Loads a node's current certificate and CRL, unless its own clock makes them appear invalid.
+    fn load_credentials(&mut self, id: u64) {
+        let clock = self.clocks.of(id);
+        let Some(state) = self.states.get(&id) else {
+            return;
+        };
+        if let Some(credentials) = self.issuer.credentials(&state.issued, &clock)
+            && let Err(error) = state.credentials.replace(credentials)
+        {
+            panic!("node {id}: {error}");
+        }
+    }
+
+    /// Starts a second process with a node's identity at another address.
+    pub fn duplicate(&mut self, id: u64, number: u8, directory: Directory) {
+        let Some(state) = self.states.get(&id) else {
+            return;
+        };
+        if self.duplicates.contains_key(&id) {
+            return;
+        }
+        let cloned = directory == Directory::Copy;
+        let Some(directory) = state.second(directory) else {
+            return;
+        };
+        let incarnation = Incarnation::persisted(directory.path());
+        let incarnation = incarnation.unwrap_or_else(|error| panic!("a clone of {id}: {error}"));
+        let started = Transport::builder(Arc::clone(&state.credentials))
+            .incarnation(incarnation)
+            .config(self.plan.transport.clone())
+            .roster(self.roster(id))
+            .resolver(Arc::new(self.names.clone()))
+            .abstract_socket(self.switch.socket(address(number)), self.switch.runtime())
+            .start();
+        let transport = started.unwrap_or_else(|error| panic!("a clone of {id}: {error}"));
+        self.duplicates.insert(id, (transport, directory, cloned));
+    }
+
+    /// Stops a node's second process. If that had a copy of the node's directory, also restarts the
+    /// original with a higher epoch, as an operator would have to.
+    pub fn end_duplicate(&mut self, id: u64) {
+        let Some((transport, directory, cloned)) = self.duplicates.remove(&id) else {
+            return;
+        };
+        drop(transport);
+        if !cloned {
+            return;
+        }
+        let runs = self.nodes.contains_key(&id);
+        self.crash(id, Tail::Kept);
+        if let Some(state) = self.states.get(&id) {
+            // Copy only the epoch. The rest of the directory must match the node's current disks.
+            take_epoch(&directory, &state.directory);
+        }
+        if runs {
+            self.start(id);
+        }
+    }
+
+    /// Stops all nodes.
+    pub async fn close(&mut self) {
+        for id in self.duplicates.keys().copied().collect::<Vec<_>>() {
+            self.duplicates.remove(&id);
+        }
+        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+            self.crash(id, Tail::Kept);
+        }
+        while self.leftovers.join_next().await.is_some() {}
+    }
+}
+
+/// Returns the initial address of `node`.
+fn address_of(node: u64) -> SocketAddr {
+    match u8::try_from(node) {
+        Ok(number) if number < 255 => address(number),
+        _ => panic!("node {node} has no address on the switch"),
+    }
+}

@@ -1,0 +1,79 @@
+//! Generates operator requests that change the membership and leadership of groups.
+
+use std::time::Duration;
+
+use quicraft_manager::GroupRole;
+use rand::RngExt as _;
+
+use super::Generator;
+use crate::cluster::begins_alone;
+use crate::simulation::schedule::{Place, Step};
+
+/// The maximum number of nodes added in one run. Each makes the simulation more expensive.
+const ADDED_MAX: u64 = 2;
+
+impl Generator {
+    /// Adds all other nodes as voters to the groups that started with a single voter.
+    pub(super) fn growth(&mut self) {
+        let alone = (0..self.groups).filter(|&group| begins_alone(group));
+        let groups = alone.fold(0, |groups, group| groups | 1 << group);
+        for node in 1..=self.nodes {
+            let after = self.milliseconds(0, 1_000);
+            self.place(after, node, groups, Some(GroupRole::Voter));
+        }
+    }
+
+    /// Removes one node, or sometimes several, from some groups and later adds them back together.
+    pub(super) fn leave_and_return(&mut self) {
+        let groups = self.rng.random_range(1..1 << self.groups);
+        let (away, lasts) = (self.node(), self.milliseconds(300, 5_000));
+        let several = self.rng.random_bool(0.3);
+        for node in 1..=self.nodes {
+            if node == away || (several && self.rng.random()) {
+                let learner = self.rng.random_bool(0.2);
+                let role = if learner {
+                    GroupRole::Learner
+                } else {
+                    GroupRole::Voter
+                };
+                self.place(Duration::ZERO, node, groups, None);
+                self.place(lasts, node, groups, Some(role));
+            }
+        }
+    }
+
+    fn place(&mut self, after: Duration, node: u64, groups: u32, role: Option<GroupRole>) {
+        let by = self.node();
+        let place = Place {
+            node,
+            groups,
+            role,
+            by,
+        };
+        self.step(after, Step::Place(place));
+    }
+
+    /// Adds or removes a node. Removals exceed additions by at most one.
+    pub(super) fn members(&mut self) {
+        let node = self.node();
+        let may_go = self.removed.len() as u64 <= self.added && !self.removed.contains(&node);
+        if may_go && self.rng.random() {
+            self.removed.insert(node);
+            self.step(Duration::ZERO, Step::Remove(node));
+        } else if self.added < ADDED_MAX {
+            self.added += 1;
+            self.step(Duration::ZERO, Step::Add(self.nodes + self.added));
+        }
+    }
+
+    pub(super) fn leaders(&mut self) {
+        let (group, node) = (self.rng.random_range(0..self.groups), self.node());
+        let step = match self.rng.random_range(0..4) {
+            0 => Step::Transfer(group, node),
+            1 => Step::Drain(node),
+            2 => Step::Snapshot(group, node),
+            _ => Step::Elect(group, node),
+        };
+        self.step(Duration::ZERO, step);
+    }
+}

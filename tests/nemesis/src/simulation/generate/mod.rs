@@ -1,0 +1,285 @@
+//! Generates the faults of a simulation run from a seed.
+//!
+//! - `network`: faults on network paths.
+//! - `nodes`: faults in nodes, their disks and their certificates.
+//! - `groups`: operator requests.
+//! - `leases`: sequences of faults across several nodes that attack leases and read confirmations.
+//! - `upgrades`: changes to the software and the addresses of nodes.
+
+mod groups;
+mod leases;
+mod network;
+mod nodes;
+mod upgrades;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::schedule::{Fault, Schedule, Step};
+use super::spec::{Kind, SimulationSpec};
+
+/// Generates faults in sequence. Two faults that would undo each other never overlap on one node.
+struct Generator {
+    rng: StdRng,
+    kind: Kind,
+    nodes: u64,
+    groups: u32,
+    now: Duration,
+    faults: Vec<Fault>,
+    steps: Vec<(Duration, Step)>,
+    /// The time until which each node is paused, down or duplicated.
+    run_free: BTreeMap<u64, Duration>,
+    /// The time until which each node's certificate is affected by a fault.
+    certificate_free: BTreeMap<u64, Duration>,
+    /// The number of nodes added so far.
+    added: u64,
+    /// The nodes removed so far.
+    removed: BTreeSet<u64>,
+}
+
+impl Schedule {
+    /// Generates the fault schedule for `seed`.
+    pub fn generate(seed: u64, spec: &SimulationSpec) -> Self {
+        let mut generator = Generator {
+            rng: StdRng::seed_from_u64(seed),
+            kind: spec.kind,
+            nodes: spec.nodes,
+            groups: spec.groups,
+            now: Duration::from_millis(500),
+            faults: Vec::new(),
+            steps: Vec::new(),
+            run_free: BTreeMap::new(),
+            certificate_free: BTreeMap::new(),
+            added: 0,
+            removed: BTreeSet::new(),
+        };
+        if spec.kind != Kind::Takeovers {
+            generator.growth();
+        }
+        generator.close_fault();
+        while generator.now < spec.lasts() {
+            generator.fault();
+            let ended = generator.close_fault();
+            if spec.kind == Kind::Restarts {
+                // An overlapping fault would spoil these multi-node sequences, so run them one at a
+                // time.
+                generator.now = generator.now.max(ended);
+            }
+            generator.now += generator
+                .rng
+                .random_range(Duration::ZERO..=spec.kind.rest_max());
+        }
+        Self {
+            faults: generator.faults,
+        }
+    }
+}
+
+impl Generator {
+    /// Groups the steps generated since the last call into one fault. Returns the time at which it
+    /// ends.
+    fn close_fault(&mut self) -> Duration {
+        let steps = std::mem::take(&mut self.steps);
+        let ended = steps.iter().map(|&(at, _)| at).max();
+        if !steps.is_empty() {
+            let number = self.faults.len() + 1;
+            self.faults.push(Fault { number, steps });
+        }
+        ended.unwrap_or_default()
+    }
+
+    fn milliseconds(&mut self, from: u64, to: u64) -> Duration {
+        Duration::from_millis(self.rng.random_range(from..=to))
+    }
+
+    fn node(&mut self) -> u64 {
+        self.rng.random_range(1..=self.nodes)
+    }
+
+    fn pair(&mut self) -> (u64, u64) {
+        let a = self.node();
+        let b = self.rng.random_range(1..self.nodes);
+        (a, if b < a { b } else { b + 1 })
+    }
+
+    fn step(&mut self, after: Duration, step: Step) {
+        self.steps.push((self.now + after, step));
+    }
+
+    /// Adds a step now, and another that undoes it after `lasts`.
+    fn both(&mut self, lasts: Duration, done: Step, undone: Step) {
+        self.step(Duration::ZERO, done);
+        self.step(lasts, undone);
+    }
+
+    fn take(free: &mut BTreeMap<u64, Duration>, now: Duration, node: u64, lasts: Duration) -> bool {
+        let free = free.entry(node).or_default();
+        let taken = *free <= now;
+        if taken {
+            *free = now + lasts + Duration::from_millis(1);
+        }
+        taken
+    }
+
+    fn take_run(&mut self, node: u64, lasts: Duration) -> bool {
+        Self::take(&mut self.run_free, self.now, node, lasts)
+    }
+
+    fn take_certificate(&mut self, node: u64, lasts: Duration) -> bool {
+        Self::take(&mut self.certificate_free, self.now, node, lasts)
+    }
+
+    /// Generates a fault that starts now, unless its target is affected by a conflicting fault.
+    fn fault(&mut self) {
+        match self.kind {
+            Kind::Whole => self.any(),
+            Kind::Moves => match self.rng.random_range(0..8) {
+                0..=4 => self.leave_and_return(),
+                5 => self.impairment(),
+                6 => self.stop_and_start(),
+                _ => self.leaders(),
+            },
+            Kind::Restarts => match self.rng.random_range(0..8) {
+                0..=2 => self.restart_voters_under_lease(),
+                3 | 4 => self.late_responses(),
+                5 => self.quick_restarts(),
+                6 => self.restart_of_a_leader(),
+                _ => self.leaders(),
+            },
+            Kind::Upgrades => match self.rng.random_range(0..8) {
+                0..=3 => self.upgrade(),
+                4 | 5 => self.move_away(),
+                6 => self.stop_and_start(),
+                _ => self.leave_and_return(),
+            },
+            Kind::Protocols | Kind::Rollbacks => match self.rng.random_range(0..8) {
+                0..=3 => self.upgrade_protocol(),
+                4 => self.leave_and_return(),
+                5 => self.stop_and_start(),
+                6 => self.partition(),
+                _ => self.leaders(),
+            },
+            Kind::Takeovers => match self.rng.random_range(0..8) {
+                0..=2 => self.take_over(),
+                3 | 4 => self.stop_and_start(),
+                5 => self.restart_of_a_leader(),
+                6 => self.impairment(),
+                _ => self.leave_and_return(),
+            },
+        }
+    }
+
+    fn any(&mut self) {
+        match self.rng.random_range(0..32) {
+            0..=2 => self.partition(),
+            3..=7 => self.impairment(),
+            8..=12 => self.stop_and_start(),
+            13 => self.pause(),
+            14 | 15 => self.disk(),
+            16 | 17 => self.certificate(),
+            18 => self.address(),
+            19 => self.duplicate(),
+            20 => self.suspend_peer(),
+            21 => self.rolling_restart(),
+            22 => self.members(),
+            23 | 24 => self.leaders(),
+            25 | 26 => self.leave_and_return(),
+            27 => self.quick_restarts(),
+            28 => self.restart_of_a_leader(),
+            29 => self.upgrade(),
+            30 => self.move_away(),
+            _ => self.restart_voters_under_lease(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::mem::{Discriminant, discriminant};
+
+    use quicraft_manager::GroupRole;
+
+    use super::*;
+    use crate::cluster::Tail;
+    use crate::kv::Version;
+    use crate::simulation::Impairment;
+    use crate::simulation::schedule::Place;
+
+    #[test]
+    fn seed_determines_the_schedule() {
+        let schedule = |seed| SimulationSpec::of(Kind::Whole).schedule(seed);
+        assert_eq!(schedule(7), schedule(7));
+        assert_ne!(schedule(7), schedule(8));
+    }
+
+    const PLACE: Place = Place {
+        node: 1,
+        groups: 1,
+        role: Some(GroupRole::Voter),
+        by: 1,
+    };
+
+    /// Twenty runs cover every kind of fault that the simulator supports.
+    #[test]
+    fn twenty_seeds_cover_every_kind_of_fault() {
+        let all = [
+            Step::Cut(1, 2),
+            Step::Split(1),
+            Step::Pause(1),
+            Step::Crash(1, Tail::Kept),
+            Step::CrashAfter(1, 0),
+            Step::Stop(1),
+            Step::SlowDisk(1, 1),
+            Step::Stall(1, 1),
+            Step::Skew(1, 1),
+            Step::Renew(1),
+            Step::Expire(1, 1),
+            Step::Revoke(1),
+            Step::Rebind(1),
+            Step::Suspend(1, 2),
+            Step::Duplicate(1, true),
+            Step::Restore(1),
+            Step::Transfer(0, 1),
+            Step::Drain(1),
+            Step::Snapshot(0, 1),
+            Step::Elect(0, 1),
+            Step::Add(6),
+            Step::Remove(1),
+            Step::Place(PLACE),
+            Step::Restart(1, Tail::Kept),
+            Step::RestartLeader(0, Tail::Kept),
+            Step::Install(1, Version::Two),
+            Step::Move(1),
+            Step::FailDns,
+            Step::ReadOnly,
+            Step::AnnounceAddress(1),
+        ];
+        let impairments = [
+            Impairment::Loss(1),
+            Impairment::Delay(1),
+            Impairment::Jitter(1),
+            Impairment::Reordering(1),
+            Impairment::Duplication(1),
+            Impairment::Corruption(1),
+            Impairment::Bandwidth(1),
+            Impairment::ShortQueue(1),
+            Impairment::Mtu(1),
+        ];
+        let schedules = (1..=20).map(|seed| SimulationSpec::of(Kind::Whole).schedule(seed));
+        let steps: Vec<_> = schedules.flat_map(|schedule| schedule.steps()).collect();
+        let generated: Vec<Discriminant<Step>> =
+            steps.iter().map(|(_, step)| discriminant(step)).collect();
+        for step in all {
+            assert!(generated.contains(&discriminant(&step)), "{step:?}");
+        }
+        for wanted in impairments {
+            let generated = steps.iter().any(|(_, step)| {
+                matches!(step, Step::Begin(_, _, impairment) if discriminant(impairment) == discriminant(&wanted))
+            });
+            assert!(generated, "{wanted:?}");
+        }
+    }
+}

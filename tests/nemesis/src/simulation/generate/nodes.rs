@@ -1,0 +1,104 @@
+//! Generates faults in nodes, their disks and their certificates.
+
+use std::time::Duration;
+
+use rand::RngExt as _;
+
+use super::Generator;
+use crate::cluster::Tail;
+use crate::simulation::schedule::Step;
+
+impl Generator {
+    pub(super) fn stop_and_start(&mut self) {
+        let (node, lasts) = (self.node(), self.milliseconds(0, 5_000));
+        if !self.take_run(node, lasts) {
+            return;
+        }
+        let end = match self.rng.random_range(0..6) {
+            0 => Step::Stop(node),
+            1 => Step::Crash(node, Tail::Kept),
+            2 => Step::Crash(node, Tail::Torn),
+            3 => Step::Crash(node, Tail::Lost),
+            _ => Step::CrashAfter(node, self.rng.random_range(0..200)),
+        };
+        self.both(lasts, end, Step::Start(node));
+        if matches!(end, Step::CrashAfter(..)) {
+            // The node may not have crashed by then. Crash it, so that the fault always ends.
+            self.steps
+                .insert(1, (self.now + lasts, Step::Crash(node, Tail::Torn)));
+        }
+    }
+
+    pub(super) fn pause(&mut self) {
+        let (node, lasts) = (self.node(), self.milliseconds(50, 6_000));
+        if self.take_run(node, lasts) {
+            self.both(lasts, Step::Pause(node), Step::Resume(node));
+        }
+    }
+
+    pub(super) fn disk(&mut self) {
+        let (node, lasts) = (self.node(), self.milliseconds(500, 8_000));
+        if self.rng.random() {
+            let slow = self.rng.random_range(5..=300);
+            self.both(lasts, Step::SlowDisk(node, slow), Step::HealthyDisk(node));
+        } else {
+            let stalls = self.rng.random_range(50..=4_000);
+            self.step(Duration::ZERO, Step::Stall(node, stalls));
+        }
+    }
+
+    pub(super) fn certificate(&mut self) {
+        let (node, lasts) = (self.node(), self.milliseconds(2_000, 8_000));
+        if !self.take_certificate(node, lasts) {
+            return;
+        }
+        match self.rng.random_range(0..4) {
+            0 => self.step(Duration::ZERO, Step::Renew(node)),
+            1 => {
+                let valid = self.rng.random_range(1..=4);
+                self.both(lasts, Step::Expire(node, valid), Step::Renew(node));
+            }
+            2 => self.both(lasts, Step::Revoke(node), Step::Renew(node)),
+            _ => {
+                // Certificates tolerate up to five minutes of skew. Beyond that, they are refused
+                // until the skew ends.
+                let seconds = self.rng.random_range(-600..=600);
+                self.both(lasts, Step::Skew(node, seconds), Step::Skew(node, 0));
+            }
+        }
+    }
+
+    pub(super) fn address(&mut self) {
+        let (node, lasts) = (self.node(), self.milliseconds(500, 6_000));
+        if self.take_run(node, lasts) {
+            self.both(lasts, Step::Rebind(node), Step::RebindBack(node));
+        }
+    }
+
+    pub(super) fn duplicate(&mut self) {
+        let (node, lasts) = (self.node(), self.milliseconds(500, 5_000));
+        if self.take_run(node, lasts) {
+            let (begin, end) = match self.rng.random_range(0..3) {
+                0 => (Step::Duplicate(node, false), None),
+                1 => (Step::Duplicate(node, true), None),
+                _ => (Step::Restore(node), Some(Step::Start(node))),
+            };
+            self.both(lasts, begin, Step::EndDuplicate(node));
+            if let Some(end) = end {
+                self.step(lasts, end);
+            }
+        }
+    }
+
+    pub(super) fn rolling_restart(&mut self) {
+        let mut after = Duration::ZERO;
+        let rest = self.milliseconds(500, 2_500);
+        for node in 1..=self.nodes {
+            if self.take_run(node, after + rest) {
+                self.step(after, Step::Stop(node));
+                self.step(after + rest, Step::Start(node));
+                after += 2 * rest;
+            }
+        }
+    }
+}

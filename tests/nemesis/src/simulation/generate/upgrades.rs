@@ -1,0 +1,93 @@
+//! Generates routine operations: rolling upgrades of the application, occasional rollbacks, and
+//! nodes that restart at other addresses.
+
+use std::time::Duration;
+
+use rand::RngExt as _;
+use rand::seq::SliceRandom as _;
+
+use super::Generator;
+use crate::cluster::Protocol;
+use crate::kv::Version;
+use crate::simulation::schedule::Step;
+use crate::simulation::spec::Kind;
+
+impl Generator {
+    /// Restarts some or all nodes in turn with one application release. One of them may then switch
+    /// to the other release.
+    pub(super) fn upgrade(&mut self) {
+        let (version, other) = if self.rng.random_bool(0.7) {
+            (Version::Two, Version::One)
+        } else {
+            (Version::One, Version::Two)
+        };
+        let nodes = self.some_nodes();
+        let (mut after, rest) = (Duration::ZERO, self.milliseconds(200, 2_000));
+        for &node in &nodes {
+            let down = self.milliseconds(0, 500);
+            if self.take_run(node, after + down) {
+                self.step(after, Step::Install(node, version));
+                self.step(after + down, Step::Start(node));
+                after += down + rest;
+            }
+        }
+        if self.rng.random_bool(0.3) && self.take_run(nodes[0], after) {
+            self.step(after, Step::Install(nodes[0], other));
+            self.step(after, Step::Start(nodes[0]));
+        }
+    }
+
+    /// Restarts a node with the current protocol versions, or rolls it back to only the oldest one.
+    pub(super) fn upgrade_protocol(&mut self) {
+        let (node, lasts) = (self.node(), self.milliseconds(0, 1_000));
+        let back = self.kind == Kind::Rollbacks && self.rng.random_bool(0.3);
+        let protocol = if back {
+            Protocol::Oldest
+        } else {
+            Protocol::Current
+        };
+        if self.take_run(node, lasts) {
+            self.both(lasts, Step::SetProtocol(node, protocol), Step::Start(node));
+        }
+    }
+
+    /// Restarts a node as a member of the managed cluster, if it was not one already.
+    pub(super) fn take_over(&mut self) {
+        let (node, lasts) = (self.node(), self.milliseconds(0, 1_000));
+        if self.take_run(node, lasts) {
+            self.both(lasts, Step::Manage(node), Step::Start(node));
+        }
+    }
+
+    /// Takes nodes down together and restarts them at other addresses, with updated configurations.
+    /// Sometimes the cluster is also notified, and sometimes name resolution fails in the meantime.
+    pub(super) fn move_away(&mut self) {
+        let announce = self.rng.random();
+        if self.rng.random_bool(0.3) {
+            let lasts = self.milliseconds(100, 4_000);
+            self.both(lasts, Step::FailDns, Step::RestoreDns);
+        }
+        for node in self.some_nodes() {
+            let lasts = self.milliseconds(100, 2_000);
+            if self.take_run(node, lasts) {
+                self.both(lasts, Step::Move(node), Step::Start(node));
+                if announce {
+                    self.step(lasts, Step::AnnounceAddress(node));
+                }
+            }
+        }
+    }
+
+    /// Returns one, some or all nodes, in random order.
+    fn some_nodes(&mut self) -> Vec<u64> {
+        let mut nodes: Vec<_> = (1..=self.nodes).collect();
+        nodes.shuffle(&mut self.rng);
+        let count = match self.rng.random_range(0..3) {
+            0 => 1,
+            1 => self.rng.random_range(1..=nodes.len()),
+            _ => nodes.len(),
+        };
+        nodes.truncate(count);
+        nodes
+    }
+}

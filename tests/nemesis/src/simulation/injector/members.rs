@@ -1,0 +1,175 @@
+//! Requests membership changes for the cluster and its groups, and retries until they take effect.
+
+use std::time::Duration;
+
+use quicraft_manager::{ChangeOptions, GroupRole, GroupSelection, NodeStanding};
+use tokio::time::Instant;
+
+use super::Injector;
+use crate::cluster::Tail;
+use crate::simulation::schedule::Place;
+
+/// The timeout for one attempt at a membership change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Injector {
+    /// Asks a manager to add or remove node `id`, according to its desired membership.
+    pub(super) fn change_member(&mut self, id: u64) {
+        let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
+        let record = self.cluster.record(id);
+        let member = self.members.contains(&id);
+        let asked = self.cluster.nodes().map(|node| node.id);
+        // A removed node no longer knows the cluster.
+        let asked = asked.filter(|asked| *asked != id && self.members.contains(asked));
+        let asked = asked.min();
+        let Some(node) = asked.and_then(|asked| self.cluster.node_mut(asked)) else {
+            return;
+        };
+        node.run(move |manager| async move {
+            let _outcome = if member {
+                manager
+                    .add_node(record, GroupSelection::All, &options)
+                    .await
+            } else {
+                manager.remove_node(id, &options).await
+            };
+        });
+    }
+
+    /// Asks the manager of `place.by`, or of the next running member, to set a node's role in some
+    /// groups.
+    pub(super) fn place(&mut self, place: Place) {
+        let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
+        let groups = (0..).zip(&self.groups);
+        let groups = groups.filter(|(number, _)| place.groups & (1 << number) != 0);
+        let groups = GroupSelection::Some(groups.map(|(_, name)| name.clone()).collect());
+        let running = self.cluster.nodes().map(|node| node.id);
+        // A removed node no longer knows the cluster.
+        let running = running.filter(|id| self.members.contains(id));
+        let running: Vec<_> = running.collect();
+        let next = running.iter().find(|&&node| node >= place.by);
+        let Some(&by) = next.or(running.first()) else {
+            return;
+        };
+        if let Some(node) = self.cluster.node_mut(by) {
+            node.run(move |manager| async move {
+                drop(
+                    manager
+                        .place(place.node, groups, place.role, &options)
+                        .await,
+                );
+            });
+        }
+    }
+
+    /// Notifies a member of the current address of node `id`.
+    pub(super) fn announce_address(&mut self, id: u64) {
+        let options = ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT);
+        let addresses = self.cluster.record(id).addresses;
+        let asked = self.cluster.nodes().map(|node| node.id);
+        let asked = asked.filter(|asked| self.members.contains(asked)).min();
+        let Some(node) = asked.and_then(|asked| self.cluster.node_mut(asked)) else {
+            return;
+        };
+        node.run(move |manager| async move {
+            drop(manager.change_address(id, addresses, &options).await);
+        });
+    }
+
+    /// Retries incomplete membership changes and returns whether the membership has settled.
+    ///
+    /// It has settled when exactly the desired nodes are members, their addresses are current, and
+    /// they all vote in every group. Earlier requests must also have finished, because they could
+    /// still remove a node.
+    pub(in crate::simulation) fn settle(&mut self) -> bool {
+        let busy = self.cluster.is_busy();
+        let state = self
+            .cluster
+            .nodes()
+            .find(|node| self.members.contains(&node.id));
+        let Some(state) = state.map(|node| node.meta.meta().state()) else {
+            return false;
+        };
+        let moved = |id: &u64| {
+            let known = state.nodes.get(id).map(|entry| &entry.record.addresses);
+            known.is_some_and(|known| *known != self.cluster.record(*id).addresses)
+        };
+        let moved: Vec<_> = self.members.iter().copied().filter(moved).collect();
+        for &id in &moved {
+            self.announce_address(id);
+        }
+        let standing = |id: u64| state.nodes.get(&id).map(|entry| entry.standing);
+        let wrong = (1..=self.nodes).find(|id| {
+            let is_member = standing(*id) == Some(NodeStanding::Member);
+            is_member != self.members.contains(id)
+        });
+        if let Some(id) = wrong {
+            self.change_member(id);
+        }
+        // A departing node may be a group's last voter until others are promoted.
+        let missing: Vec<_> = self.members.iter().map(|&id| self.missing(id)).collect();
+        for &place in missing.iter().flatten() {
+            self.place(place);
+        }
+        !busy && moved.is_empty() && wrong.is_none() && missing.iter().all(Option::is_none)
+    }
+
+    /// Describes each member's view of the membership.
+    pub(in crate::simulation) fn unsettled(&self) -> String {
+        let members = self
+            .cluster
+            .nodes()
+            .filter(|node| self.members.contains(&node.id));
+        let views = members.flat_map(|node| {
+            let groups = node.opened.all().into_iter();
+            let groups = groups.map(|(name, hosted)| format!("{name} with {:?}", hosted.voters()));
+            let groups: Vec<_> = groups.collect();
+            let formation = node.manager.formation();
+            let formation = match &formation {
+                Ok(formation) if formation.is_done() => "formation complete".to_owned(),
+                other => format!("{other:?}"),
+            };
+            [format!(
+                "node {} has {}: {formation}",
+                node.id,
+                groups.join(", ")
+            )]
+        });
+        views.collect::<Vec<_>>().join("; ")
+    }
+
+    /// Returns the groups in which any member sees `node` as not being a current and desired voter.
+    fn missing(&self, node: u64) -> Option<Place> {
+        let members = self
+            .cluster
+            .nodes()
+            .filter(|it| self.members.contains(&it.id));
+        let votes = |name| {
+            let mut members = members.clone();
+            members.all(|it| {
+                let state = it.meta.meta().state();
+                let noted = state.groups.get(name).and_then(|group| group.role(node));
+                let hosted = it.opened.get(name);
+                noted == Some(GroupRole::Voter)
+                    && hosted.is_some_and(|it| it.voters().contains(&node))
+            })
+        };
+        let groups = (0..).zip(&self.groups).filter(|(_, name)| !votes(name));
+        let groups = groups.fold(0, |groups, (number, _)| groups | 1 << number);
+        (groups != 0).then_some(Place {
+            node,
+            groups,
+            role: Some(GroupRole::Voter),
+            by: node + 1,
+        })
+    }
+
+    /// Stops the nodes that are no longer members.
+    pub(in crate::simulation) fn leave(&mut self) {
+        for id in 1..=self.nodes {
+            if !self.members.contains(&id) {
+                self.cluster.crash(id, Tail::Kept);
+            }
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Applies steps to a cluster, and clears any remaining faults at the end.
+
+mod leaders;
+mod members;
+mod network;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use quicraft_manager::GroupName;
+use quicraft_tests::switch::Conditions;
+use tokio::time::Instant;
+
+use super::impairment::Impairment;
+use super::schedule::Step;
+use crate::cluster::{Cluster, Directory, Next, Tail};
+use crate::disk::SyncTime;
+
+/// The timeout for a graceful shutdown.
+const STOP: Duration = Duration::from_secs(2);
+/// The address number from which new addresses are assigned to nodes that move. Each is used once.
+const MOVES: u8 = 100;
+
+/// Applies steps to a cluster and tracks the active faults.
+#[derive(Debug)]
+pub(super) struct Injector {
+    pub(super) cluster: Cluster,
+    /// The number of nodes ever started. IDs start at 1.
+    nodes: u64,
+    /// The nodes that should be members at the end.
+    members: BTreeSet<u64>,
+    groups: Vec<GroupName>,
+    /// The number of active cuts in each direction.
+    cuts: BTreeMap<(u64, u64), u32>,
+    impairment: Vec<(u64, u64, Impairment)>,
+    shown: BTreeMap<(IpAddr, IpAddr), Conditions>,
+    suspended: BTreeSet<(u64, u64)>,
+    paused: BTreeSet<u64>,
+    moves: u8,
+}
+
+impl Injector {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        Self {
+            nodes: cluster.plan().nodes,
+            members: (1..=cluster.plan().nodes).collect(),
+            groups: cluster.plan().groups.clone(),
+            cluster,
+            cuts: BTreeMap::new(),
+            impairment: Vec::new(),
+            shown: BTreeMap::new(),
+            suspended: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            moves: MOVES,
+        }
+    }
+
+    /// Applies one step.
+    pub(in crate::simulation) async fn play(&mut self, step: Step) {
+        match step {
+            Step::Cut(..) | Step::Heal(..) | Step::Split(_) | Step::Rejoin(_) => self.cut(step),
+            Step::Begin(a, b, impairment) => self.impairment.push((a, b, impairment)),
+            Step::End(a, b, impairment) => {
+                let place = self
+                    .impairment
+                    .iter()
+                    .position(|&one| one == (a, b, impairment));
+                if let Some(place) = place {
+                    self.impairment.swap_remove(place);
+                }
+            }
+            Step::Pause(node) => {
+                if self.cluster.pause(node) {
+                    self.paused.insert(node);
+                }
+            }
+            Step::Resume(node) => {
+                self.cluster.resume(node);
+                self.paused.remove(&node);
+            }
+            Step::Crash(node, tail) => self.cluster.crash(node, tail),
+            Step::CrashAfter(node, points) => {
+                if let Some(node) = self.cluster.node(node) {
+                    node.power.fail_after(points);
+                }
+            }
+            Step::Stop(node) => self.cluster.stop(node, STOP).await,
+            Step::Start(node) => self.start(node),
+            Step::SlowDisk(..) | Step::HealthyDisk(_) | Step::Stall(..) => self.disk(step),
+            Step::Skew(node, seconds) => self.cluster.skew(node, seconds),
+            Step::Renew(node) => self.cluster.renew(node, None),
+            Step::Expire(node, seconds) => {
+                let valid = Duration::from_secs(u64::from(seconds));
+                self.cluster.renew(node, Some(valid));
+            }
+            Step::Revoke(node) => self.cluster.revoke(node),
+            Step::Rebind(node) => {
+                self.moves = self.moves.checked_add(1).unwrap_or(MOVES);
+                self.cluster.rebind(node, self.moves);
+            }
+            Step::RebindBack(node) => self.cluster.rebind_back(node),
+            Step::Suspend(a, b) => {
+                self.suspended.insert((a, b));
+                self.suspend(a, b, true);
+            }
+            Step::Unsuspend(a, b) => {
+                self.suspended.remove(&(a, b));
+                self.suspend(a, b, false);
+            }
+            Step::Duplicate(node, cloned) => {
+                self.moves = self.moves.checked_add(1).unwrap_or(MOVES);
+                let directory = if cloned {
+                    Directory::Copy
+                } else {
+                    Directory::Empty
+                };
+                self.cluster.duplicate(node, self.moves, directory);
+            }
+            Step::Restore(node) => {
+                self.moves = self.moves.checked_add(1).unwrap_or(MOVES);
+                self.cluster.crash(node, Tail::Kept);
+                self.cluster.duplicate(node, self.moves, Directory::Backup);
+            }
+            Step::EndDuplicate(node) => self.cluster.end_duplicate(node),
+            Step::Transfer(..) | Step::Drain(_) | Step::Snapshot(..) | Step::Elect(..) => {
+                self.lead(step);
+            }
+            Step::Add(node) => {
+                self.nodes = self.nodes.max(node);
+                self.members.insert(node);
+                self.start(node);
+                self.change_member(node);
+            }
+            Step::Remove(node) => {
+                self.members.remove(&node);
+                self.change_member(node);
+            }
+            Step::Install(node, version) => {
+                self.cluster.stop(node, STOP).await;
+                self.cluster.prepare(node, Next::Version(version));
+            }
+            Step::SetProtocol(node, protocol) => {
+                self.cluster.stop(node, STOP).await;
+                self.cluster.prepare(node, Next::Protocol(protocol));
+            }
+            Step::Manage(node) => {
+                self.cluster.stop(node, STOP).await;
+                self.cluster.prepare(node, Next::Managed);
+            }
+            Step::Move(node) => {
+                self.moves = self.moves.checked_add(1).unwrap_or(MOVES);
+                self.cluster.crash(node, Tail::Kept);
+                self.cluster.prepare(node, Next::Address(self.moves));
+            }
+            Step::FailDns | Step::RestoreDns => {
+                self.cluster.set_names_fail(step == Step::FailDns);
+            }
+            Step::ReadOnly | Step::ReadWrite => {
+                self.cluster.serving().set_read_only(step == Step::ReadOnly)
+            }
+            Step::AnnounceAddress(node) => self.announce_address(node),
+            Step::Place(place) => self.place(place),
+            Step::Restart(node, tail) => self.restart(node, tail),
+            Step::RestartLeader(group, tail) => {
+                if let Some(leader) = self.leader(group) {
+                    self.restart(leader, tail);
+                }
+            }
+        }
+        self.network();
+    }
+
+    fn start(&mut self, node: u64) {
+        self.cluster.start(node);
+        for (a, b) in self.suspended.clone() {
+            if a == node {
+                self.suspend(a, b, true);
+            }
+        }
+    }
+
+    /// Crashes and restarts a node if it is running.
+    fn restart(&mut self, node: u64, tail: Tail) {
+        if self.cluster.node(node).is_some() {
+            self.cluster.crash(node, tail);
+            self.start(node);
+        }
+    }
+
+    fn disk(&self, step: Step) {
+        let (node, change): (_, &dyn Fn(&crate::disk::Power)) = match step {
+            Step::SlowDisk(node, milliseconds) => (node, &move |power| {
+                let max = Duration::from_millis(u64::from(milliseconds));
+                power.set_sync(SyncTime { min: max / 4, max });
+            }),
+            Step::HealthyDisk(node) => (node, &|power| power.set_sync(SyncTime::HEALTHY)),
+            Step::Stall(node, milliseconds) => (node, &move |power| {
+                let until = Instant::now() + Duration::from_millis(u64::from(milliseconds));
+                power.stall_until(until);
+            }),
+            _ => return,
+        };
+        if let Some(node) = self.cluster.node(node) {
+            change(&node.power);
+        }
+    }
+
+    /// Clears all faults and starts all nodes.
+    pub(in crate::simulation) fn heal(&mut self) {
+        self.cluster.serving().set_read_only(false);
+        self.cluster.set_names_fail(false);
+        self.cuts.clear();
+        self.impairment.clear();
+        for (a, b) in std::mem::take(&mut self.suspended) {
+            self.suspend(a, b, false);
+        }
+        for node in 1..=self.nodes {
+            self.cluster.skew(node, 0);
+            self.cluster.end_duplicate(node);
+            self.cluster.manage(node);
+            self.cluster.start(node);
+            self.cluster.resume(node);
+            self.cluster.rebind_back(node);
+            self.cluster.renew(node, None);
+            if let Some(node) = self.cluster.node(node) {
+                node.power.set_sync(SyncTime::HEALTHY);
+                node.power.never_fail();
+            }
+        }
+        self.paused.clear();
+        self.network();
+    }
+
+    /// Waits for a scheduled power failure and returns the affected node.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub(super) async fn failure(&mut self, tail: Tail) -> u64 {
+        self.cluster.failure(tail).await
+    }
+}

@@ -1,0 +1,25 @@
+//! One simulation run: the faults generated from a seed, the client load, and the checks.
+//!
+//! This module generates a schedule, plays it and validates the result. The `cluster` module
+//! implements the individual faults.
+//!
+//! - [`Kind`], [`SimulationSpec`]: the focus and the size of a run.
+//! - [`Fault`], [`Step`], [`Schedule`]: the faults, generated from the seed.
+//! - [`Impairment`]: a temporary degradation of a network path.
+//! - [`Simulation`]: plays a schedule and produces a [`Report`].
+
+mod generate;
+mod impairment;
+mod injector;
+mod observe;
+mod play;
+mod report;
+mod schedule;
+mod spec;
+mod view;
+
+pub use self::impairment::Impairment;
+pub use self::play::Simulation;
+pub use self::report::Report;
+pub use self::schedule::{Fault, Place, Schedule, Step};
+pub use self::spec::{Kind, SimulationSpec};

@@ -1,0 +1,299 @@
+//! Plays a simulation run and validates the result.
+
+use std::time::Duration;
+
+use quicraft_checker::history::{History, Limits, Verdict};
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::injector::Injector;
+use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
+use super::report::Report;
+use super::schedule::Schedule;
+use super::spec::{Kind, SimulationSpec};
+use crate::clients::{Clients, Pace, Workload};
+use crate::cluster::{Cluster, Node, Plan, Tail};
+use crate::trace::Trace;
+
+/// The time allowed for bootstrapping the cluster.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the nodes are observed, in addition to after every step.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The minimum time for which clients continue after the faults.
+const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(5);
+/// The time after the faults within which the membership must match what was requested.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How much longer clients may run to reach the minimum number of requests.
+const EXTRA_LOAD_MAX: Duration = Duration::from_secs(60);
+/// The time allowed for all tasks to end. quinn keeps a closed connection for three probe timeouts,
+/// and treats a six-second pause as a six-second round trip.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time after the last request within which all nodes must have the same state.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// One simulation run: a cluster and the faults to inject into it.
+#[derive(Debug, Clone)]
+pub struct Simulation {
+    /// The configuration of the cluster.
+    pub plan: Plan,
+    /// The size and focus of the run.
+    pub spec: SimulationSpec,
+    /// The faults to inject.
+    pub schedule: Schedule,
+}
+
+impl Simulation {
+    /// Plays the run. The current runtime must be single-threaded and have a paused clock.
+    pub async fn play(&self) -> Report {
+        let trace = Trace::new();
+        let mut cluster = Cluster::new(self.plan.clone());
+        for node in 1..=self.plan.nodes {
+            cluster.start(node);
+        }
+        let mut observer = Observer::new(&trace);
+        let begun = if self.plan.managed {
+            cluster.formed(FORMATION_TIMEOUT).await
+        } else {
+            self.led(&cluster, &mut observer).await
+        };
+        if !begun {
+            observer.violate("the cluster did not form");
+            observer.check(&cluster);
+            return report(&trace, observer, None);
+        }
+        trace.record("formed");
+        let pace = match self.spec.kind {
+            Kind::Whole => Pace::CALM,
+            _ => Pace::BUSY,
+        };
+        let workload = Workload {
+            pace,
+            encodings: self.spec.kind.encodings(),
+        };
+        let (groups, seed) = (&self.plan.groups, self.plan.seed);
+        let clients = Clients::start(cluster.serving(), groups, workload, seed, &trace);
+        let mut injector = Injector::new(cluster);
+        self.faults(&mut injector, &mut observer, &trace).await;
+        injector.heal();
+        trace.record("healed");
+        let healed = Instant::now();
+        observer.healed = Some(healed);
+        // Do this first: an interrupted change may have left a group without a voter that it needs.
+        self.members(&mut injector, &mut observer).await;
+        let settled = Instant::now();
+        let rested = (settled + LOAD_AFTER_FAULTS).max(healed + LINK_TIMEOUT + CHECK_INTERVAL);
+        watch(&mut injector, &mut observer, rested).await;
+        observer.linked(&injector.cluster);
+        // Wait only while a group has no leader. The checker reports it if that lasts too long.
+        while !observer.all_led && settled.elapsed() < LEADER_TIMEOUT + LOAD_AFTER_FAULTS {
+            watch(
+                &mut injector,
+                &mut observer,
+                Instant::now() + CHECK_INTERVAL,
+            )
+            .await;
+        }
+        // If leaders were missing for much of the run, clients spent it waiting and need more time.
+        let enough = Instant::now() + EXTRA_LOAD_MAX;
+        while clients.started() < self.requests_min() && Instant::now() < enough {
+            watch(
+                &mut injector,
+                &mut observer,
+                Instant::now() + CHECK_INTERVAL,
+            )
+            .await;
+        }
+        let (history, mismatched) = clients.finish().await;
+        trace.record("clients have ended");
+        let requests = history.operations().len();
+        if requests < self.requests_min() {
+            observer.violate(format_args!(
+                "only {requests} requests, too few for a meaningful run"
+            ));
+        }
+        for mismatched in mismatched {
+            observer.violate(mismatched);
+        }
+        self.equal(&mut injector, &mut observer).await;
+        injector.cluster.close().await;
+        drop(injector);
+        check_no_tasks_remain(&mut observer).await;
+        report(&trace, observer, Some(history))
+    }
+
+    /// Waits until all groups, which are not yet managed, have leaders. Returns `false` on timeout.
+    async fn led(&self, cluster: &Cluster, observer: &mut Observer) -> bool {
+        let deadline = Instant::now() + FORMATION_TIMEOUT;
+        while Instant::now() < deadline {
+            sleep(CHECK_INTERVAL).await;
+            observer.check(cluster);
+            let open = |node: &Node| node.opened.all().len() == self.plan.groups.len();
+            if observer.all_led && cluster.nodes().all(open) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns the minimum number of requests for a meaningful run: 1,000 for 8 groups over 60
+    /// seconds. Clients normally send about twice as many.
+    fn requests_min(&self) -> usize {
+        let seconds = usize::try_from(self.spec.seconds).unwrap_or(usize::MAX);
+        self.plan.groups.len().saturating_mul(seconds) * 1_000 / (8 * 60)
+    }
+
+    /// Applies each step at its offset from now.
+    async fn faults(&self, injector: &mut Injector, observer: &mut Observer, trace: &Trace) {
+        let begin = Instant::now();
+        let mut rng = SmallRng::seed_from_u64(self.plan.seed ^ 0x7461_696c);
+        let mut steps = self.schedule.steps().into_iter().peekable();
+        let end = begin + self.spec.lasts();
+        let mut next_check = begin;
+        loop {
+            let next = steps.peek().map(|&(at, _)| begin + at);
+            let next = next.filter(|&next| next < end);
+            let wake = next.unwrap_or(end).min(next_check);
+            let tail = [Tail::Kept, Tail::Torn, Tail::Lost][rng.random_range(0..3)];
+            tokio::select! {
+                biased;
+                failed = injector.failure(tail) => {
+                    trace.record(format_args!("node {failed} lost power: {tail:?}"));
+                }
+                () = sleep_until(wake) => {}
+            }
+            let now = Instant::now();
+            while let Some((at, step)) =
+                steps.next_if(|&(at, _)| begin + at <= now && begin + at < end)
+            {
+                let _ = at;
+                trace.record(format_args!("{step:?}"));
+                injector.play(step).await;
+            }
+            if now >= next_check {
+                next_check = now + CHECK_INTERVAL;
+            }
+            injector.cluster.tick();
+            observer.check(&injector.cluster);
+            if Instant::now() >= end {
+                return;
+            }
+        }
+    }
+
+    /// Waits until interrupted membership changes have been retried and completed.
+    async fn members(&self, injector: &mut Injector, observer: &mut Observer) {
+        let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
+        while !injector.settle() {
+            if Instant::now() >= deadline {
+                observer.violate(format_args!(
+                    "a membership change did not complete: {}",
+                    injector.unsettled()
+                ));
+                break;
+            }
+            let now = Instant::now();
+            watch(injector, observer, now + Duration::from_secs(2)).await;
+        }
+        injector.leave();
+    }
+
+    /// Waits until all nodes have the same state, then compares them.
+    async fn equal(&self, injector: &mut Injector, observer: &mut Observer) {
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            observer.check(&injector.cluster);
+            let unequal = self.unequal(&injector.cluster);
+            match unequal {
+                None => break,
+                Some(unequal) if Instant::now() >= deadline => {
+                    observer.violate(unequal);
+                    break;
+                }
+                Some(_) => {}
+            }
+        }
+        observer.converged(&injector.cluster);
+    }
+
+    /// Describes the first group that differs between nodes, if any.
+    fn unequal(&self, cluster: &Cluster) -> Option<String> {
+        for group in &self.plan.groups {
+            let mut first = None;
+            for node in cluster.nodes() {
+                let Some(hosted) = node.opened.get(group) else {
+                    return Some(format!("{group} is not open on node {}", node.id));
+                };
+                let (applied, digest) = hosted.registers().applied();
+                let now = (applied, digest, hosted.registers().all());
+                match &first {
+                    None => first = Some(now),
+                    Some(first) if *first == now => {}
+                    Some(first) => {
+                        return Some(format!(
+                            "{group}: node {} holds {now:?}, another {first:?}",
+                            node.id
+                        ));
+                    }
+                }
+            }
+        }
+        None
+    }
+}
+
+/// Observes the cluster until `until`.
+async fn watch(injector: &mut Injector, observer: &mut Observer, until: Instant) {
+    while Instant::now() < until {
+        tokio::select! {
+            biased;
+            // The node lost power just as the faults were healed.
+            failed = injector.failure(Tail::Kept) => injector.cluster.start(failed),
+            () = sleep(CHECK_INTERVAL) => {}
+        }
+        injector.cluster.tick();
+        observer.check(&injector.cluster);
+    }
+}
+
+/// Checks that no task outlives the nodes.
+async fn check_no_tasks_remain(observer: &mut Observer) {
+    let alive = || Handle::current().metrics().num_alive_tasks();
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    while alive() > 0 && Instant::now() < deadline {
+        sleep(CHECK_INTERVAL).await;
+    }
+    if alive() > 0 {
+        observer.violate(format_args!("{} tasks outlived their nodes", alive()));
+    }
+}
+
+fn report(trace: &Trace, mut observer: Observer, history: Option<History>) -> Report {
+    let mut report = Report::default();
+    if let Some(history) = history {
+        for operation in history.operations() {
+            report.count(operation.outcome);
+        }
+        let checked = history.check(&Limits::default());
+        match checked.verdict() {
+            Verdict::Linearizable => {}
+            Verdict::NotLinearizable => {
+                for anomaly in &checked.anomalies {
+                    observer.violate(anomaly);
+                }
+            }
+            Verdict::Undecided => {
+                for undecided in &checked.undecided {
+                    observer.violate(undecided);
+                }
+            }
+        }
+    }
+    report.elections = observer.elections;
+    report.violations = observer.violations;
+    report.hash = trace.hash();
+    report.events = trace.events();
+    report
+}

@@ -1,0 +1,181 @@
+//! The fault schedule of a simulation run, as plain data.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::mem::discriminant;
+use std::time::Duration;
+
+use quicraft_manager::GroupRole;
+
+use super::impairment::Impairment;
+use crate::cluster::{Protocol, Tail};
+use crate::kv::Version;
+
+/// One step of a schedule, which injects or clears a fault. Nodes are numbered from 1 and groups
+/// from 0. A step that needs a running node is skipped if the node is down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Blocks traffic from the first node to the second.
+    Cut(u64, u64),
+    /// Undoes `Cut`.
+    Heal(u64, u64),
+    /// Blocks traffic between the nodes in this bit set and all others.
+    Split(u64),
+    /// Undoes `Split`.
+    Rejoin(u64),
+    /// Impairs the path from the first node to the second.
+    Begin(u64, u64, Impairment),
+    /// Undoes `Begin`.
+    End(u64, u64, Impairment),
+    /// Pauses a node like SIGSTOP.
+    Pause(u64),
+    /// Resumes a node like SIGCONT.
+    Resume(u64),
+    /// Crashes a node like `kill -9` or a power loss.
+    Crash(u64, Tail),
+    /// Cuts a node's power after this many more storage crash points.
+    CrashAfter(u64, u32),
+    /// Shuts a node down gracefully.
+    Stop(u64),
+    /// Starts a node unless it is running.
+    Start(u64),
+    /// Makes a node's disk syncs take up to this many milliseconds.
+    SlowDisk(u64, u16),
+    /// Undoes `SlowDisk`.
+    HealthyDisk(u64),
+    /// Stalls a node's disk for this many milliseconds.
+    Stall(u64, u16),
+    /// Skews a node's wall clock by this many seconds.
+    Skew(u64, i64),
+    /// Gives a node a new certificate.
+    Renew(u64),
+    /// Gives a node a certificate that expires after this many seconds.
+    Expire(u64, u16),
+    /// Revokes a node's certificate.
+    Revoke(u64),
+    /// Changes a node's address while its socket stays open.
+    Rebind(u64),
+    /// Undoes `Rebind`.
+    RebindBack(u64),
+    /// Suspends the second node in the first node's roster.
+    Suspend(u64, u64),
+    /// Undoes `Suspend`.
+    Unsuspend(u64, u64),
+    /// Starts a second process with a node's identity, with a copy of its directory if the flag is
+    /// set.
+    Duplicate(u64, bool),
+    /// Crashes a node and starts a process from an old backup of its directory.
+    Restore(u64),
+    /// Stops a node's second process.
+    EndDuplicate(u64),
+    /// Transfers a group's leadership to a node.
+    Transfer(u32, u64),
+    /// Transfers the leadership of all groups away from a node.
+    Drain(u64),
+    /// Makes a node take a snapshot of a group.
+    Snapshot(u32, u64),
+    /// Makes a node campaign in a group.
+    Elect(u32, u64),
+    /// Adds a new node through another node's manager.
+    Add(u64),
+    /// Removes a node through another node's manager.
+    Remove(u64),
+    /// Sets a node's role in some groups, or removes it from them.
+    Place(Place),
+    /// Crashes a node and restarts it at the same instant.
+    Restart(u64, Tail),
+    /// Crashes a group's current leader and restarts it at the same instant.
+    RestartLeader(u32, Tail),
+    /// Shuts a node down gracefully and sets the application release for its next start.
+    Install(u64, Version),
+    /// Shuts a node down gracefully and sets the protocol versions for its next start.
+    SetProtocol(u64, Protocol),
+    /// Shuts a node down gracefully and makes it join the managed cluster at its next start.
+    Manage(u64),
+    /// Crashes a node and gives it another address for its next start.
+    Move(u64),
+    /// Makes all name lookups fail.
+    FailDns,
+    /// Undoes `FailDns`.
+    RestoreDns,
+    /// Makes clients send only reads.
+    ReadOnly,
+    /// Lets clients write again.
+    ReadWrite,
+    /// Notifies the cluster of a node's current address.
+    AnnounceAddress(u64),
+}
+
+/// The desired role of a node in some groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Place {
+    /// The node ID.
+    pub node: u64,
+    /// The groups, as a bit set.
+    pub groups: u32,
+    /// The desired role, or `None` to remove the node from the groups.
+    pub role: Option<GroupRole>,
+    /// The node whose manager receives the request.
+    pub by: u64,
+}
+
+/// The steps that inject one fault and later clear it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fault {
+    /// The fault's number within its schedule.
+    pub number: usize,
+    /// The steps, each with its offset from the start of the run.
+    pub steps: Vec<(Duration, Step)>,
+}
+
+/// All faults of a simulation run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Schedule {
+    /// The faults, ordered by their first step.
+    pub faults: Vec<Fault>,
+}
+
+impl Schedule {
+    /// Returns a schedule with only the faults that have these numbers.
+    pub fn only(&self, numbers: &BTreeSet<usize>) -> Self {
+        let faults = self.faults.iter();
+        let kept = faults.filter(|fault| numbers.contains(&fault.number));
+        Self {
+            faults: kept.cloned().collect(),
+        }
+    }
+
+    /// Returns the numbers of all faults.
+    pub fn numbers(&self) -> BTreeSet<usize> {
+        self.faults.iter().map(|fault| fault.number).collect()
+    }
+
+    /// Returns all steps in chronological order.
+    pub fn steps(&self) -> Vec<(Duration, Step)> {
+        let faults = self.faults.iter();
+        let mut steps: Vec<_> = faults.flat_map(|fault| fault.steps.clone()).collect();
+        steps.sort_by_key(|&(at, _)| at);
+        steps
+    }
+}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for fault in &self.faults {
+            let mut steps = fault.steps.clone();
+            steps.sort_by_key(|&(at, _)| at);
+            // Print simultaneous impairments or cuts of many paths on one line.
+            for alike in steps
+                .chunk_by(|(at, a), (then, b)| at == then && discriminant(a) == discriminant(b))
+            {
+                let (at, step) = alike[0];
+                write!(f, "  {:>3}  {at:>9?}  {step:?}", fault.number)?;
+                match alike.len() {
+                    1 => writeln!(f)?,
+                    count => writeln!(f, " and {} more", count - 1)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}

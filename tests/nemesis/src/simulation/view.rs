@@ -1,0 +1,113 @@
+//! Converts the state of one group on one node into plain data for the checker.
+
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::entry::RaftEntry as _;
+use openraft::type_config::alias::{EntryOf, LeaderIdOf, VoteOf};
+use openraft::{EntryPayload, RaftTypeConfig, ServerState};
+use quicraft_checker::cluster::{EntryView, GroupView, LogId, LogView, Vote};
+use quicraft_transport::openraft_010::NodeIds;
+
+use crate::cluster::HostedIn;
+use crate::disk::DiskView;
+use crate::kv::{Command as _, EntryId, KvTypes, Release};
+
+/// Returns the checker's view of a register group.
+pub(super) fn group<C: Release>(hosted: &HostedIn<C>) -> GroupView {
+    let (applied, digest) = hosted.machine.registers().applied();
+    let seen = hosted.machine.disk().view();
+    let saved = seen.committed.as_ref().map(log_id);
+    let metrics = hosted.group.raft().metrics().borrow_watched().clone();
+    let mut view = GroupView {
+        group: hosted.group.id().get(),
+        disk: hosted.machine.disk().number(),
+        applied: applied.as_ref().map(log_id),
+        digest: Some(digest),
+        ..GroupView::default()
+    };
+    disk::<C>(&mut view, seen, payload::<C>);
+    view.voters = metrics.membership_config.voter_ids().collect();
+    view.term = metrics.current_term;
+    view.vote = Some(vote(&metrics.vote));
+    view.leads = metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id);
+    // The metrics lag behind the state machine while the Raft core waits for the disk.
+    let reported = metrics.local_committed.as_ref().map(log_id);
+    view.committed = reported.max(saved).max(view.snapshot);
+    by_certificate(&mut view, &hosted.ids);
+    view
+}
+
+/// Replaces openraft's node IDs with those in the certificates, which the checker uses.
+fn by_certificate(view: &mut GroupView, ids: &NodeIds<u64>) {
+    let marks = [
+        &mut view.committed,
+        &mut view.applied,
+        &mut view.snapshot,
+        &mut view.purged,
+    ];
+    let entries = view.log.iter_mut().flat_map(|log| &mut log.entries);
+    let entries = entries.map(|entry| &mut entry.id);
+    for id in marks.into_iter().flatten().chain(entries) {
+        id.leader = ids.number(&id.leader);
+    }
+    for vote in [&mut view.vote, &mut view.saved_vote].into_iter().flatten() {
+        vote.node = ids.number(&vote.node);
+    }
+    let voters = view.voters.iter().map(|node| ids.number(node));
+    view.voters = voters.collect();
+}
+
+/// Hashes an entry's payload. A command has the same hash in both application releases.
+fn payload<C: Release>(entry: &EntryOf<C>) -> u64 {
+    match &entry.payload {
+        EntryPayload::Normal(command) => hash(&command.command().meaning()),
+        other => hash(&format!("{other:?}")),
+    }
+}
+
+/// Fills in `view` from the contents of the group's disk.
+pub(super) fn disk<C>(view: &mut GroupView, disk: DiskView<C>, payload: impl Fn(&EntryOf<C>) -> u64)
+where
+    C: RaftTypeConfig<LeaderId = LeaderIdOf<KvTypes>, Vote = VoteOf<KvTypes>>,
+{
+    view.vote = disk.vote.as_ref().map(vote);
+    view.saved_vote = disk.synced_vote.as_ref().map(vote);
+    view.term = view.vote.map_or(0, |vote| vote.term);
+    view.purged = disk.purged.as_ref().map(log_id);
+    let snapshot = disk.snapshot.and_then(|meta| meta.last_log_id);
+    view.snapshot = snapshot.as_ref().map(log_id);
+    view.log = disk.changed.map(|(from, entries)| LogView {
+        from,
+        entries: entries
+            .iter()
+            .map(|entry| EntryView {
+                id: log_id(&entry.log_id()),
+                payload: payload(entry),
+            })
+            .collect(),
+    });
+}
+
+pub(super) fn hash(what: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    what.hash(&mut hasher);
+    hasher.finish()
+}
+
+pub(super) fn log_id(id: &EntryId) -> LogId {
+    let leader = id.committed_leader_id();
+    LogId {
+        term: leader.term,
+        leader: leader.node_id,
+        index: id.index,
+    }
+}
+
+fn vote(vote: &VoteOf<KvTypes>) -> Vote {
+    Vote {
+        term: vote.leader_id.term,
+        node: vote.leader_id.node_id,
+        committed: vote.committed,
+    }
+}
