@@ -1,14 +1,11 @@
-//! The checkers: what may never be seen of a cluster.
+//! Correctness checkers for simulated and real clusters.
 //!
-//! Two doors, for whoever drives a cluster, simulated or of real processes:
+//! - [`history`] records client requests and responses, and checks that they are linearizable.
+//! - [`cluster`] observes all nodes after every step and checks the cluster's invariants.
 //!
-//! - [`history`] records what clients asked and were told, and decides in the end whether all of it
-//!   is what one register per key could have answered (linearizability);
-//! - [`cluster`] is shown all nodes after every step, and says what no correct cluster shows.
-//!
-//! This crate is pure: plain data in, violations out. It has no tasks, no clock, no randomness and no
-//! input or output, and it must not know the transport, the manager or openraft. So what it says of a
-//! run depends on nothing but what it was told, and a seed that failed once fails again.
+//! This crate is pure: it takes plain data and returns violations. It uses no tasks, clock,
+//! randomness or I/O, and does not depend on the transport, the manager or openraft. Its results
+//! depend only on its input, so a seed that failed once fails again.
 
 pub mod cluster;
 pub mod history;

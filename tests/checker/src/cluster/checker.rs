@@ -1,4 +1,4 @@
-//! Remembers what was seen, and compares.
+//! Compares each observation of a cluster with all earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,15 +8,15 @@ use super::links::Links;
 use super::observation::{GroupView, NodeView, Observation};
 use super::violation::Violation;
 
-/// All views of one group.
+/// Every node's view of one group.
 type Views<'a> = Vec<(&'a NodeView, &'a GroupView)>;
 
-/// The memory of one cluster.
+/// Checks the invariants of one cluster across a series of observations.
 ///
-/// It is linear in the distinct log entries that were ever shown (about 200 bytes each, once per
-/// group, and 48 more on each node that still has the entry in its log), in the applied indexes at
-/// which a digest was shown (56 bytes) and in the terms that had a leader. Nothing grows with the
-/// number of observations.
+/// Memory use is linear in three quantities: the distinct log entries ever observed (about 200
+/// bytes each per group, plus 48 for each node that still has the entry), the applied indexes at
+/// which a digest was observed (56 bytes each), and the terms that had a leader. It does not grow
+/// with the number of observations.
 #[derive(Debug)]
 pub struct ClusterChecker {
     limits: Limits,
@@ -25,7 +25,7 @@ pub struct ClusterChecker {
 }
 
 impl ClusterChecker {
-    /// A checker that has seen nothing.
+    /// Creates a checker with no observations.
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -34,10 +34,11 @@ impl ClusterChecker {
         }
     }
 
-    /// Compares `observation` with all that was seen before, and remembers it. What comes back is in
-    /// a fixed order, and empty if all is well. What stays wrong is found again: a run ends with the
-    /// first violation.
-    #[must_use = "what is wrong is only returned"]
+    /// Compares `observation` with all earlier ones and records it.
+    ///
+    /// Returns the violations in a deterministic order. A violation that persists is reported
+    /// again, so a run should stop at the first one.
+    #[must_use = "violations are only reported through the return value"]
     pub fn observe(&mut self, observation: &Observation) -> Vec<Violation> {
         let mut found = Vec::new();
         let views = by_group(observation);
@@ -45,16 +46,18 @@ impl ClusterChecker {
             self.groups
                 .entry(*id)
                 .or_default()
-                .look(views, &self.limits, &mut found);
+                .observe(views, &self.limits, &mut found);
         }
-        self.links.look(observation, &self.limits, &mut found);
+        self.links.observe(observation, &self.limits, &mut found);
         self.counts(observation, &mut found);
         self.leaders(observation, &mut found);
         found
     }
 
-    /// At the end of a run, once it was healed and left alone: all nodes of a group must have applied
-    /// the same, and hold the same. Compares only `observation`.
+    /// Checks that all nodes of each group have applied the same entries and have the same state.
+    ///
+    /// Call this at the end of a run, once the cluster has healed and is idle. It ignores earlier
+    /// observations.
     pub fn converged(&self, observation: &Observation) -> Vec<Violation> {
         let mut found = Vec::new();
         for (group, views) in by_group(observation) {
@@ -77,7 +80,7 @@ impl ClusterChecker {
         found
     }
 
-    /// No count grows without bound.
+    /// Checks that every count is within its bound.
     fn counts(&self, observation: &Observation, found: &mut Vec<Violation>) {
         let healed = observation
             .healed_since
@@ -107,7 +110,7 @@ impl ClusterChecker {
         }
     }
 
-    /// Liveness after healing.
+    /// Checks that every group has a leader soon after healing.
     fn leaders(&mut self, observation: &Observation, found: &mut Vec<Violation>) {
         let needed: BTreeSet<u64> = match &self.limits.groups {
             Some(groups) => groups.iter().copied().collect(),

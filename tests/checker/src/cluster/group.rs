@@ -1,7 +1,5 @@
-//! What is remembered of one group on all nodes: who led, which entry has which past, what is
-//! committed, what the state was.
-//!
-//! It must not know links and counts.
+//! Tracks one group across all nodes: its leaders, each entry's predecessor, the committed entries
+//! and the state digests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +9,7 @@ use super::observation::{EntryView, GroupView, LogId, NodeView, Vote};
 use super::replica::Replica;
 use super::violation::{Settled, Violation};
 
-/// An entry, as a log showed it first.
+/// An entry as it was first observed in a log.
 #[derive(Debug)]
 struct Shown {
     payload: u64,
@@ -19,25 +17,25 @@ struct Shown {
     by: u64,
 }
 
-/// One group.
+/// The accumulated observations of one group.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     replicas: BTreeMap<u64, Replica>,
-    /// Who led, by term; by term and node where a term may have several leaders.
+    /// The observed leaders, keyed by term, or by term and node if a term may have several leaders.
     leaders: BTreeMap<(u64, u64), (u64, u128)>,
     /// The greatest vote that a quorum is known to have granted.
     granted: Vote,
     shown: BTreeMap<LogId, Shown>,
     settled: BTreeMap<u64, Settled>,
-    /// The first digest at each applied index.
+    /// The first digest observed at each applied index.
     states: BTreeMap<u64, (LogId, u64, u64)>,
-    /// When it had a leader last; `None`, if never.
+    /// When the group last had a leader, or `None` if it never had one.
     pub(super) led_at: Option<Duration>,
 }
 
 impl Group {
-    /// Compares what all nodes show of the group now.
-    pub(super) fn look(
+    /// Checks the current views of this group on all nodes.
+    pub(super) fn observe(
         &mut self,
         views: &[(&NodeView, &GroupView)],
         limits: &Limits,
@@ -51,22 +49,22 @@ impl Group {
                 .replicas
                 .entry(node.node)
                 .or_insert_with(|| Replica::new(node, view));
-            replica.look(node, view, limits.leader_ids, found);
-            let told = replica.take_log(node.node, view, found);
-            for (entry, previous) in &told.entries {
+            replica.observe(node, view, limits.leader_ids, found);
+            let update = replica.take_log(node.node, view, found);
+            for (entry, previous) in &update.entries {
                 self.matches(view.group, node.node, entry, *previous, found);
             }
-            self.keeps(node.node, view, told.changed_from, found);
+            self.keeps(node.node, view, update.changed_from, found);
             self.settle(node.node, view, found);
             self.states_agree(node.node, view, found);
         }
-        // Now everything that anybody knows to be committed is known.
+        // Check completeness last, once every node's committed entries have been recorded.
         for (node, view) in views {
             self.is_complete(node.node, view, found);
         }
     }
 
-    /// Election safety.
+    /// Checks election safety.
     fn leads(
         &mut self,
         node: &NodeView,
@@ -105,7 +103,8 @@ impl Group {
         }
     }
 
-    /// Log matching: an id stands for one payload and one past, by induction for one whole prefix.
+    /// Checks log matching: a log ID determines the payload and the predecessor, and so by
+    /// induction the entire prefix.
     fn matches(
         &mut self,
         group: u64,
@@ -145,7 +144,8 @@ impl Group {
         }
     }
 
-    /// Remembers what the node knows to be committed, and compares it with what was.
+    /// Records the entries that the node knows to be committed, and compares them with earlier
+    /// records.
     fn settle(&mut self, node: u64, view: &GroupView, found: &mut Vec<Violation>) {
         let group = view.group;
         if let (Some(applied), Some(committed)) = (view.applied, view.committed)
@@ -173,7 +173,7 @@ impl Group {
             .max(self.granted)
             .max(proposed);
         for id in marks.into_iter().flatten() {
-            note(
+            record_committed(
                 &mut self.settled,
                 group,
                 Settled {
@@ -188,7 +188,8 @@ impl Group {
         let Some(replica) = self.replicas.get_mut(&node) else {
             return;
         };
-        // The log may trail what the node knows. If it has the entry of that id, it has the past of it.
+        // The log may lag behind what the node knows. If it has that entry, it also has the right
+        // prefix.
         if replica
             .log
             .get(&known.index)
@@ -202,7 +203,7 @@ impl Group {
                     .map(|(_, entry)| entry)
                 {
                     let (id, payload) = (entry.id, Some(entry.payload));
-                    note(
+                    record_committed(
                         &mut self.settled,
                         group,
                         Settled {
@@ -219,7 +220,8 @@ impl Group {
         }
     }
 
-    /// Whether the log still has what the node knew to be committed, from where it changed on.
+    /// Checks that the changed part of the log still has the entries that the node knew to be
+    /// committed.
     fn keeps(
         &self,
         node: u64,
@@ -251,7 +253,7 @@ impl Group {
         }
     }
 
-    /// State-machine equality.
+    /// Checks that state machines at the same log ID have the same digest.
     fn states_agree(&mut self, node: u64, view: &GroupView, found: &mut Vec<Violation>) {
         let (Some(applied), Some(digest)) = (view.applied, view.digest) else {
             return;
@@ -261,7 +263,7 @@ impl Group {
             .entry(applied.index)
             .or_insert((applied, digest, node));
         let &mut (id, was, first) = state;
-        // Another id at this index is another violation, and was found.
+        // A different ID at this index is a separate violation, which has already been reported.
         if id == applied && was != digest {
             let (group, second) = (view.group, node);
             found.push(Violation::StateDiffers {
@@ -273,7 +275,7 @@ impl Group {
         }
     }
 
-    /// Leader completeness.
+    /// Checks leader completeness.
     fn is_complete(&mut self, node: u64, view: &GroupView, found: &mut Vec<Violation>) {
         let Some(replica) = self.replicas.get_mut(&node) else {
             return;
@@ -296,7 +298,7 @@ impl Group {
             }
             let holds = match (replica.log.get(index), view.last_log) {
                 (Some(entry), _) => Some(entry.id),
-                // It is in the log and cannot be seen.
+                // The log reaches past this index, but the entry was not observed.
                 (None, Some(last)) if last.index > *index => continue,
                 (None, Some(last)) => Some(last),
                 (None, None) if replica.known_from.is_none_or(|from| *index < from) => continue,
@@ -319,7 +321,7 @@ impl Group {
     }
 }
 
-/// The vote that a leader leads with.
+/// Returns the vote under which `node` leads.
 fn leading(node: u64, view: &GroupView) -> Vote {
     Vote {
         term: view.term,
@@ -328,8 +330,8 @@ fn leading(node: u64, view: &GroupView) -> Vote {
     }
 }
 
-/// Remembers that `now` is committed, unless something else was.
-fn note(
+/// Records `now` as committed, or reports that a different entry was committed at its index.
+fn record_committed(
     settled: &mut BTreeMap<u64, Settled>,
     group: u64,
     now: Settled,
@@ -344,12 +346,12 @@ fn note(
             was,
             now,
         };
-        // A log shows again what a mark of the same look has told.
+        // The log and a mark in the same observation can both reveal this conflict. Report it once.
         if found.last() != Some(&changed) {
             found.push(changed);
         }
         return;
     }
-    // A payload that differs is a matter of log matching.
+    // A different payload is reported by the log matching check.
     was.payload = was.payload.or(now.payload);
 }

@@ -1,36 +1,36 @@
-//! What the caller states: the kind of leader ids, graces and bounds.
+//! The checker's settings: the kind of leader IDs, grace periods and bounds.
 
 use std::time::Duration;
 
-/// What names a leader.
+/// The way that leaders are identified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LeaderIds {
-    /// Term and node (openraft's default, `leader_id_adv`): a term may have several leaders, of which
+    /// By term and node (openraft's default, `leader_id_adv`). A term may have several leaders, but
     /// only the greatest can commit.
     #[default]
     PerTermAndNode,
-    /// The term alone (`leader_id_std`, the Raft of the paper): a term has one leader.
+    /// By term alone (`leader_id_std`, as in the Raft paper). A term has at most one leader.
     PerTerm,
 }
 
-/// Graces and bounds.
+/// The grace periods and bounds that the checker applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// What names a leader. Default: term and node.
+    /// The way that leaders are identified. Default: by term and node.
     pub leader_ids: LeaderIds,
-    /// Whether a node that starts again may lead on in the term it led before. Default `false`, as
-    /// the hosts here set openraft's `enable_leader_restore`.
+    /// Whether a restarted node may continue to lead in its previous term. Default: `false`, which
+    /// matches how the applications in this repository set openraft's `enable_leader_restore`.
     pub leader_restore: bool,
-    /// The groups that need a leader. Default: each group that was ever seen.
+    /// The groups that must have a leader. Default: every group ever observed.
     pub groups: Option<Vec<u64>>,
-    /// How long after healing, or after the loss of a leader since, a group may be without one.
-    /// Default 10 s.
+    /// How long a group may lack a leader after healing, or after losing a leader since then.
+    /// Default: 10 s.
     pub leader_within: Duration,
-    /// How long two ends may disagree on which connection is the link, or an end have two. Default
-    /// 5 s.
+    /// How long two ends may disagree about which connection is the link, or one end may have two
+    /// links. Default: 5 s.
     pub link_grace: Duration,
-    /// How long one end may have a link that the other, running, has not. It is at least the idle
-    /// timeout. `None` (the default) does not check it, for runs that pause processes.
+    /// How long one end may have a link that its running peer lacks. It must be at least the idle
+    /// timeout. The default, `None`, disables the check, as runs that pause processes require.
     pub half_open_grace: Option<Duration>,
     /// Bounds on counts. A count without a bound is not checked.
     pub counts: Vec<CountBound>,
@@ -50,15 +50,16 @@ impl Default for Limits {
     }
 }
 
-/// How much of something a node may hold.
+/// The limit on a resource that a node holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CountBound {
-    /// Of what.
+    /// The name of the resource.
     pub what: &'static str,
-    /// At any moment.
+    /// The limit at any time.
     pub at_most: u64,
-    /// Once the cluster has been healed for [`rest_after`](Self::rest_after); `None` is `at_most`.
+    /// The limit once the cluster has been healed for [`rest_after`](Self::rest_after). With
+    /// `None`, `at_most` still applies.
     pub at_rest: Option<u64>,
-    /// How long after healing the cluster is at rest.
+    /// How long after healing the cluster counts as being at rest.
     pub rest_after: Duration,
 }

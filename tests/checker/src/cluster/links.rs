@@ -1,6 +1,5 @@
-//! What is remembered of links: one per pair, one live run of a peer, no earlier epoch.
-//!
-//! It must not know groups.
+//! Checks the link invariants: one link per pair, one live incarnation per peer, and no decreasing
+//! epoch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use super::limits::Limits;
 use super::observation::{EndView, NodeView, Observation};
 use super::violation::Violation;
 
-/// What is wrong for a while without being wrong.
+/// A condition that only becomes a violation if it outlasts a grace period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Doubt {
     TwoLinks { node: u64, peer: u64 },
@@ -17,18 +16,18 @@ enum Doubt {
     HalfOpen { node: u64, peer: u64 },
 }
 
-/// All links.
+/// The accumulated observations of all links.
 #[derive(Debug, Default)]
 pub(super) struct Links {
-    /// Since when each doubt has been seen at every look.
+    /// The time since which each condition has been observed without interruption.
     doubts: BTreeMap<Doubt, Duration>,
-    /// The highest epoch of a peer that an end had a link to, by node and boot.
+    /// The highest peer epoch that a node has had a link to, keyed by node, boot ID and peer.
     epochs: BTreeMap<(u64, u128, u64), u64>,
 }
 
 impl Links {
-    /// Compares what all ends show now.
-    pub(super) fn look(
+    /// Checks the current state of all link ends.
+    pub(super) fn observe(
         &mut self,
         observation: &Observation,
         limits: &Limits,
@@ -39,7 +38,8 @@ impl Links {
             .iter()
             .map(|node| (node.node, node))
             .collect();
-        // Who was asked no more runs no more: a node that starts again begins to remember.
+        // A restarted node does not remember epochs, so drop the records of its earlier
+        // incarnations.
         self.epochs
             .retain(|(node, boot, _), _| nodes.get(node).is_none_or(|n| n.boot == *boot));
         let mut now = BTreeMap::new();
@@ -81,7 +81,8 @@ impl Links {
         }
     }
 
-    /// At most one live run of a peer, and none of an earlier epoch.
+    /// Checks that an end has links to at most one incarnation of its peer, and none to an earlier
+    /// epoch.
     fn incarnations(&mut self, node: &NodeView, end: &EndView, found: &mut Vec<Violation>) {
         let boots = end.peer_boot.iter().chain(&end.boots);
         if let Some(&first) = boots.clone().next()
@@ -114,7 +115,7 @@ impl Links {
     }
 }
 
-/// What is doubtful of one end, and how many links it has.
+/// Returns the suspicious conditions of one end, each with the end's number of links.
 fn doubts(node: &NodeView, end: &EndView, nodes: &BTreeMap<u64, &NodeView>) -> Vec<(Doubt, u32)> {
     let mut doubts = Vec::new();
     let (node_id, peer) = (node.node, end.peer);

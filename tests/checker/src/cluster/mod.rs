@@ -1,7 +1,8 @@
-//! What no correct cluster shows.
+//! Checks the invariants of a cluster.
 //!
-//! An adapter fills an [`Observation`] after every step and hands it to [`ClusterChecker::observe`],
-//! which compares it with all it has seen before and returns what is wrong.
+//! After every step, an adapter fills in an [`Observation`] and passes it to
+//! [`ClusterChecker::observe`], which compares it with all earlier observations and returns any
+//! violations.
 //!
 //! ```
 //! use quicraft_checker::cluster::{
@@ -19,62 +20,64 @@
 //! assert!(matches!(found.as_slice(), [Violation::StateDiffers { first: 1, second: 2, .. }]));
 //! ```
 //!
-//! # What is checked
+//! # Invariants
 //!
-//! | invariant | violation |
+//! | Invariant | Violation |
 //! | --- | --- |
-//! | election safety: a term has one leader, where a term names a leader | `TwoLeaders` |
-//! | a node that starts again does not lead on in its former term | `LedOn` |
-//! | log matching: an id stands for one payload and one past; a log has no gap and no way back | `EntryDiffers`, `PastDiffers`, `LogUnordered` |
-//! | leader completeness: who leads has all that was committed under its vote or a smaller one | `LeaderLacks` |
-//! | what is committed, or applied, is never another entry; a node that knows it keeps it | `CommittedChanged`, `CommittedDropped` |
-//! | applied is at most committed | `AppliedUncommitted` |
-//! | equal applied ids make equal digests | `StateDiffers` |
-//! | term, vote and marks never go back in a boot; the saved vote never on a disk | `TermWentBack`, `VoteWentBack`, `WentBack` |
-//! | one link per pair, the same at both ends, after a grace | `TwoLinks`, `LinksDiffer`, `HalfOpen` |
-//! | one live run of a peer at an end, and none of an earlier epoch | `TwoIncarnations`, `StaleEpoch` |
-//! | no count exceeds its bound, and a smaller one at rest | `CountExceeded` |
-//! | a group has a leader within a stated time after healing | `NoLeader` |
-//! | at the end, all nodes of a group have applied the same | `NotConverged` |
+//! | Election safety: a term has one leader, if leaders are identified by term | `TwoLeaders` |
+//! | A restarted node does not continue to lead in its previous term | `LedOn` |
+//! | Log matching: a log ID determines the payload and the prefix, and a log is contiguous and ordered | `EntryDiffers`, `PastDiffers`, `LogUnordered` |
+//! | Leader completeness: a leader has every entry committed under its vote or a smaller one | `LeaderLacks` |
+//! | A committed or applied entry never changes, and a node that knows it is committed keeps it | `CommittedChanged`, `CommittedDropped` |
+//! | Only committed entries are applied | `AppliedUncommitted` |
+//! | Equal applied log IDs imply equal digests | `StateDiffers` |
+//! | The term, vote and marks never decrease within an incarnation, nor the saved vote on a disk | `TermWentBack`, `VoteWentBack`, `WentBack` |
+//! | After a grace period, a pair has one link and both ends agree on it | `TwoLinks`, `LinksDiffer`, `HalfOpen` |
+//! | An end has links to one incarnation of a peer, and never to an earlier epoch | `TwoIncarnations`, `StaleEpoch` |
+//! | No count exceeds its bound, or the stricter bound for a cluster at rest | `CountExceeded` |
+//! | A group has a leader within a set time after healing | `NoLeader` |
+//! | At the end, all nodes of a group have applied the same entries | `NotConverged` |
 //!
-//! # What is not wrong, by design
+//! # Allowed behaviour
 //!
-//! What openraft, or the protocol of links, allows, and no check here accuses:
+//! openraft or the link protocol allows the following, so the checker does not report it:
 //!
-//! - **Two leaders at once, in different terms.** Who is cut off leads on until it hears of a greater
-//!   vote. It can commit nothing, and its reads are refused when its lease is over. So it is not asked
-//!   to have what was committed under greater votes.
-//! - **Two leaders at once in one term.** openraft's default leader id is term *and* node
-//!   (`leader_id_adv`), and a vote for node 2 outweighs one for node 1 in the same term. Only the
-//!   greater one can commit. A node may so vote twice in a term, upwards. With `leader_id_std` both
-//!   are wrong ([`LeaderIds::PerTerm`]).
-//! - **Entries of one index and one term that differ**, from two such leaders: ids name the leader
-//!   too. And entries of one index that differ, as long as they are not committed.
-//! - **A log that gets shorter**, behind what is committed: a new leader replaces the rest, and a power
-//!   failure takes what was not synced, up to what was acknowledged.
-//! - **A vote in memory that is less after a restart than before**: one that was not yet saved was not
-//!   yet told to anybody. And a vote that is granted on the disk and only asked for in memory: with
-//!   `enable_leader_restore` off openraft steps down so from a term that it led, and keeps the granted
-//!   one on the disk. With it on, a node may lead on in its term after a restart without an election
+//! - **Two simultaneous leaders in different terms.** A partitioned leader continues until it
+//!   learns of a greater vote. It cannot commit, and its reads are refused once its lease expires.
+//!   It therefore need not have entries that were committed under greater votes.
+//! - **Two simultaneous leaders in one term.** openraft's default leader ID consists of the term
+//!   *and* the node (`leader_id_adv`), so a vote for node 2 outranks a vote for node 1 in the same
+//!   term. Only the greater leader can commit. A node may therefore vote twice in a term, for
+//!   increasing node IDs. With `leader_id_std`, both are violations ([`LeaderIds::PerTerm`]).
+//! - **Different entries with the same index and term**, from two such leaders, because log IDs
+//!   include the leader. Uncommitted entries at the same index may also differ.
+//! - **A log that shrinks** after its committed part. A new leader replaces the uncommitted suffix,
+//!   and a power failure discards unsynced entries, but never acknowledged ones.
+//! - **An in-memory vote that is lower after a restart.** A vote that was not saved was not sent to
+//!   any peer either. A vote may also be granted on disk but only requested in memory: with
+//!   `enable_leader_restore` off, that is how openraft steps down from a term that it led. With it
+//!   on, a restarted node may continue to lead in its term without an election
 //!   ([`Limits::leader_restore`](Limits)).
-//! - **An applied mark that goes back over a restart**, where applies are not synced: the entries are
-//!   applied again from a log that is.
-//! - **`applied` and `committed` of a follower behind the leader's**, for any time; `cluster_committed`
-//!   ahead of the log (use `local_committed`); a committed entry that only a bare majority holds.
-//! - **An entry of an earlier leader that is committed late**: by the first entry of a later leader, not
-//!   by being on a majority. Nobody is asked to have it before.
-//! - **A removed node that still takes itself for a voter, or a leader**: nobody has to tell it.
-//! - **Two connections of a pair**: one drains (not counted in [`EndView::links`]), or one end has
-//!   adopted and the other has not yet; hence a grace.
-//! - **Two ends that hold links to different runs of one peer.** Nobody sees the whole cluster, so a
-//!   clone that a node never met before is admitted there. One end never holds both.
-//! - **A link whose peer is gone**, up to the idle timeout ([`Limits::half_open_grace`](Limits)).
+//! - **An applied mark that decreases across a restart**, if the state machine is not synced. The
+//!   entries are applied again from the synced log.
+//! - **A follower whose `applied` and `committed` lag behind the leader's**, for any length of
+//!   time. Also allowed are a `cluster_committed` that is ahead of the log (use `local_committed`),
+//!   and a committed entry that only a bare majority holds.
+//! - **An earlier leader's entry that is committed late.** It is committed by a later leader's
+//!   first entry, not by reaching a majority, and no node needs to have it before then.
+//! - **A removed node that still considers itself a voter or the leader.** It need not be notified.
+//! - **Two connections between a pair of nodes.** One may be draining, which [`EndView::links`]
+//!   does not count, or only one end may have adopted the new one so far. Hence the grace period.
+//! - **Two nodes with links to different incarnations of one peer.** No node sees the whole
+//!   cluster, so a node admits a clone that it has not met before. A single node never has links to
+//!   both.
+//! - **A link whose peer is gone**, until the idle timeout ([`Limits::half_open_grace`](Limits)).
 //!
-//! # What is not seen
+//! # Limitations
 //!
-//! The checker knows what it is shown, and is made to accuse nobody wrongly where a look is late: a
-//! committed entry that nobody showed between two looks is not remembered. That acknowledged writes
-//! survive is the business of [`history`](crate::history).
+//! The checker only knows what it observes, and avoids false positives when an observation is late.
+//! It misses a committed entry that comes and goes between two observations.
+//! [`history`](crate::history) checks that acknowledged writes survive.
 
 mod checker;
 mod group;

@@ -1,33 +1,38 @@
-//! What an adapter tells after every step, as plain data.
+//! The plain data that an adapter reports after every step.
 //!
-//! Whatever an adapter cannot see it leaves at its default: `None`, empty, 0. A check that needs it
-//! is then not made.
+//! An adapter leaves any field that it cannot observe at its default (`None`, empty or 0). Checks
+//! that need the field are then skipped.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-/// All of a cluster that can be seen at one moment.
+/// The observable state of a cluster at one instant.
 ///
-/// # The order of looking
+/// # Order of observation
 ///
-/// Where a look takes time (another task may run between two questions), ask for what trails before
-/// what leads: the state machine ([`applied`](GroupView::applied) with
-/// [`digest`](GroupView::digest), in one look), then the log, then the metrics (one look at one
-/// value: [`committed`](GroupView::committed), [`vote`](GroupView::vote), [`leads`](GroupView::leads)
-/// and [`last_log`](GroupView::last_log) must be of the same moment).
+/// If other tasks can run while an observation is collected, read the lagging parts first:
+///
+/// 1. The state machine: [`applied`](GroupView::applied) and [`digest`](GroupView::digest)
+///    together.
+/// 2. The log.
+/// 3. The metrics. [`committed`](GroupView::committed), [`vote`](GroupView::vote),
+///    [`leads`](GroupView::leads) and [`last_log`](GroupView::last_log) must all come from the same
+///    metrics value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
-    /// When, since the run began. It never goes back.
+    /// The time since the start of the run. It never decreases.
     pub at: Duration,
-    /// Since when no fault is on and every node that is meant to run runs; `None` while one is.
+    /// The time since which no fault has been active and all expected nodes have been running.
+    /// `None` while a fault is active.
     pub healed_since: Option<Duration>,
-    /// The nodes that run, each once. A node that is down, or that could not be asked, is left out.
+    /// The running nodes, each listed once. Nodes that are down or could not be queried are
+    /// omitted.
     pub nodes: Vec<NodeView>,
 }
 
 impl Observation {
-    /// Whether a node leads this group that more than half of its voters follow.
+    /// Returns whether `group` has a leader that a majority of its voters follow.
     pub fn is_led(&self, group: u64) -> bool {
         let views = self.nodes.iter().flat_map(|node| {
             let of_group = node.groups.iter().filter(|view| view.group == group);
@@ -51,7 +56,7 @@ impl Observation {
         views.iter().any(leads)
     }
 
-    /// Whether each group that a node shows is led.
+    /// Returns whether every group reported by any node has such a leader.
     pub fn all_led(&self) -> bool {
         let groups = self.nodes.iter().flat_map(|node| &node.groups);
         let groups: BTreeSet<_> = groups.map(|view| view.group).collect();
@@ -59,30 +64,31 @@ impl Observation {
     }
 }
 
-/// One node that runs.
+/// The state of one running node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
-    /// Its id.
+    /// The node ID.
     pub node: u64,
-    /// Which run of it: another number for each start.
+    /// The boot ID, which is different for each start of the node.
     pub boot: u128,
-    /// Which disk it runs on: another number once the disk was lost or wiped, so that what the former
-    /// one held is not expected of it. An adapter whose disks live for ever leaves it at 0.
+    /// The number of the node's disk. It changes when the disk is lost or wiped, so that the
+    /// checker no longer expects the old contents. Leave it at 0 if disks are never replaced.
     pub disk: u64,
-    /// Its groups.
+    /// The node's groups.
     pub groups: Vec<GroupView>,
-    /// Its ends of links, at most one view per peer.
+    /// The node's link ends, at most one per peer.
     pub ends: Vec<EndView>,
-    /// What it holds: tasks, streams, buffered bytes.
+    /// The resources that the node holds, such as tasks, streams and buffered bytes.
     pub counts: Vec<Count>,
 }
 
-/// Which leader, and the how-manieth of its entries.
+/// A log ID: the leader that proposed an entry, and the entry's index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
     /// The term of the leader that proposed the entry.
     pub term: u64,
-    /// That leader. 0 where log ids do not name one ([`LeaderIds::PerTerm`](super::LeaderIds)).
+    /// The ID of that leader, or 0 if log IDs do not include it
+    /// ([`LeaderIds::PerTerm`](super::LeaderIds)).
     pub leader: u64,
     /// The index in the log.
     pub index: u64,
@@ -94,12 +100,12 @@ impl fmt::Display for LogId {
     }
 }
 
-/// A vote: the logical time of a node. Ordered as openraft does by default.
+/// A vote, which is a node's logical time. Votes are ordered as openraft orders them by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Vote {
     /// The term.
     pub term: u64,
-    /// For whom.
+    /// The node that was voted for.
     pub node: u64,
     /// Whether a quorum is known to have granted it.
     pub committed: bool,
@@ -107,90 +113,96 @@ pub struct Vote {
 
 impl fmt::Display for Vote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let committed = if self.committed { "granted" } else { "asked" };
+        let committed = if self.committed {
+            "granted"
+        } else {
+            "requested"
+        };
         write!(f, "{}-{} ({committed})", self.term, self.node)
     }
 }
 
-/// One group on one node.
+/// The state of one group on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupView {
-    /// Its id.
+    /// The group ID.
     pub group: u64,
-    /// Which disk the node has it on: another number once the group was deleted there, as a node does that
-    /// leaves it.
+    /// The number of the disk that stores the group. It changes when the node deletes the group's
+    /// data, for example after leaving the group.
     pub disk: u64,
-    /// The term.
+    /// The current term.
     pub term: u64,
-    /// The vote that the node acts on.
+    /// The node's in-memory vote.
     pub vote: Option<Vote>,
-    /// The vote that would be left if the power failed now.
+    /// The vote that would survive a power failure now.
     pub saved_vote: Option<Vote>,
-    /// Whether the node takes itself for the leader.
+    /// Whether the node considers itself the leader.
     pub leads: bool,
-    /// Who votes, as this node knows it: a node that was removed may still show the group. Empty: all that
-    /// show it.
+    /// The voters as known to this node. A removed node may still report the group. If this is
+    /// empty, every node that reports the group counts as a voter.
     pub voters: BTreeSet<u64>,
-    /// The last entry of its log, by its metrics.
+    /// The last log entry according to the node's metrics.
     pub last_log: Option<LogId>,
-    /// Up to where the node itself may apply (openraft: `local_committed`).
+    /// The last entry that this node may apply (openraft's `local_committed`).
     pub committed: Option<LogId>,
-    /// The last entry in the state machine.
+    /// The last entry applied to the state machine.
     pub applied: Option<LogId>,
-    /// The last entry in its newest snapshot.
+    /// The last entry in the newest snapshot.
     pub snapshot: Option<LogId>,
-    /// The last entry that is no longer in the log.
+    /// The last entry purged from the log.
     pub purged: Option<LogId>,
-    /// The log, where it changed since the last look. The first look at a boot tells all of it; a
-    /// boot that told nothing yet has a log that is not known.
+    /// The part of the log that changed since the last observation. The first report of an
+    /// incarnation covers the whole log. Until then, the log counts as unknown.
     pub log: Option<LogView>,
-    /// The hash of the state machine at `applied`: the same on all nodes that applied the same.
+    /// The hash of the state machine at `applied`. It is equal on nodes that applied the same
+    /// entries.
     pub digest: Option<u64>,
 }
 
-/// A log from some index on.
+/// A suffix of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogView {
-    /// From here on `entries` are all there is; what was told of smaller indexes stands.
+    /// The index from which `entries` replaces the log. Earlier reports of lower indexes remain
+    /// valid.
     pub from: u64,
-    /// The entries from there on, in order, without gaps.
+    /// The entries from that index on, in order and without gaps.
     pub entries: Vec<EntryView>,
 }
 
 /// One entry of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryView {
-    /// Its id.
+    /// The entry's log ID.
     pub id: LogId,
-    /// The hash of what it carries.
+    /// The hash of the entry's payload.
     pub payload: u64,
 }
 
-/// One end of a link: how a node sees one peer.
+/// One end of a link: a node's view of one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndView {
-    /// The peer.
+    /// The peer's node ID.
     pub peer: u64,
-    /// Adopted connections that do not drain: 0 or 1, if all is well.
+    /// The number of adopted connections that are not draining. It should be 0 or 1.
     pub links: u32,
-    /// Connections that drain.
+    /// The number of draining connections.
     pub draining: u32,
-    /// The number that both ends have for the link, if there is one.
+    /// The link ID that both ends share, if there is a link.
     pub link: Option<u128>,
-    /// The boot of the peer on the link.
+    /// The peer's boot ID on the link.
     pub peer_boot: Option<u128>,
-    /// The epoch of the peer on the link; 0 says that it keeps none.
+    /// The peer's epoch on the link, or 0 if the peer does not store one.
     pub peer_epoch: Option<u64>,
-    /// The boots of the peer on adopted connections that do not drain, where more than one can be
-    /// seen; may be left empty.
+    /// The peer's boot IDs on all adopted connections that are not draining. This may be left empty
+    /// if the adapter can only see one.
     pub boots: Vec<u128>,
 }
 
-/// How much of something a node holds.
+/// The amount of a resource that a node holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Count {
-    /// Of what: a name of a [`CountBound`](super::CountBound).
+    /// The name of the resource, as used in a [`CountBound`](super::CountBound).
     pub what: &'static str,
-    /// How much.
+    /// The amount.
     pub value: u64,
 }

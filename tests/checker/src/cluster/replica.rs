@@ -1,6 +1,4 @@
-//! What is remembered of one group on one node.
-//!
-//! It must not know the other nodes: what they have to agree on is in [`super::group`].
+//! Tracks one group on one node. Checks that involve several nodes are in [`super::group`].
 
 use std::collections::BTreeMap;
 
@@ -8,29 +6,29 @@ use super::limits::LeaderIds;
 use super::observation::{EntryView, GroupView, LogId, NodeView, Vote};
 use super::violation::{Mark, Violation};
 
-/// One group on one node.
+/// The accumulated observations of one group on one node.
 #[derive(Debug, Default)]
 pub(super) struct Replica {
     boot: u128,
-    /// The node's, and the group's on it.
+    /// The disk numbers of the node and of the group.
     disk: (u64, u64),
-    /// The look before, of this boot.
+    /// The previous observation of this incarnation.
     before: GroupView,
-    /// The vote on the disk, of any boot.
+    /// The last vote observed on the disk, in any incarnation.
     saved_vote: Option<Vote>,
-    /// The log, as far as it was told and not purged.
+    /// The log entries that have been observed and not purged.
     pub(super) log: BTreeMap<u64, EntryView>,
-    /// The log is known from here on; `None`, if nothing of it was told in this boot.
+    /// The first known log index, or `None` if this incarnation has not reported its log.
     pub(super) known_from: Option<u64>,
-    /// Up to here the log was seen to hold what is committed, in this boot.
+    /// The index up to which this incarnation's log was seen to hold the committed entries.
     pub(super) held_to: Option<u64>,
-    /// The term in which it was seen to lead in this boot, and up to where it was seen to have all
-    /// that was committed.
+    /// The term in which this incarnation was seen leading, and the index up to which leader
+    /// completeness has been checked.
     pub(super) led: Option<(u64, Option<u64>)>,
 }
 
 impl Replica {
-    /// What is remembered of a node that was not seen before.
+    /// Creates the record of a newly observed node.
     pub(super) fn new(node: &NodeView, view: &GroupView) -> Self {
         Self {
             boot: node.boot,
@@ -39,8 +37,8 @@ impl Replica {
         }
     }
 
-    /// Compares `view` with the look before, and remembers it. The log is not part of it.
-    pub(super) fn look(
+    /// Compares `view` with the previous observation and records it, except for the log.
+    pub(super) fn observe(
         &mut self,
         node: &NodeView,
         view: &GroupView,
@@ -57,7 +55,7 @@ impl Replica {
                 ..Self::new(node, view)
             };
         } else {
-            self.goes_on(at, view, ids, found);
+            self.check_monotonic(at, view, ids, found);
         }
         if let (Some(was), now) = (self.saved_vote, view.saved_vote)
             && now.is_some_and(|now| !may_follow(was, now, ids))
@@ -77,8 +75,8 @@ impl Replica {
         };
     }
 
-    /// What may only move forward in one boot.
-    fn goes_on(
+    /// Checks the values that must not decrease within an incarnation.
+    fn check_monotonic(
         &self,
         (group, node): (u64, u64),
         view: &GroupView,
@@ -128,14 +126,14 @@ impl Replica {
         }
     }
 
-    /// Takes over what `view` tells of the log.
+    /// Merges the log changes in `view` into the recorded log.
     pub(super) fn take_log(
         &mut self,
         node: u64,
         view: &GroupView,
         found: &mut Vec<Violation>,
-    ) -> Told {
-        let mut told = Told::default();
+    ) -> LogUpdate {
+        let mut update = LogUpdate::default();
         if let Some(log) = &view.log {
             let known = |entry: &&EntryView| self.log.get(&entry.id.index) == Some(*entry);
             let (old, new) = log
@@ -143,7 +141,7 @@ impl Replica {
                 .split_at(log.entries.iter().take_while(known).count());
             let from = old.last().map_or(log.from, |entry| entry.id.index + 1);
             self.log.split_off(&from);
-            // What is purged may be a snapshot's, in the place of another entry that was here before.
+            // The purged ID may come from a snapshot that replaced a different entry at that index.
             let mut previous = from.checked_sub(1).and_then(|before| {
                 let kept = self.log.get(&before).map(|entry| entry.id);
                 view.purged.filter(|purged| purged.index == before).or(kept)
@@ -162,11 +160,11 @@ impl Replica {
                         id,
                     });
                 }
-                told.entries.push((*entry, previous));
+                update.entries.push((*entry, previous));
                 self.log.insert(id.index, *entry);
                 previous = Some(id);
             }
-            told.changed_from = Some(from);
+            update.changed_from = Some(from);
             self.known_from = Some(
                 self.known_from
                     .map_or(log.from, |known| known.min(log.from)),
@@ -175,24 +173,24 @@ impl Replica {
         if let Some(purged) = view.purged {
             self.log = self.log.split_off(&(purged.index + 1));
         }
-        told
+        update
     }
 }
 
-/// What a look at a log brought.
+/// The log changes found in one observation.
 #[derive(Debug, Default)]
-pub(super) struct Told {
-    /// The entries that are new, each with the id of the one before it, where that is known.
+pub(super) struct LogUpdate {
+    /// The new entries, each with its predecessor's ID if that is known.
     pub(super) entries: Vec<(EntryView, Option<LogId>)>,
-    /// From here on the log may be another one than before.
+    /// The first index at which the log may have changed.
     pub(super) changed_from: Option<u64>,
 }
 
-/// Whether a node that voted `was` may vote `now` later.
+/// Returns whether a node may change its vote from `was` to `now`.
 fn may_follow(was: Vote, now: Vote, ids: LeaderIds) -> bool {
     match ids {
         LeaderIds::PerTermAndNode => now >= was,
-        // Within a term only a vote that a quorum granted outweighs one for another node.
+        // Within a term, only a vote granted by a quorum outranks a vote for another node.
         LeaderIds::PerTerm if now.term == was.term && now.node != was.node => {
             now.committed && !was.committed
         }

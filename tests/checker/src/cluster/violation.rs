@@ -1,33 +1,33 @@
-//! What is wrong, with where and when.
+//! The invariant violations that the cluster checker reports.
 
 use std::fmt;
 use std::time::Duration;
 
 use super::observation::{LogId, Vote};
 
-/// An entry that was committed, as it is remembered.
+/// The record of a committed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settled {
-    /// Its id.
+    /// The entry's log ID.
     pub id: LogId,
-    /// The hash of what it carries, where a log showed it.
+    /// The hash of the entry's payload, if the entry was observed in a log.
     pub payload: Option<u64>,
-    /// The node that told first.
+    /// The node that first reported the entry as committed.
     pub by: u64,
-    /// No leader of this vote or a greater one may lack it.
+    /// Every leader with this vote or a greater one must have the entry.
     pub under: Vote,
 }
 
-/// A mark of a node that only ever moves forward while it runs.
+/// A log position that never decreases while a node is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// Up to where it may apply.
+    /// The last entry that the node may apply.
     Committed,
-    /// The last entry in its state machine.
+    /// The last entry applied to the state machine.
     Applied,
-    /// The last entry in its newest snapshot.
+    /// The last entry in the newest snapshot.
     Snapshot,
-    /// The last entry that is no longer in its log.
+    /// The last entry purged from the log.
     Purged,
 }
 
@@ -42,25 +42,25 @@ impl fmt::Display for Mark {
     }
 }
 
-/// Something that no correct cluster shows.
+/// A violation of one of the cluster's invariants.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Violation {
-    /// Election safety: two nodes led one group in one term. Only where the term alone names a leader
-    /// ([`LeaderIds::PerTerm`](super::LeaderIds::PerTerm)).
+    /// Election safety: two nodes led one group in the same term. This only applies if leaders are
+    /// identified by term alone ([`LeaderIds::PerTerm`](super::LeaderIds::PerTerm)).
     #[error("group {group}: nodes {first} and {second} both led in term {term}")]
     TwoLeaders {
         /// The group.
         group: u64,
         /// The term.
         term: u64,
-        /// Who was seen leading first.
+        /// The leader that was observed first.
         first: u64,
-        /// Who was seen leading then.
+        /// The leader that was observed later.
         second: u64,
     },
-    /// A node led on in its former term after it had started again.
-    #[error("group {group}: node {node} led on in term {term} after a restart")]
+    /// A node continued to lead in its previous term after a restart.
+    #[error("group {group}: node {node} continued to lead in term {term} after a restart")]
     LedOn {
         /// The group.
         group: u64,
@@ -69,49 +69,47 @@ pub enum Violation {
         /// The term.
         term: u64,
     },
-    /// Log matching: one id, two payloads.
+    /// Log matching: two entries have the same ID but different payloads.
     #[error("group {group}: entry {id} is not the same on node {first} and on node {second}")]
     EntryDiffers {
         /// The group.
         group: u64,
         /// The entry.
         id: LogId,
-        /// The node that showed it first.
+        /// The node on which the entry was first observed.
         first: u64,
-        /// The node that shows another one.
+        /// The node that has a different payload.
         second: u64,
     },
-    /// Log matching: one entry, two pasts.
-    #[error(
-        "group {group}: before entry {id} stands {was} on node {first} and {now} on node {second}"
-    )]
+    /// Log matching: an entry has different predecessors on two nodes.
+    #[error("group {group}: entry {id} follows {was} on node {first} and {now} on node {second}")]
     PastDiffers {
         /// The group.
         group: u64,
         /// The entry.
         id: LogId,
-        /// The node that showed it first.
+        /// The node on which the entry was first observed.
         first: u64,
-        /// What stood before it there.
+        /// The predecessor on the first node.
         was: LogId,
-        /// The node that shows another past.
+        /// The node that has a different predecessor.
         second: u64,
-        /// What stands before it there.
+        /// The predecessor on the second node.
         now: LogId,
     },
-    /// A log with a gap, or in which an entry of an earlier leader follows one of a later leader.
+    /// A log has a gap, or an earlier leader's entry follows a later leader's.
     #[error("group {group}: in the log of node {node}, {id} follows {previous}")]
     LogUnordered {
         /// The group.
         group: u64,
         /// The node.
         node: u64,
-        /// The entry before.
+        /// The preceding entry.
         previous: LogId,
         /// The entry.
         id: LogId,
     },
-    /// Leader completeness: a leader lacks what was committed before it was elected.
+    /// Leader completeness: a leader lacks an entry that was committed before it was elected.
     #[error(
         "group {group}: node {node} leads in term {term} without entry {} that node {} knew to be \
          committed; it holds {}",
@@ -122,92 +120,92 @@ pub enum Violation {
         group: u64,
         /// The leader.
         node: u64,
-        /// Its term.
+        /// The leader's term.
         term: u64,
-        /// What it lacks.
+        /// The missing entry.
         settled: Settled,
-        /// What it has in its place, or, if it has nothing there, the last entry of its log.
+        /// The leader's entry at that index, or its last entry if its log is shorter.
         holds: Option<LogId>,
     },
-    /// Another entry was committed, or applied, at an index than before.
+    /// Two different entries were committed or applied at the same index.
     #[error(
-        "group {group} index {}: node {} knew {} to be committed, and node {node} knows {now}",
+        "group {group} index {}: node {} knew {} to be committed, but node {node} has {now}",
         now.index, was.by, was.id
     )]
     CommittedChanged {
         /// The group.
         group: u64,
-        /// The node that shows another one.
+        /// The node that reports the conflicting entry.
         node: u64,
-        /// What was committed there.
+        /// The entry that was committed first.
         was: Settled,
-        /// What the node says was.
+        /// The conflicting entry.
         now: LogId,
     },
-    /// A node lost an entry that it knew to be committed, while it ran.
+    /// A running node lost an entry that it knew to be committed.
     #[error("group {group}: node {node} dropped the committed entry {}; it holds {}", was.id, shown(*now))]
     CommittedDropped {
         /// The group.
         group: u64,
         /// The node.
         node: u64,
-        /// What was committed there.
+        /// The committed entry.
         was: Settled,
-        /// What its log has there now.
+        /// The entry that the log now has at that index.
         now: Option<LogId>,
     },
-    /// A node applied what it did not know to be committed.
-    #[error("group {group}: node {node} has applied {applied}, and {committed} is committed")]
+    /// A node applied an entry that it did not know to be committed.
+    #[error("group {group}: node {node} applied {applied}, but only {committed} is committed")]
     AppliedUncommitted {
         /// The group.
         group: u64,
         /// The node.
         node: u64,
-        /// What it has applied.
+        /// The last applied entry.
         applied: LogId,
-        /// What it knew to be committed.
+        /// The last entry that the node knew to be committed.
         committed: LogId,
     },
-    /// State-machine equality: two nodes applied the same, and hold different states.
+    /// Two nodes applied the same entries but have different states.
     #[error("group {group}: at {applied} nodes {first} and {second} hold different states")]
     StateDiffers {
         /// The group.
         group: u64,
         /// The last entry that both had applied.
         applied: LogId,
-        /// The node that showed its state first.
+        /// The node whose state was observed first.
         first: u64,
-        /// The node that shows another one.
+        /// The node that has a different state.
         second: u64,
     },
-    /// A mark of a node went back while it ran.
+    /// One of a running node's marks decreased.
     #[error("group {group}: {mark} of node {node} went from {was} back to {}", shown(*now))]
     WentBack {
         /// The group.
         group: u64,
         /// The node.
         node: u64,
-        /// Which mark.
+        /// The mark that decreased.
         mark: Mark,
-        /// Where it was.
+        /// The previous position.
         was: LogId,
-        /// Where it is.
+        /// The current position.
         now: Option<LogId>,
     },
-    /// The term of a node went back while it ran.
+    /// A running node's term decreased.
     #[error("group {group}: the term of node {node} went from {was} back to {now}")]
     TermWentBack {
         /// The group.
         group: u64,
         /// The node.
         node: u64,
-        /// Where it was.
+        /// The previous term.
         was: u64,
-        /// Where it is.
+        /// The current term.
         now: u64,
     },
-    /// A vote went back, or to another node where it must not: the one a node acts on, while it ran;
-    /// or the one on its disk, ever.
+    /// A vote decreased, or moved to another node when it must not. This applies to the in-memory
+    /// vote while the node runs, and to the saved vote at all times.
     #[error(
         "group {group}: the {} of node {node} went from {was} to {}",
         if *saved { "saved vote" } else { "vote" },
@@ -218,70 +216,70 @@ pub enum Violation {
         group: u64,
         /// The node.
         node: u64,
-        /// Whether it is the one on the disk.
+        /// Whether this is the vote on disk.
         saved: bool,
-        /// What it was.
+        /// The previous vote.
         was: Vote,
-        /// What it is.
+        /// The current vote.
         now: Option<Vote>,
     },
-    /// One end had more than one link for longer than the grace.
+    /// One end had more than one link for longer than the grace period.
     #[error("node {node} has had {links} links to node {peer} for {lasted:?}")]
     TwoLinks {
-        /// The end.
+        /// The node that has the links.
         node: u64,
         /// The peer.
         peer: u64,
-        /// How many.
+        /// The number of links.
         links: u32,
-        /// For how long it has had more than one.
+        /// How long the node has had more than one link.
         lasted: Duration,
     },
-    /// The two ends took different connections for the link for longer than the grace.
+    /// The two ends used different connections as their link for longer than the grace period.
     #[error("nodes {first} and {second} have disagreed on their link for {lasted:?}")]
     LinksDiffer {
-        /// The smaller id.
+        /// The smaller node ID.
         first: u64,
-        /// The greater id.
+        /// The greater node ID.
         second: u64,
-        /// For how long.
+        /// How long the ends have disagreed.
         lasted: Duration,
     },
-    /// One end had a link to a peer that ran and had none, for longer than the grace.
-    #[error("node {node} has had a link to node {peer} for {lasted:?} that the peer has not")]
+    /// One end had a link that its running peer lacked, for longer than the grace period.
+    #[error("node {node} has had a link to node {peer} for {lasted:?} that the peer lacks")]
     HalfOpen {
-        /// The end with the link.
+        /// The node that has the link.
         node: u64,
-        /// The other one.
+        /// The peer that lacks it.
         peer: u64,
-        /// For how long.
+        /// How long the link has been half open.
         lasted: Duration,
     },
-    /// One end had links to two runs of one peer.
-    #[error("node {node} has links to two runs of node {peer}: {first:x} and {second:x}")]
+    /// One end had links to two incarnations of the same peer.
+    #[error("node {node} has links to two incarnations of node {peer}: {first:x} and {second:x}")]
     TwoIncarnations {
-        /// The end.
+        /// The node that has the links.
         node: u64,
         /// The peer.
         peer: u64,
-        /// One boot.
+        /// The boot ID of one incarnation.
         first: u128,
-        /// The other.
+        /// The boot ID of the other incarnation.
         second: u128,
     },
-    /// An end took a link of an earlier epoch than it had had one of.
+    /// A node accepted a link to an earlier epoch of a peer after having a link to a later one.
     #[error("node {node} has a link to epoch {now} of node {peer}, after one to epoch {was}")]
     StaleEpoch {
-        /// The end.
+        /// The node that has the link.
         node: u64,
         /// The peer.
         peer: u64,
-        /// The highest epoch it had a link to.
+        /// The highest epoch that the node had a link to.
         was: u64,
-        /// The epoch it has one to.
+        /// The epoch of the current link.
         now: u64,
     },
-    /// A node holds more of something than it may.
+    /// A node holds more of a resource than its bound allows.
     #[error(
         "node {node} holds {value} {what}; at most {at_most} are allowed{}",
         if *at_rest { " at rest" } else { "" }
@@ -289,25 +287,24 @@ pub enum Violation {
     CountExceeded {
         /// The node.
         node: u64,
-        /// Of what.
+        /// The name of the resource.
         what: &'static str,
-        /// How much.
+        /// The amount held.
         value: u64,
-        /// How much it may hold.
+        /// The bound.
         at_most: u64,
-        /// Whether that is the bound at rest.
+        /// Whether this is the bound for a cluster at rest.
         at_rest: bool,
     },
-    /// Liveness: a group had no leader that more than half of its nodes follow, in a cluster without
-    /// faults.
-    #[error("group {group} has had no leader for {lasted:?} since all faults were gone")]
+    /// Liveness: with no fault active, a group had no leader that a majority of its voters follow.
+    #[error("group {group} has had no leader for {lasted:?} with no fault active")]
     NoLeader {
         /// The group.
         group: u64,
-        /// For how long.
+        /// How long the group has had no leader.
         lasted: Duration,
     },
-    /// At the end, two nodes had not applied the same, or held different states.
+    /// At the end of the run, two nodes had applied different entries or had different states.
     #[error(
         "group {group} has not converged: node {first} applied {} and node {second} {}",
         shown(*first_applied), shown(*second_applied)
@@ -315,13 +312,13 @@ pub enum Violation {
     NotConverged {
         /// The group.
         group: u64,
-        /// The node of the smallest id.
+        /// The node with the smallest ID.
         first: u64,
-        /// What it applied.
+        /// The last entry that the first node applied.
         first_applied: Option<LogId>,
-        /// A node that differs.
+        /// A node that differs from the first.
         second: u64,
-        /// What it applied.
+        /// The last entry that the second node applied.
         second_applied: Option<LogId>,
     },
 }

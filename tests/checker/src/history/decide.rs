@@ -1,8 +1,9 @@
-//! Decides one key: cuts its history where nothing is under way, and searches piece by piece.
+//! Decides one key by splitting its history wherever no operation is in flight, and searching each
+//! piece separately.
 //!
-//! At a cut the register has one of a few values, so a piece is searched once for each value that it
-//! may begin with and each that it may end with, and the next one begins with those that worked. The
-//! cost is that of the pieces, not of the whole: linear for histories that come to rest now and then.
+//! At a split point the register can hold only a few values. Each piece is searched once per
+//! possible start and end value, and the next piece starts from the end values that succeeded. The
+//! cost is therefore linear for histories that are occasionally idle.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,24 +13,25 @@ use super::operation::Value;
 use super::search::{Answer, Fuel, explains};
 use super::settle::settle;
 
-/// The least operations of a piece: fewer make more searches, and more make longer ones.
+/// The minimum number of operations in a piece. Smaller pieces need more searches, and larger ones
+/// need longer searches.
 const PIECE_MIN: usize = 48;
 
-/// What was decided of one key.
+/// The result for one key.
 #[derive(Debug)]
 pub(super) enum Decision {
-    /// A register could have answered so.
+    /// A register could have produced these responses.
     Linearizable,
-    /// It could not: `piece`, a part of what was given, not from any of `before`.
+    /// The operations in `piece` are not linearizable from any of the values in `before`.
     NotLinearizable {
         before: Vec<Option<Value>>,
         piece: Vec<Entry>,
     },
-    /// It was too expensive to tell.
+    /// The search exceeded its budget.
     OutOfFuel,
 }
 
-/// Decides whether a register that holds one of `before` could have done `given`.
+/// Decides whether `given` is linearizable for a register that starts with one of `before`.
 pub(super) fn decide(before: &[Option<Value>], given: &[Entry], fuel: &Rc<Fuel>) -> Decision {
     let mut entries = settle(before, given);
     entries.sort_by_key(|entry| (entry.begun, entry.ended.unwrap_or(u64::MAX), entry.number));
@@ -57,7 +59,7 @@ pub(super) fn decide(before: &[Option<Value>], given: &[Entry], fuel: &Rc<Fuel>)
     Decision::Linearizable
 }
 
-/// How many of `entries`, sorted by their begins, make the first piece.
+/// Returns the length of the first piece of `entries`, which must be sorted by start time.
 fn first_piece(entries: &[Entry]) -> usize {
     let mut latest = 0;
     for (number, entry) in entries.iter().enumerate() {
@@ -69,7 +71,7 @@ fn first_piece(entries: &[Entry]) -> usize {
     entries.len()
 }
 
-/// Whether `piece` can be explained from one of `before`; `None` if that is too expensive.
+/// Returns whether `piece` is linearizable from one of `before`, or `None` if the budget runs out.
 fn reach_any(before: &[Option<Value>], piece: &[Entry], fuel: &Rc<Fuel>) -> Option<bool> {
     let mut is_open = false;
     for &start in before {
@@ -82,7 +84,8 @@ fn reach_any(before: &[Option<Value>], piece: &[Entry], fuel: &Rc<Fuel>) -> Opti
     (!is_open).then_some(false)
 }
 
-/// What the register may hold after `piece`, from any of `before`; `None` if that is too expensive.
+/// Returns the values that the register can hold after `piece`, starting from any of `before`, or
+/// `None` if the budget runs out.
 fn reach(before: &[Option<Value>], piece: &[Entry], fuel: &Rc<Fuel>) -> Option<Vec<Option<Value>>> {
     let mut after = Vec::new();
     for end in ends(before, piece) {
@@ -100,8 +103,10 @@ fn reach(before: &[Option<Value>], piece: &[Entry], fuel: &Rc<Fuel>) -> Option<V
     Some(after)
 }
 
-/// What the register could hold after `piece`: what was written by those after whose end no other
-/// write began; or what it held before, if nobody wrote. Nothing in it is open.
+/// Returns the candidate values of the register after `piece`, which has no open operations.
+///
+/// These are the values of writes that no later write strictly follows, or `before` if there are no
+/// writes.
 fn ends(before: &[Option<Value>], piece: &[Entry]) -> Vec<Option<Value>> {
     let writes = |entry: &&Entry| matches!(entry.effect, Effect::Write(_) | Effect::Swap { .. });
     let Some(last_begun) = piece.iter().filter(writes).map(|entry| entry.begun).max() else {

@@ -1,26 +1,27 @@
-//! What an operation does to a register, and what it says of it.
+//! The effect of an operation on a register, and what the operation reveals about its value.
 
 use super::operation::{Action, Operation, Outcome, Value};
 
-/// What an operation does to a register, as far as the client was told.
+/// The effect of an operation on a register, as far as its response reveals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// It held this, and still does.
+    /// The register held this value and is unchanged.
     Saw(Option<Value>),
-    /// It held something else than this, and still does.
+    /// The register held a value other than this one and is unchanged.
     SawOther(Option<Value>),
-    /// It holds this from now on.
+    /// The register was set to this value.
     Write(Value),
-    /// It held `from` and holds `to` from now on.
+    /// The register held `from` and was set to `to`.
     Swap { from: Option<Value>, to: Value },
-    /// It holds `to` from now on, if it held `from`.
+    /// The register was set to `to` if it held `from`.
     MaybeSwap { from: Option<Value>, to: Value },
-    /// No register does this.
+    /// No register could have produced the response.
     Impossible,
 }
 
 impl Effect {
-    /// What the register holds afterwards, if it can do this while it holds `state`.
+    /// Returns the register's value after this effect, or `None` if the effect is impossible in
+    /// `state`.
     pub(super) fn apply(self, state: Option<Value>) -> Option<Option<Value>> {
         let (possible, after) = match self {
             Self::Saw(value) => (state == value, state),
@@ -33,7 +34,7 @@ impl Effect {
         possible.then_some(after)
     }
 
-    /// What it may write.
+    /// Returns the value that this effect may write.
     pub(super) fn writes(self) -> Option<Value> {
         match self {
             Self::Write(to) | Self::Swap { to, .. } | Self::MaybeSwap { to, .. } => Some(to),
@@ -41,7 +42,7 @@ impl Effect {
         }
     }
 
-    /// What the register must have held for it.
+    /// Returns the value that the register must have held.
     pub(super) fn needs(self) -> Option<Value> {
         match self {
             Self::Saw(value) | Self::Swap { from: value, .. } => value,
@@ -49,7 +50,7 @@ impl Effect {
         }
     }
 
-    /// What the register may have held for it.
+    /// Returns the value that this effect may have observed.
     pub(super) fn may_need(self) -> Option<Value> {
         match self {
             Self::MaybeSwap { from, .. } => from,
@@ -58,25 +59,27 @@ impl Effect {
     }
 }
 
-/// One operation, ready to be checked.
+/// An operation prepared for the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// Which of the operations that were given.
+    /// The operation's index in the input.
     pub(super) number: usize,
-    /// What it does.
+    /// The operation's effect.
     pub(super) effect: Effect,
-    /// It happened after this.
+    /// The earliest time at which the operation can have taken effect.
     pub(super) begun: u64,
-    /// It happened before this; `None`, if it may happen at any later moment, or never.
+    /// The latest such time. `None` marks an open operation, which may take effect at any later
+    /// time or never.
     pub(super) ended: Option<u64>,
 }
 
 impl Entry {
-    /// Reads `operation`: `Ok(None)`, if it says nothing of the register.
+    /// Converts `operation`. Returns `Ok(None)` if it reveals nothing about the register.
     ///
     /// # Errors
     ///
-    /// [`Mismatched`], if its outcome is not one of its action, or if it ended before it began.
+    /// Returns [`Mismatched`] if its outcome does not fit its action, or if it ended before it
+    /// began.
     pub(super) fn of(number: usize, operation: &Operation) -> Result<Option<Self>, Mismatched> {
         let done = |effect| Some((effect, Some(operation.ended)));
         let found = match (operation.action, operation.outcome) {
@@ -116,6 +119,6 @@ impl Entry {
     }
 }
 
-/// An outcome that is not one of its action.
+/// The error for an operation whose outcome does not fit its action.
 #[derive(Debug)]
 pub(super) struct Mismatched;

@@ -1,63 +1,71 @@
-//! What clients asked and were told, and whether registers could have answered so.
+//! Records client operations and checks that they are linearizable.
 //!
-//! A [`History`] records [`Operation`]s: reads, writes and compare-and-swaps of [`Key`]s, each with the
-//! order in which it was begun and ended, and an [`Outcome`]. [`History::check`] decides, key by key,
-//! whether the history is linearizable: whether each operation can be given one moment between its
-//! begin and its end so that a register, asked in the order of these moments, gives these answers.
+//! A [`History`] records [`Operation`]s, which are reads, writes and compare-and-swaps of [`Key`]s.
+//! Each has a logical start time, an end time and an [`Outcome`]. [`History::check`] decides for
+//! each key whether the history is linearizable. That is the case if each operation can be assigned
+//! an instant between its start and its end, such that a register that executes the operations in
+//! that order gives the recorded responses.
 //!
-//! # How to use it
+//! # Example
 //!
 //! ```
 //! use quicraft_checker::history::{Action, History, Key, Limits, Outcome, Verdict};
 //!
 //! let mut history = History::new();
 //! let key = Key { group: 7, number: 1 };
-//! let write = history.begin(1, 3, key, Action::Write(10)); // client 1 asks node 3
-//! let read = history.begin(2, 1, key, Action::Read); // client 2 asks node 1
+//! let write = history.begin(1, 3, key, Action::Write(10)); // client 1 calls node 3
+//! let read = history.begin(2, 1, key, Action::Read); // client 2 calls node 1
 //! history.end(read, Outcome::Read(Some(10)));
-//! history.end(write, Outcome::Unknown); // timed out: maybe done, now or later
+//! history.end(write, Outcome::Unknown); // timed out, but may still take effect
 //! let report = history.check(&Limits::default());
 //! assert!(matches!(report.verdict(), Verdict::Linearizable));
 //! ```
 //!
-//! **Write each value once per key** (a counter is enough). Then an answer names the write that it
-//! saw, and operations of unknown fate cost nothing (see below). Values that repeat are allowed, and
-//! are slower to decide.
+//! **Write each value only once per key**, for example by using a counter. A response then
+//! identifies the write that it observed, and operations with an unknown outcome add no cost.
+//! Repeated values are allowed, but are slower to check.
 //!
-//! # Unknown operations
+//! # Unknown outcomes
 //!
-//! [`Outcome::Unknown`] is "maybe": done at any moment after the begin, also after the end that the
-//! client saw, or never. An operation that was never ended counts as unknown. [`Outcome::NotDone`]
-//! is for operations that surely had no effect and never will (refused before they were sent, for
-//! example); a claim of "not done" that is wrong is found, as a read of a value that nobody wrote.
+//! [`Outcome::Unknown`] means that the operation may take effect at any time after it started, even
+//! after the client gave up, or never. An operation that was never ended counts as unknown.
 //!
-//! # How it is decided, and what that costs
+//! [`Outcome::NotDone`] is for operations that definitely had no effect and never will, such as
+//! those refused before they were sent. If such a claim is wrong, it shows up as a read of a value
+//! that was never written.
 //!
-//! A history is linearizable if it is so key by key (Herlihy and Wing 1990, locality), so each key is
-//! decided alone. First everything that values tell is used: what is unknown is left out or gets an
-//! end (`settle`). Then the history is cut where nothing is under way (`decide`), and each piece goes
-//! to a library (`search`).
+//! # Algorithm and cost
 //!
-//! The problem is NP-complete, so there is a bound, [`Limits`]: steps per key, and bytes per piece. What
-//! they do not suffice for is [`Undecided`], never a pass. With values that are written once a check
-//! takes a few steps per operation, whatever share is unknown; 10,000 operations on 16 keys take less
-//! than a second. A piece of `n` operations is remembered in at least `2 n²` bytes. So on a single key
-//! that never comes to rest (16 clients without a pause) 4,000 operations are decided, in some seconds,
-//! and 10,000 are not, with the default. Spread a load over keys, or let clients pause now and then.
+//! A history is linearizable if each key's history is (locality, Herlihy and Wing 1990), so keys
+//! are checked separately. First, the observed values are used to drop unknown operations or give
+//! them an end time (`settle`). Then the history is split wherever no operation is in flight
+//! (`decide`), and each piece is passed to a library (`search`).
 //!
-//! Values that repeat take a real search. 101 of 102 histories of etcd that the library is tested with
-//! (5 values, 80 operations, 10 to 20 of them unknown, swaps that do not tell what they saw) are
-//! decided, all as they should be, most in milliseconds; one is undecided.
+//! The problem is NP-complete, so [`Limits`] bounds the steps per key and the bytes per piece. A
+//! key that exceeds them is [`Undecided`] and never passes. With unique values, a check takes a few
+//! steps per operation regardless of how many outcomes are unknown: 10,000 operations on 16 keys
+//! take less than a second.
 //!
-//! # Which library
+//! A piece of `n` operations needs at least `2 n²` bytes. For a single key that is never idle (16
+//! clients without a pause), the defaults decide 4,000 operations in a few seconds, but cannot
+//! decide 10,000. Spread the load over several keys, or let clients pause occasionally.
 //!
-//! `todc-utils` 0.1.1: the algorithm of Wing and Gong with the memory of Lowe, tested with the histories
-//! that other checkers are tested with, no dependencies, no threads, no clock. It is finished rather than
-//! alive (2023; its repository 2024), and small enough to be read. It has no bound, and takes histories
-//! that are complete; both is done here. What was not taken: `stateright` (alive, 2025) searches without
-//! a memory, copies the whole history at each step and calls itself once per operation, so it is
-//! for the short histories of a model checker. `porcupine-rs` (alive, 2026) is bounded by a wall clock,
-//! would make a seed's verdict depend on the machine, and depends on a benchmark harness.
+//! Repeated values need a real search. The library is tested with 102 etcd histories, which have 5
+//! values, 80 operations, 10 to 20 unknown outcomes, and swaps that do not report the value that
+//! they saw. This checker decides 101 of them correctly, most within milliseconds, and leaves one
+//! undecided.
+//!
+//! # Choice of library
+//!
+//! `todc-utils` 0.1.1 implements Wing and Gong's algorithm with Lowe's memoization. It is tested
+//! with the same histories as other checkers, uses no dependencies, threads or clock, and is small
+//! enough to review. It is no longer actively developed (last release 2023, last repository change
+//! 2024). It has no search bound and requires complete histories, so this module handles both.
+//!
+//! Two maintained alternatives were rejected. `stateright` has no memoization, copies the whole
+//! history at each step and recurses once per operation, so it only suits the short histories of a
+//! model checker. `porcupine-rs` is bounded by wall-clock time, which would make a seed's verdict
+//! depend on the machine, and it depends on a benchmark harness.
 
 mod decide;
 mod effect;

@@ -1,68 +1,68 @@
-//! One operation of one client, as plain data.
+//! A single client operation, as plain data.
 
-/// What a register holds. Each write of a key should bring another one.
+/// A register's value. Each write to a key should use a new one.
 pub type Value = u64;
 
-/// A register: groups are independent, and so are the keys in them.
+/// Identifies a register. All registers are independent, both across and within groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    /// The group that holds it.
+    /// The group that stores the register.
     pub group: u64,
-    /// Which register of the group.
+    /// The register's number within the group.
     pub number: u64,
 }
 
-/// What a client asks of a register. A register that was never written holds nothing (`None`).
+/// A client's request to a register. A register that was never written holds `None`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// What does it hold?
+    /// Reads the value.
     Read,
-    /// Hold this.
+    /// Sets the value.
     Write(Value),
-    /// Hold `new`, if it holds `expected` now.
+    /// Sets the value to `new` if it is currently `expected`.
     Swap {
-        /// What it must hold.
+        /// The expected value.
         expected: Option<Value>,
-        /// What it shall hold.
+        /// The new value.
         new: Value,
     },
 }
 
-/// What a client knows of an operation in the end.
+/// The result of an operation, as known to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// A read was done, and this is what the register held.
+    /// A read returned this value.
     Read(Option<Value>),
-    /// A write was done.
+    /// A write succeeded.
     Written,
-    /// A swap was done.
+    /// A swap succeeded.
     Swapped,
-    /// A swap was answered: the register held this instead, and nothing was changed.
+    /// A swap changed nothing because the register held this value.
     Kept(Option<Value>),
-    /// A swap was answered: the register held something else, which was not told.
+    /// A swap changed nothing because the register held another value, which was not reported.
     KeptUnseen,
-    /// Surely not done, and never will be.
+    /// The operation definitely had no effect and never will.
     NotDone,
-    /// Maybe done, at any moment after its begin; or never.
+    /// The operation may take effect at any time after it started, or never.
     Unknown,
 }
 
 /// One operation of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked.
+    /// The client that sent the request.
     pub client: u64,
-    /// The node that was asked; only for the reader of a timeline.
+    /// The node that received the request. It is only used to print timelines.
     pub node: u64,
-    /// Of which register.
+    /// The register.
     pub key: Key,
-    /// What was asked.
+    /// The request.
     pub action: Action,
-    /// When it was begun, in the order of the whole history.
+    /// The logical time at which the operation started.
     pub begun: u64,
-    /// When the client was told, or gave up, in the same order. An end and a begin of the same order
-    /// are taken as overlapping, which never accuses wrongly.
+    /// The logical time at which the client got a response or gave up. An end and a start at the
+    /// same time count as overlapping, which cannot cause a false positive.
     pub ended: u64,
-    /// What the client knows.
+    /// The result as known to the client.
     pub outcome: Outcome,
 }

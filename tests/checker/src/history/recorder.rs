@@ -1,30 +1,30 @@
-//! Records operations while they happen.
+//! Records operations as they happen.
 
 use super::operation::{Action, Key, Operation, Outcome};
 use super::verdict::{Limits, Report};
 
-/// An operation that was begun, to be given back at its end.
+/// A handle to a started operation, which is needed to end it.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use = "an operation that is not ended counts as unknown"]
 pub struct Ticket(usize);
 
-/// The operations of all clients, in one order.
+/// The operations of all clients, ordered by a single logical clock.
 ///
-/// Its memory is linear in the operations, about 80 bytes each.
+/// Each operation uses about 80 bytes.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
-    /// The order that the next begin or end gets.
+    /// The logical time of the next start or end.
     next: u64,
 }
 
 impl History {
-    /// A history of nothing.
+    /// Creates an empty history.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Notes that `client` asks `node` for `action` now, at the next order.
+    /// Records that `client` sends `action` to `node`, at the next logical time.
     pub fn begin(&mut self, client: u64, node: u64, key: Key, action: Action) -> Ticket {
         let begun = self.tick();
         self.operations.push(Operation {
@@ -39,7 +39,7 @@ impl History {
         Ticket(self.operations.len() - 1)
     }
 
-    /// Notes what the client was told now, at the next order.
+    /// Records an operation's outcome, at the next logical time.
     pub fn end(&mut self, ticket: Ticket, outcome: Outcome) {
         let ended = self.tick();
         if let Some(operation) = self.operations.get_mut(ticket.0) {
@@ -48,8 +48,9 @@ impl History {
         }
     }
 
-    /// Adds an operation with orders of the caller's own, for example of a clock that several
-    /// processes share. Do not mix it with [`begin`](Self::begin) unless the orders are of one kind.
+    /// Adds an operation with caller-supplied times, for example from a clock that several
+    /// processes share. Do not mix this with [`begin`](Self::begin) unless the times are
+    /// comparable.
     pub fn push(&mut self, operation: Operation) {
         let ended = if operation.ended == u64::MAX {
             operation.begun
@@ -60,22 +61,22 @@ impl History {
         self.operations.push(operation);
     }
 
-    /// All operations, in the order in which they were begun here.
+    /// Returns all operations in the order in which they were recorded.
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
 
-    /// How many operations were begun.
+    /// Returns the number of operations started.
     pub fn len(&self) -> usize {
         self.operations.len()
     }
 
-    /// Whether nothing was begun.
+    /// Returns whether the history has no operations.
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 
-    /// Decides, key by key, whether the history is linearizable.
+    /// Checks whether the history of each key is linearizable.
     pub fn check(&self, limits: &Limits) -> Report {
         Report::of(&self.operations, limits)
     }

@@ -1,16 +1,18 @@
-//! Asks the library: can these entries be put into an order that a register explains?
+//! Searches for an order of entries that is valid for a register, using `todc-utils`.
 //!
-//! The library (`todc-utils`, the algorithm of Wing and Gong with the memory of Lowe) takes a whole
-//! history and answers yes or no, without a bound. So the bound travels in the operations: each one
-//! carries the same [`Fuel`], and once that is used up no operation is possible any more, which
-//! ends the search within one look at what is left. Such a "no" is [`Answer::OutOfFuel`].
+//! The library implements Wing and Gong's algorithm with Lowe's memoization. It takes a complete
+//! history and returns yes or no, with no bound on its work. To add a bound, all operations share
+//! one [`Fuel`] budget. Once it is used up, every operation is rejected, which ends the search
+//! after one pass over the remaining candidates. Such a "no" is reported as [`Answer::OutOfFuel`].
 //!
-//! The library tries what was begun first, first, and a write is always possible; so it would try
-//! very many orders of writes before it sees that a read has no place. Therefore the register knows
-//! how many have to see a value that is written once ([`Held::owed`]), and refuses to be overwritten
-//! before they have. And it lets those who only look do so in the order of their begins
-//! ([`Held::looked`]), because any order of them is as good. So what is wrong is seen at once, and no
-//! order is lost that all the others depend on.
+//! The library tries operations in order of their start, and a write is always possible. It would
+//! therefore try many orders of writes before finding that a read fits nowhere. The register prunes
+//! the search in two ways, neither of which loses a needed order:
+//!
+//! - It counts the operations that must still observe a unique value ([`Held::owed`]), and rejects
+//!   writes until they all have.
+//! - It accepts read-only operations only in order of their start ([`Held::looked`]), because all
+//!   orders of them are equivalent.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -25,10 +27,10 @@ use super::effect::{Effect, Entry};
 use super::operation::Value;
 use super::verdict::Limits;
 
-/// What the library keeps of each state that it remembers, beside one byte for each begin and end.
+/// The bytes that the library stores per memoized state, in addition to one per start and end.
 const MEMORY_OF_STATE: u64 = 112;
 
-/// What a search may still cost.
+/// The budget of steps and memory for a search.
 #[derive(Debug)]
 pub(super) struct Fuel {
     steps: Cell<u64>,
@@ -39,7 +41,7 @@ pub(super) struct Fuel {
 }
 
 impl Fuel {
-    /// All that `limits` allow for one key.
+    /// Creates the budget that `limits` allows for one key.
     pub(super) fn new(limits: &Limits) -> Rc<Self> {
         Rc::new(Self {
             steps: Cell::new(0),
@@ -50,12 +52,12 @@ impl Fuel {
         })
     }
 
-    /// The steps taken so far.
+    /// Returns the number of steps taken so far.
     pub(super) fn steps(&self) -> u64 {
         self.steps.get()
     }
 
-    /// The most bytes that one search remembered.
+    /// Returns the peak memory of any one search, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes_most.get()
     }
@@ -64,7 +66,7 @@ impl Fuel {
         self.steps.get() >= self.steps_max || self.bytes.get() >= self.bytes_max
     }
 
-    /// Takes a step, if there is one left.
+    /// Consumes one step. Returns `false` if the budget is used up.
     fn step(&self) -> bool {
         let left = !self.is_empty();
         if left {
@@ -73,32 +75,33 @@ impl Fuel {
         left
     }
 
-    /// Notes that a state is remembered, at most: the library keeps each only once.
+    /// Accounts for a memoized state. This is an upper bound, because the library stores each only
+    /// once.
     fn remember(&self, bytes: u64) {
         self.bytes.set(self.bytes.get().saturating_add(bytes));
         self.bytes_most
             .set(self.bytes_most.get().max(self.bytes.get()));
     }
 
-    /// A search begins: the memory of the one before is gone.
+    /// Resets the memory count for a new search.
     fn begin(&self) {
         self.bytes.set(0);
     }
 }
 
-/// What a search found.
+/// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// There is such an order.
+    /// A valid order exists.
     Yes,
-    /// There is none.
+    /// No valid order exists.
     No,
-    /// It was too expensive to tell.
+    /// The search exceeded its budget.
     OutOfFuel,
 }
 
-/// Whether a register that holds `before` can do `entries`, which are sorted by their begins, and
-/// hold `after` then (whatever it holds, if that is `None`).
+/// Searches for a valid order of `entries` that takes a register from `before` to `after`, or to
+/// any value if `after` is `None`. The entries must be sorted by start time.
 pub(super) fn explains(
     before: Option<Value>,
     entries: &[Entry],
@@ -111,7 +114,7 @@ pub(super) fn explains(
     }
     let mut tries = vec![Try::Start(before)];
     tries.extend(entries.iter().map(|entry| Try::Do(entry.effect)));
-    // The moments of the entries, a begin before an end of the same order; what is open ends last.
+    // Sort the events by time. Starts precede ends at the same time, and open operations end last.
     let mut moments: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * entries.len());
     let mut open = Vec::new();
     for (number, entry) in entries.iter().enumerate() {
@@ -164,12 +167,12 @@ pub(super) fn explains(
     }
 }
 
-/// What the library tries.
+/// An operation as it is passed to the library.
 #[derive(Clone, Copy, Debug)]
 enum Try {
-    /// The register holds this at first.
+    /// Sets the register's initial value.
     Start(Option<Value>),
-    /// One of the operations.
+    /// An operation from the history.
     Do(Effect),
 }
 
@@ -189,7 +192,7 @@ impl Try {
     }
 }
 
-/// How many of `tries` have to see each value that only one of them may write.
+/// Counts, for each value that has a single writer, the operations that must observe it.
 fn owed(tries: &[Try]) -> HashMap<Option<Value>, usize> {
     let mut writers: HashMap<Option<Value>, usize> = HashMap::new();
     for value in tries.iter().filter_map(|what| what.writes()) {
@@ -205,13 +208,13 @@ fn owed(tries: &[Try]) -> HashMap<Option<Value>, usize> {
     owed
 }
 
-/// An operation on a register that costs fuel to try.
+/// A register operation that consumes fuel each time it is tried.
 #[derive(Clone)]
 struct Attempt {
-    /// Its place in the order of begins.
+    /// The operation's position in start order.
     number: usize,
     what: Try,
-    /// How many have to see what it writes, where it alone writes it.
+    /// The number of operations that must observe the written value, if this is its only writer.
     owes: Option<usize>,
     memory: u64,
     fuel: Rc<Fuel>,
@@ -223,21 +226,21 @@ impl fmt::Debug for Attempt {
     }
 }
 
-/// What a register holds.
+/// The state of the register during a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Held {
     value: Option<Value>,
-    /// How many have yet to see it, before it may be overwritten; `None`, if that is not known.
+    /// The number of operations that must observe the value before it may be overwritten, if known.
     owed: Option<usize>,
-    /// The number of the last one that only looked at it.
+    /// The number of the last read-only operation on this value.
     looked: usize,
 }
 
-/// A register that holds nothing at first.
+/// The specification of a register that starts empty.
 struct Register;
 
 impl Register {
-    /// What it holds after `attempt`, if it can do that.
+    /// Returns the state after `attempt`, or `None` if it is not possible.
     fn after(attempt: &Attempt, held: Held) -> Option<Held> {
         let written = |value| Held {
             value,

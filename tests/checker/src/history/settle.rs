@@ -1,29 +1,29 @@
-//! Makes what is open narrow, without changing the answer.
+//! Drops or narrows open operations without changing the verdict.
 //!
-//! An operation that stays open to the end may be put anywhere by a search, and each one doubles what
-//! the search has to try. Most need no search. With `v` what an open operation would write:
+//! A search can place an open operation anywhere after its start, so each one doubles the search
+//! space. Most can be resolved without a search. Let `v` be the value that an open operation would
+//! write:
 //!
-//! 1. **Nobody saw `v`**: it is left out. In any order that explains the history with it, the time in
-//!    which the register held `v` has nobody in it who looked, so the same order without it explains
-//!    the rest. The other way round, it may have happened never.
-//! 2. **Somebody saw `v`, and nobody else writes it**: it happened, and before the first end of those
-//!    who saw it. So it has an end.
+//! 1. **No operation observed `v`**: the operation is dropped. In any valid order that includes it,
+//!    nothing reads the register while it holds `v`, so the order is also valid without it.
+//!    Conversely, an open operation may never have happened.
+//! 2. **An operation observed `v`, and nothing else writes it**: the operation happened, and did so
+//!    before the earliest end of those observers. That gives it an end time.
 //!
-//! The same reasoning narrows operations that are done: who alone writes `v` did so before the first
-//! end of those who saw it, and they saw it after its begin. That ends long operations early and gives
-//! the search more places to cut.
+//! The same reasoning narrows completed operations. The only writer of `v` wrote it before the
+//! earliest end of its observers, and they observed it after the writer started. This shortens long
+//! operations and gives the search more places to split the history.
 
 use std::collections::HashMap;
 
 use super::effect::{Effect, Entry};
 use super::operation::Value;
 
-/// How often the rules are applied: a chain of swaps needs one pass per link at worst. Leaving off
-/// early costs search, not truth.
+/// The maximum number of passes. In the worst case a chain of swaps needs one pass per swap.
+/// Stopping early makes the search slower, but does not affect its result.
 const PASSES_MAX: usize = 64;
 
-/// Applies both rules until nothing changes. What the register may have held `before` counts as
-/// written by somebody else.
+/// Applies both rules until nothing changes. The values in `before` count as having another writer.
 pub(super) fn settle(before: &[Option<Value>], entries: &[Entry]) -> Vec<Entry> {
     let mut entries = entries.to_vec();
     for _ in 0..PASSES_MAX {
@@ -36,15 +36,15 @@ pub(super) fn settle(before: &[Option<Value>], entries: &[Entry]) -> Vec<Entry> 
     entries
 }
 
-/// Who writes a value, and who sees it.
+/// The writers and observers of one value.
 #[derive(Clone, Copy, Debug, Default)]
 struct Traces {
     writers: usize,
-    /// The begin of the last of them.
+    /// The start time of the last writer.
     written: u64,
-    /// Those who saw it or may have.
+    /// The number of operations that observed the value or may have.
     seen: usize,
-    /// The first end of those who surely saw it.
+    /// The earliest end of an operation that definitely observed the value.
     first_seen: Option<u64>,
 }
 
@@ -67,9 +67,9 @@ fn traces(entries: &[Entry]) -> HashMap<Value, Traces> {
     traces
 }
 
-/// Rule 1. Says whether anything was left out.
+/// Applies rule 1. Returns whether any operation was dropped.
 fn drop_unseen(entries: &mut Vec<Entry>) -> bool {
-    // Who was told "something else" may have seen any value.
+    // A swap that only reported "another value" may have observed any value.
     if entries
         .iter()
         .any(|entry| matches!(entry.effect, Effect::SawOther(_)))
@@ -85,7 +85,7 @@ fn drop_unseen(entries: &mut Vec<Entry>) -> bool {
     entries.len() < before
 }
 
-/// Rule 2. Says whether anything was narrowed.
+/// Applies rule 2. Returns whether any operation was narrowed.
 fn narrow(before: &[Option<Value>], entries: &mut [Entry]) -> bool {
     let traces = traces(entries);
     let alone = |value: Value| {
@@ -101,7 +101,8 @@ fn narrow(before: &[Option<Value>], entries: &mut [Entry]) -> bool {
             .and_then(alone)
             .and_then(|of| of.first_seen)
         {
-            // Who was seen before it began cannot be explained; the search shall say so.
+            // A value observed before its write started is an anomaly. Leave it for the search to
+            // report.
             let ended = first_seen.max(entry.begun);
             entry.ended = Some(entry.ended.map_or(ended, |own| own.min(ended)));
             if let Effect::MaybeSwap { from, to } = entry.effect {

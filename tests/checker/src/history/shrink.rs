@@ -1,9 +1,9 @@
-//! Finds a smallest set of operations that cannot be explained.
+//! Finds a minimal set of operations that is not linearizable.
 //!
-//! First the shortest prefix that fails: with an end less, all was still well. Then everything is
-//! left out whose absence cannot be the reason: an operation that only looked, or one whose value
-//! nobody in the rest looked at. If the rest cannot be explained, the whole cannot be either, for an
-//! order that explains the whole would explain the rest.
+//! The first step finds the shortest failing prefix. The second removes operations whose absence
+//! cannot cause a failure: read-only ones, and writes whose value no remaining operation observed.
+//! If the remainder is not linearizable then neither is the full history, because a valid order for
+//! the full history would also be valid for the remainder.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use super::effect::{Effect, Entry};
 use super::operation::Value;
 use super::search::Fuel;
 
-/// Whether no register that holds one of `before` could have done `entries`, on their own.
+/// Returns whether `entries` alone is not linearizable from any of the values in `before`.
 pub(super) fn fails(before: &[Option<Value>], entries: &[Entry], fuel: &Rc<Fuel>) -> bool {
     matches!(
         decide(before, entries, fuel),
@@ -21,7 +21,7 @@ pub(super) fn fails(before: &[Option<Value>], entries: &[Entry], fuel: &Rc<Fuel>
     )
 }
 
-/// A smallest set of `entries` that [`fails`]; all of them, if there is not enough fuel to find one.
+/// Returns a minimal subset of `entries` that [`fails`], or all of them if the fuel runs out.
 pub(super) fn shrink(before: &[Option<Value>], entries: &[Entry], fuel: &Rc<Fuel>) -> Vec<Entry> {
     let fails = |entries: &[Entry]| fails(before, entries, fuel);
     let mut left = shortest_prefix(entries, &fails);
@@ -32,7 +32,7 @@ pub(super) fn shrink(before: &[Option<Value>], entries: &[Entry], fuel: &Rc<Fuel
     while chunk > 0 {
         let mut shrunk = false;
         let mut from = left.len();
-        // From the back, because what is left out there takes nothing else with it.
+        // Go backwards, because removing a late operation does not remove others that depend on it.
         while from > 0 {
             let to = from.min(left.len());
             from = to.saturating_sub(chunk);
@@ -49,11 +49,12 @@ pub(super) fn shrink(before: &[Option<Value>], entries: &[Entry], fuel: &Rc<Fuel
     left
 }
 
-/// The shortest prefix of `entries`, by ends, that fails. What is cut is open.
+/// Returns the shortest failing prefix of `entries`, by end time. Operations that span the cutoff
+/// become open.
 fn shortest_prefix(entries: &[Entry], fails: &impl Fn(&[Entry]) -> bool) -> Vec<Entry> {
     let ends: BTreeSet<u64> = entries.iter().filter_map(|entry| entry.ended).collect();
     let ends: Vec<u64> = ends.into_iter().collect();
-    // A prefix of what can be explained can be explained, so the answers turn once.
+    // Every prefix of a linearizable history is linearizable, so binary search works.
     let first = ends.partition_point(|&end| !fails(&prefix(entries, end)));
     match ends.get(first) {
         Some(&end) => prefix(entries, end),
@@ -61,7 +62,7 @@ fn shortest_prefix(entries: &[Entry], fails: &impl Fn(&[Entry]) -> bool) -> Vec<
     }
 }
 
-/// What was known right after the moment `end`.
+/// Returns the history as it was known immediately after time `end`.
 fn prefix(entries: &[Entry], end: u64) -> Vec<Entry> {
     let known = |entry: &Entry| {
         if entry.ended.is_some_and(|ended| ended <= end) {
@@ -81,7 +82,8 @@ fn prefix(entries: &[Entry], end: u64) -> Vec<Entry> {
     entries.iter().filter_map(known).collect()
 }
 
-/// `entries` without those numbers, and without all that looked at what those wrote.
+/// Returns `entries` without those in `numbers`, and without all operations that observed their
+/// writes.
 fn without(entries: &[Entry], numbers: std::ops::Range<usize>) -> Vec<Entry> {
     let mut out: Vec<bool> = (0..entries.len()).map(|at| numbers.contains(&at)).collect();
     loop {

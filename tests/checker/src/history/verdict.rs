@@ -1,4 +1,4 @@
-//! What a check of a history says.
+//! The limits and the results of a linearizability check.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,14 +10,14 @@ use super::search::Fuel;
 use super::shrink::{fails, shrink};
 use super::timeline;
 
-/// How much a check may cost. What that does not suffice for is [`Undecided`], never a pass.
+/// The budget of a check. A key that exceeds it is [`Undecided`] and never passes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// How often an operation of one key may be tried on a state of its register. Default 2,000,000,
-    /// which is some seconds to a minute. Finding a smallest window may take as much again.
+    /// The maximum number of search steps per key, where a step tries one operation on one register
+    /// state. Default: 2,000,000, which takes from a few seconds to a minute. Finding a minimal
+    /// window may take as many steps again.
     pub steps_max: u64,
-    /// Bytes that a search may remember at a time, in one piece of the history of one key. Default
-    /// 256 MiB.
+    /// The maximum memory for searching one piece of a key's history, in bytes. Default: 256 MiB.
     pub bytes_max: u64,
 }
 
@@ -30,31 +30,31 @@ impl Default for Limits {
     }
 }
 
-/// What was decided of a history.
+/// The overall result for a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// One register per key could have answered so.
+    /// One register per key could have produced these responses.
     Linearizable,
-    /// It could not: [`Report::anomalies`] holds why.
+    /// At least one key is not linearizable. See [`Report::anomalies`].
     NotLinearizable,
-    /// No anomaly was found, but some key was too expensive to decide ([`Report::undecided`]).
+    /// No anomaly was found, but at least one key could not be decided. See [`Report::undecided`].
     Undecided,
 }
 
-/// What was found, key by key.
+/// The detailed results of a check.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Operations of the history.
+    /// The number of operations in the history.
     pub operations: usize,
-    /// Those of them whose fate is unknown.
+    /// The number of operations whose outcome is unknown.
     pub unknown: usize,
-    /// Keys that they touched.
+    /// The number of distinct keys.
     pub keys: usize,
-    /// How often an operation was tried on a state, for all keys.
+    /// The number of search steps for all keys.
     pub steps: u64,
-    /// The keys that are not linearizable, in their order.
+    /// The keys that are not linearizable, in key order.
     pub anomalies: Vec<Anomaly>,
-    /// The keys that were too expensive, in their order.
+    /// The keys that could not be decided, in key order.
     pub undecided: Vec<Undecided>,
 }
 
@@ -78,8 +78,8 @@ impl Report {
         report
     }
 
-    /// Checks the operations of one key. That suffices: a history is linearizable if it is so key by
-    /// key (Herlihy and Wing 1990, theorem 1).
+    /// Checks the operations of one key. A history is linearizable if each key's history is
+    /// (Herlihy and Wing 1990, theorem 1).
     fn add(&mut self, key: Key, operations: &[Operation], limits: &Limits) {
         let fuel = Fuel::new(limits);
         let mut entries = Vec::with_capacity(operations.len());
@@ -123,7 +123,8 @@ impl Report {
         self.steps += fuel.steps();
     }
 
-    /// All of it in one word: an anomaly outweighs what is undecided, which outweighs a pass.
+    /// Returns the overall result. An anomaly takes precedence over an undecided key, which takes
+    /// precedence over a pass.
     pub fn verdict(&self) -> Verdict {
         if !self.anomalies.is_empty() {
             Verdict::NotLinearizable
@@ -135,15 +136,15 @@ impl Report {
     }
 }
 
-/// What there is to show of a key that is not linearizable: a smallest part of `piece`, if that is
-/// wrong by itself; or of all that the key saw, if it takes a look from elsewhere to see that.
+/// Returns the minimal window to report for a key that is not linearizable. It is taken from
+/// `piece` if that fails by itself, and otherwise from all of the key's operations.
 fn smallest(
     before: Vec<Option<Value>>,
     piece: Vec<Entry>,
     all: &[Entry],
     limits: &Limits,
 ) -> (Vec<Option<Value>>, Vec<Entry>) {
-    // This has fuel of its own: that there is an anomaly is decided.
+    // The anomaly is already established, so shrinking gets its own budget.
     let fuel = Fuel::new(limits);
     if fails(&before, &piece, &fuel) {
         let window = shrink(&before, &piece, &fuel);
@@ -155,16 +156,16 @@ fn smallest(
     }
 }
 
-/// A key that no register could have answered for. Its `Display` is a timeline.
+/// A key whose history is not linearizable. Its `Display` output is a timeline.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Anomaly {
     /// The key.
     pub key: Key,
-    /// How many operations it saw in the whole history.
+    /// The total number of operations on the key.
     pub of: usize,
-    /// What the register may have held when the window begins.
+    /// The values that the register may have held at the start of the window.
     pub before: Vec<Option<Value>>,
-    /// A smallest set of operations that cannot be explained, in the order of their begins.
+    /// A minimal set of operations that is not linearizable, ordered by start time.
     pub window: Vec<Operation>,
 }
 
@@ -174,11 +175,11 @@ impl fmt::Display for Anomaly {
     }
 }
 
-/// A key that was not decided.
+/// The reason that a key could not be decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Undecided {
-    /// It was too expensive.
+    /// The search exceeded its budget.
     #[error(
         "group {} key {} is undecided: {steps} steps and {bytes} bytes did not suffice for \
          {operations} operations, {unknown} of them unknown",
@@ -187,18 +188,18 @@ pub enum Undecided {
     OutOfFuel {
         /// The key.
         key: Key,
-        /// Its operations.
+        /// The number of operations on the key.
         operations: usize,
-        /// Those of them whose fate is unknown.
+        /// The number of those whose outcome is unknown.
         unknown: usize,
-        /// The steps that were taken.
+        /// The number of steps taken.
         steps: u64,
-        /// The most bytes that were remembered at a time.
+        /// The peak memory use in bytes.
         bytes: u64,
     },
-    /// An operation has an outcome that is none of its action, or ended before it began: whoever
-    /// recorded it made a mistake.
-    #[error("no such operation: {operation:?}")]
+    /// An operation was recorded incorrectly: its outcome does not fit its action, or it ended
+    /// before it began.
+    #[error("the operation was recorded incorrectly: {operation:?}")]
     Mismatched {
         /// The operation.
         operation: Operation,

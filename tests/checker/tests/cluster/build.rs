@@ -1,4 +1,4 @@
-//! Looks at a cluster, written short.
+//! Helpers that build cluster observations concisely.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use quicraft_checker::cluster::{
     Violation, Vote,
 };
 
-/// The group of all looks that name none.
+/// The group that observations use by default.
 pub(crate) const GROUP: u64 = 7;
 
-/// Entry `index` of the leader `leader` of `term`.
+/// Returns the log ID at `index` that `leader` proposed in `term`.
 pub(crate) fn id(term: u64, leader: u64, index: u64) -> LogId {
     LogId {
         term,
@@ -19,7 +19,7 @@ pub(crate) fn id(term: u64, leader: u64, index: u64) -> LogId {
     }
 }
 
-/// The entry of an id, with a payload that follows from it.
+/// Returns the entry for `id`, with a payload derived from the ID.
 pub(crate) fn entry(id: LogId) -> EntryView {
     EntryView {
         id,
@@ -27,7 +27,7 @@ pub(crate) fn entry(id: LogId) -> EntryView {
     }
 }
 
-/// A log that is these entries from the first on.
+/// Returns a log that consists of these entries.
 pub(crate) fn log(ids: &[LogId]) -> Option<LogView> {
     let from = ids.first().map_or(0, |id| id.index);
     Some(LogView {
@@ -44,7 +44,7 @@ pub(crate) fn granted(term: u64, node: u64) -> Option<Vote> {
     })
 }
 
-/// A node that follows `leader` in `term` and has this log.
+/// Returns the view of a node that follows `leader` in `term` and has this log.
 pub(crate) fn follower(term: u64, leader: u64, ids: &[LogId]) -> GroupView {
     GroupView {
         group: GROUP,
@@ -56,7 +56,7 @@ pub(crate) fn follower(term: u64, leader: u64, ids: &[LogId]) -> GroupView {
     }
 }
 
-/// Node `node`, leading in `term`, with this log.
+/// Returns `node` and its view as the leader of `term` with this log.
 pub(crate) fn leader(node: u64, term: u64, ids: &[LogId]) -> (u64, GroupView) {
     (
         node,
@@ -76,8 +76,8 @@ pub(crate) fn node(node: u64, groups: Vec<GroupView>) -> NodeView {
     }
 }
 
-/// A look at nodes of one group.
-pub(crate) fn look(views: impl IntoIterator<Item = (u64, GroupView)>) -> Observation {
+/// Returns an observation of nodes that host one group.
+pub(crate) fn observation(views: impl IntoIterator<Item = (u64, GroupView)>) -> Observation {
     let nodes = views
         .into_iter()
         .map(|(id, view)| node(id, vec![view]))
@@ -88,7 +88,7 @@ pub(crate) fn look(views: impl IntoIterator<Item = (u64, GroupView)>) -> Observa
     }
 }
 
-/// One end, with a link of this number to a boot that is the peer's id.
+/// Returns a link end with this link ID. The peer's boot ID equals its node ID.
 pub(crate) fn end(peer: u64, link: u128) -> EndView {
     EndView {
         peer,
@@ -103,19 +103,19 @@ pub(crate) fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// What the last of these looks finds; the ones before must find nothing.
-pub(crate) fn last_of(limits: Limits, looks: &[Observation]) -> Vec<Violation> {
+/// Returns the violations in the last observation, and asserts that earlier ones have none.
+pub(crate) fn last_of(limits: Limits, observations: &[Observation]) -> Vec<Violation> {
     let mut checker = ClusterChecker::new(limits);
-    let Some((last, before)) = looks.split_last() else {
-        panic!("nothing was looked at")
+    let Some((last, before)) = observations.split_last() else {
+        panic!("there are no observations")
     };
-    for (number, look) in before.iter().enumerate() {
-        assert_eq!(checker.observe(look), [], "look {number}");
+    for (number, observation) in before.iter().enumerate() {
+        assert_eq!(checker.observe(observation), [], "observation {number}");
     }
     checker.observe(last)
 }
 
-/// The same, with the limits that nobody changed.
-pub(crate) fn last(looks: &[Observation]) -> Vec<Violation> {
-    last_of(Limits::default(), looks)
+/// Calls `last_of` with the default limits.
+pub(crate) fn last(observations: &[Observation]) -> Vec<Violation> {
+    last_of(Limits::default(), observations)
 }

@@ -1,9 +1,9 @@
-//! What is committed is never lost and never changed; what is applied is committed; equal logs make
-//! equal states.
+//! Tests that committed entries are never lost or changed, that only committed entries are applied,
+//! and that equal logs produce equal states.
 
 use quicraft_checker::cluster::{ClusterChecker, GroupView, Limits, LogId, LogView, Violation};
 
-use crate::build::{GROUP, follower, id, last, look};
+use crate::build::{GROUP, follower, id, last, observation};
 
 fn knows(committed: LogId, view: GroupView) -> GroupView {
     GroupView {
@@ -13,10 +13,13 @@ fn knows(committed: LogId, view: GroupView) -> GroupView {
 }
 
 #[test]
-fn one_entry_is_committed_at_an_index() {
+fn two_committed_entries_at_one_index_are_reported() {
     let ours = knows(id(1, 1, 1), follower(2, 2, &[id(1, 1, 1)]));
     let theirs = knows(id(2, 2, 1), follower(2, 2, &[id(2, 2, 1)]));
-    let found = last(&[look([(1, ours.clone())]), look([(2, theirs.clone())])]);
+    let found = last(&[
+        observation([(1, ours.clone())]),
+        observation([(2, theirs.clone())]),
+    ]);
     let [
         Violation::CommittedChanged {
             group: GROUP,
@@ -29,52 +32,58 @@ fn one_entry_is_committed_at_an_index() {
         panic!("{found:?}")
     };
     assert_eq!((was.id, was.by, *now), (id(1, 1, 1), 1, id(2, 2, 1)));
-    // What is not committed may differ.
+    // Uncommitted entries may differ.
     let uncommitted = GroupView {
         committed: None,
         ..theirs
     };
-    assert_eq!(last(&[look([(1, ours)]), look([(2, uncommitted)])]), []);
+    assert_eq!(
+        last(&[observation([(1, ours)]), observation([(2, uncommitted)])]),
+        []
+    );
 }
 
-/// Entries below the one that a node names are committed with it.
+/// Committing an entry also commits all entries before it.
 #[test]
-fn what_stands_before_is_committed_too() {
+fn entries_before_a_committed_entry_count_as_committed() {
     let ours = knows(id(2, 1, 2), follower(2, 1, &[id(1, 1, 1), id(2, 1, 2)]));
     let theirs = knows(id(2, 3, 1), follower(2, 3, &[id(2, 3, 1)]));
-    let found = last(&[look([(1, ours)]), look([(2, theirs)])]);
+    let found = last(&[observation([(1, ours)]), observation([(2, theirs)])]);
     assert!(
         matches!(found.as_slice(), [Violation::CommittedChanged { .. }]),
         "{found:?}"
     );
 }
 
-/// Also when less of it is applied yet.
+/// Entries count as committed even if the node has not applied them yet.
 #[test]
-fn what_is_not_applied_yet_is_committed() {
+fn unapplied_entries_count_as_committed() {
     let ids = [id(1, 1, 1), id(1, 1, 2), id(1, 1, 3)];
     let ours = GroupView {
         applied: Some(ids[0]),
         ..knows(ids[2], follower(2, 2, &ids))
     };
     let theirs = knows(id(1, 2, 2), follower(2, 2, &[]));
-    let found = last(&[look([(1, ours)]), look([(2, theirs)])]);
+    let found = last(&[observation([(1, ours)]), observation([(2, theirs)])]);
     assert!(
         matches!(found.as_slice(), [Violation::CommittedChanged { .. }]),
         "{found:?}"
     );
 }
 
-/// The log may trail what the node knows: what it still shows there is not committed.
+/// A log may lag behind the node's committed ID. Its stale entries do not count as committed.
 #[test]
-fn a_log_that_trails_says_nothing() {
+fn stale_entries_in_a_lagging_log_are_ignored() {
     let trails = knows(id(2, 1, 2), follower(2, 1, &[id(1, 3, 1), id(1, 3, 2)]));
     let other = knows(id(1, 1, 1), follower(2, 1, &[id(1, 1, 1), id(2, 1, 2)]));
-    assert_eq!(last(&[look([(1, trails)]), look([(2, other)])]), []);
+    assert_eq!(
+        last(&[observation([(1, trails)]), observation([(2, other)])]),
+        []
+    );
 }
 
 #[test]
-fn a_node_keeps_what_it_knows_to_be_committed() {
+fn dropping_a_committed_entry_is_reported() {
     let (first, second) = (id(1, 1, 1), id(1, 1, 2));
     let holds = knows(first, follower(1, 1, &[first, second]));
     let from = |from, entries: &[LogId]| GroupView {
@@ -84,8 +93,8 @@ fn a_node_keeps_what_it_knows_to_be_committed() {
         }),
         ..holds.clone()
     };
-    let start = look([(1, holds.clone())]);
-    let found = last(&[start.clone(), look([(1, from(1, &[]))])]);
+    let start = observation([(1, holds.clone())]);
+    let found = last(&[start.clone(), observation([(1, from(1, &[]))])]);
     let [
         Violation::CommittedDropped {
             node: 1,
@@ -98,7 +107,7 @@ fn a_node_keeps_what_it_knows_to_be_committed() {
         panic!("{found:?}")
     };
     assert_eq!(was.id, first);
-    let found = last(&[start.clone(), look([(1, from(1, &[id(2, 2, 1)]))])]);
+    let found = last(&[start.clone(), observation([(1, from(1, &[id(2, 2, 1)]))])]);
     assert!(
         matches!(
             found.as_slice(),
@@ -106,25 +115,28 @@ fn a_node_keeps_what_it_knows_to_be_committed() {
         ),
         "{found:?}"
     );
-    // What is after it may go, and it may be told again.
-    assert_eq!(last(&[start.clone(), look([(1, from(2, &[]))])]), []);
-    assert_eq!(last(&[start.clone(), look([(1, from(1, &[first]))])]), []);
-    // What is in a snapshot may go.
+    // Later entries may be dropped, and the committed entry may be reported again.
+    assert_eq!(last(&[start.clone(), observation([(1, from(2, &[]))])]), []);
+    assert_eq!(
+        last(&[start.clone(), observation([(1, from(1, &[first]))])]),
+        []
+    );
+    // Entries that a snapshot covers may be purged.
     let purged = GroupView {
         purged: Some(first),
         ..from(1, &[])
     };
-    assert_eq!(last(&[start, look([(1, purged)])]), []);
+    assert_eq!(last(&[start, observation([(1, purged)])]), []);
 }
 
 #[test]
-fn what_is_applied_is_committed() {
+fn applying_an_uncommitted_entry_is_reported() {
     let ids = [id(1, 1, 1), id(1, 1, 2)];
     let both = |applied: usize, committed: usize| GroupView {
         applied: Some(ids[applied]),
         ..knows(ids[committed], follower(1, 1, &ids))
     };
-    let found = last(&[look([(1, both(1, 0))])]);
+    let found = last(&[observation([(1, both(1, 0))])]);
     let (applied, committed) = (ids[1], ids[0]);
     let expected = Violation::AppliedUncommitted {
         group: GROUP,
@@ -133,35 +145,44 @@ fn what_is_applied_is_committed() {
         committed,
     };
     assert_eq!(found, [expected]);
-    assert_eq!(last(&[look([(1, both(1, 1))])]), []);
+    assert_eq!(last(&[observation([(1, both(1, 1))])]), []);
 }
 
-/// An entry that was applied was committed, whoever applied it.
+/// An entry applied on any node counts as committed.
 #[test]
-fn two_nodes_apply_the_same() {
+fn different_applied_entries_at_one_index_are_reported() {
     let applied = |id| GroupView {
         applied: Some(id),
         ..follower(2, 2, &[])
     };
-    let found = last(&[look([(1, applied(id(1, 1, 5))), (2, applied(id(2, 2, 5)))])]);
+    let found = last(&[observation([
+        (1, applied(id(1, 1, 5))),
+        (2, applied(id(2, 2, 5))),
+    ])]);
     assert!(
         matches!(found.as_slice(), [Violation::CommittedChanged { .. }]),
         "{found:?}"
     );
     assert_eq!(
-        last(&[look([(1, applied(id(1, 1, 5))), (2, applied(id(2, 2, 6)))])]),
+        last(&[observation([
+            (1, applied(id(1, 1, 5))),
+            (2, applied(id(2, 2, 6)))
+        ])]),
         []
     );
 }
 
 #[test]
-fn equal_logs_make_equal_states() {
+fn different_digests_at_one_log_id_are_reported() {
     let holds = |index, digest| GroupView {
         applied: Some(id(1, 1, index)),
         digest: Some(digest),
         ..follower(1, 1, &[])
     };
-    let found = last(&[look([(1, holds(4, 44))]), look([(2, holds(4, 45))])]);
+    let found = last(&[
+        observation([(1, holds(4, 44))]),
+        observation([(2, holds(4, 45))]),
+    ]);
     let applied = id(1, 1, 4);
     let expected = Violation::StateDiffers {
         group: GROUP,
@@ -171,24 +192,30 @@ fn equal_logs_make_equal_states() {
     };
     assert_eq!(found, [expected]);
     assert_eq!(
-        last(&[look([(1, holds(4, 44))]), look([(2, holds(4, 44))])]),
+        last(&[
+            observation([(1, holds(4, 44))]),
+            observation([(2, holds(4, 44))])
+        ]),
         []
     );
     assert_eq!(
-        last(&[look([(1, holds(4, 44))]), look([(2, holds(5, 45))])]),
+        last(&[
+            observation([(1, holds(4, 44))]),
+            observation([(2, holds(5, 45))])
+        ]),
         []
     );
 }
 
 #[test]
-fn in_the_end_all_have_applied_the_same() {
+fn convergence_requires_equal_log_ids_and_digests() {
     let holds = |index, digest| GroupView {
         applied: Some(id(1, 1, index)),
         digest: Some(digest),
         ..follower(1, 1, &[])
     };
     let checker = ClusterChecker::new(Limits::default());
-    let converged = |views| checker.converged(&look(views));
+    let converged = |views| checker.converged(&observation(views));
     assert_eq!(converged([(1, holds(4, 44)), (2, holds(4, 44))]), []);
     let found = converged([(1, holds(4, 44)), (2, holds(3, 43))]);
     let [

@@ -1,10 +1,10 @@
-//! Election safety and leader completeness.
+//! Tests the checks for election safety and leader completeness.
 
 use quicraft_checker::cluster::{
     GroupView, LeaderIds, Limits, LogId, LogView, NodeView, Observation, Violation, Vote,
 };
 
-use crate::build::{GROUP, follower, granted, id, last, last_of, leader, look};
+use crate::build::{GROUP, follower, granted, id, last, last_of, leader, observation};
 
 fn per_term() -> Limits {
     Limits {
@@ -14,33 +14,43 @@ fn per_term() -> Limits {
 }
 
 #[test]
-fn a_term_has_one_leader_where_the_term_names_it() {
-    let looks = [look([leader(1, 3, &[])]), look([leader(2, 3, &[])])];
+fn two_leaders_in_one_term_are_reported_with_per_term_ids() {
+    let observations = [
+        observation([leader(1, 3, &[])]),
+        observation([leader(2, 3, &[])]),
+    ];
     let expected = Violation::TwoLeaders {
         group: GROUP,
         term: 3,
         first: 1,
         second: 2,
     };
-    assert_eq!(last_of(per_term(), &looks), std::slice::from_ref(&expected));
-    let at_once = [look([leader(1, 3, &[]), leader(2, 3, &[])])];
-    assert_eq!(last_of(per_term(), &at_once), [expected]);
+    assert_eq!(
+        last_of(per_term(), &observations),
+        std::slice::from_ref(&expected)
+    );
+    let simultaneous = [observation([leader(1, 3, &[]), leader(2, 3, &[])])];
+    assert_eq!(last_of(per_term(), &simultaneous), [expected]);
 }
 
 #[test]
-fn two_leaders_of_two_terms_are_well() {
-    let looks = [look([leader(1, 3, &[]), leader(2, 4, &[])])];
-    assert_eq!(last_of(per_term(), &looks), []);
+fn leaders_in_different_terms_are_allowed() {
+    let observations = [observation([leader(1, 3, &[]), leader(2, 4, &[])])];
+    assert_eq!(last_of(per_term(), &observations), []);
 }
 
-/// By design of openraft's default leader ids: a vote for node 2 outweighs one for node 1.
+/// With openraft's default leader IDs, a vote for node 2 outranks a vote for node 1 in the same
+/// term.
 #[test]
-fn two_leaders_of_a_term_are_well_where_term_and_node_name_them() {
-    assert_eq!(last(&[look([leader(1, 3, &[]), leader(2, 3, &[])])]), []);
+fn two_leaders_in_one_term_are_allowed_with_term_and_node_ids() {
+    assert_eq!(
+        last(&[observation([leader(1, 3, &[]), leader(2, 3, &[])])]),
+        []
+    );
 }
 
 #[test]
-fn two_groups_have_leaders_of_their_own() {
+fn leaders_of_different_groups_are_independent() {
     let (one, first) = leader(1, 3, &[]);
     let (two, second) = leader(2, 3, &[]);
     let other = GroupView {
@@ -48,7 +58,7 @@ fn two_groups_have_leaders_of_their_own() {
         ..second
     };
     assert_eq!(
-        last_of(per_term(), &[look([(one, first), (two, other)])]),
+        last_of(per_term(), &[observation([(one, first), (two, other)])]),
         []
     );
 }
@@ -67,10 +77,10 @@ fn in_boot(boot: u128, (node, view): (u64, GroupView)) -> Observation {
 }
 
 #[test]
-fn a_leader_that_starts_again_does_not_lead_on() {
-    let looks = [in_boot(1, leader(1, 3, &[])), in_boot(2, leader(1, 3, &[]))];
+fn leading_the_same_term_after_a_restart_is_reported() {
+    let observations = [in_boot(1, leader(1, 3, &[])), in_boot(2, leader(1, 3, &[]))];
     assert_eq!(
-        last(&looks),
+        last(&observations),
         [Violation::LedOn {
             group: GROUP,
             node: 1,
@@ -81,7 +91,7 @@ fn a_leader_that_starts_again_does_not_lead_on() {
         leader_restore: true,
         ..Limits::default()
     };
-    assert_eq!(last_of(restored, &looks), []);
+    assert_eq!(last_of(restored, &observations), []);
     assert_eq!(
         last(&[in_boot(1, leader(1, 3, &[])), in_boot(2, leader(1, 4, &[]))]),
         []
@@ -101,10 +111,10 @@ const FIRST: [LogId; 2] = [
     },
 ];
 
-/// Node 1 leads in term 1 and has committed both entries.
+/// Returns an observation in which node 1 leads in term 1 and has committed both entries.
 fn committed_in_term_one() -> Observation {
     let (node, view) = leader(1, 1, &FIRST);
-    look([(
+    observation([(
         node,
         GroupView {
             committed: Some(FIRST[1]),
@@ -114,8 +124,11 @@ fn committed_in_term_one() -> Observation {
 }
 
 #[test]
-fn a_leader_lacks_nothing_that_was_committed() {
-    let shorter = [committed_in_term_one(), look([leader(2, 2, &FIRST[..1])])];
+fn leader_missing_a_committed_entry_is_reported() {
+    let shorter = [
+        committed_in_term_one(),
+        observation([leader(2, 2, &FIRST[..1])]),
+    ];
     let found = last(&shorter);
     let [
         Violation::LeaderLacks {
@@ -135,20 +148,20 @@ fn a_leader_lacks_nothing_that_was_committed() {
     );
     let other = [
         committed_in_term_one(),
-        look([leader(2, 2, &[FIRST[0], id(2, 2, 2)])]),
+        observation([leader(2, 2, &[FIRST[0], id(2, 2, 2)])]),
     ];
     let found = last(&other);
     assert!(
         matches!(found.as_slice(), [Violation::LeaderLacks { .. }]),
         "{found:?}"
     );
-    let whole = [committed_in_term_one(), look([leader(2, 2, &FIRST)])];
+    let whole = [committed_in_term_one(), observation([leader(2, 2, &FIRST)])];
     assert_eq!(last(&whole), []);
 }
 
 #[test]
-fn a_leader_with_an_empty_log_lacks_what_was_committed() {
-    let empty = [committed_in_term_one(), look([leader(2, 2, &[])])];
+fn leader_with_an_empty_log_is_reported_after_a_commit() {
+    let empty = [committed_in_term_one(), observation([leader(2, 2, &[])])];
     let found = last(&empty);
     assert!(
         matches!(
@@ -159,58 +172,65 @@ fn a_leader_with_an_empty_log_lacks_what_was_committed() {
     );
 }
 
-/// A leader of the same term, if the node's id is greater, was elected later.
+/// Within one term, the leader with the greater node ID was elected later.
 #[test]
-fn a_later_leader_of_the_same_term_lacks_nothing() {
-    let found = last(&[committed_in_term_one(), look([leader(2, 1, &FIRST[..1])])]);
+fn later_leader_of_the_same_term_must_have_committed_entries() {
+    let found = last(&[
+        committed_in_term_one(),
+        observation([leader(2, 1, &FIRST[..1])]),
+    ]);
     assert!(
         matches!(found.as_slice(), [Violation::LeaderLacks { .. }]),
         "{found:?}"
     );
 }
 
-/// By design: who is cut off leads on in its term, and knows nothing of what came later.
+/// A partitioned leader continues in its term without knowing about later entries.
 #[test]
-fn a_leader_of_an_earlier_term_may_lack_it() {
+fn earlier_leader_may_lack_later_commits() {
     let (node, view) = leader(2, 2, &[FIRST[0], id(2, 2, 2)]);
-    let later = look([(
+    let later = observation([(
         node,
         GroupView {
             committed: Some(id(2, 2, 2)),
             ..view
         },
     )]);
-    assert_eq!(last(&[later, look([leader(1, 1, &FIRST[..1])])]), []);
+    assert_eq!(last(&[later, observation([leader(1, 1, &FIRST[..1])])]), []);
 }
 
-/// What a follower in term 2 knows may have been committed in term 2 only.
+/// An old entry that a follower knows to be committed may only have been committed in the
+/// follower's current term.
 #[test]
-fn an_old_entry_that_a_later_leader_committed_may_be_lacking_before() {
+fn earlier_leader_may_lack_an_old_entry_committed_later() {
     let old = id(1, 1, 1);
     let knows = GroupView {
         committed: Some(old),
         ..follower(3, 3, &[old])
     };
     assert_eq!(
-        last(&[look([(4, knows.clone())]), look([leader(2, 2, &[])])]),
+        last(&[
+            observation([(4, knows.clone())]),
+            observation([leader(2, 2, &[])])
+        ]),
         []
     );
-    // The voter itself trails, but a leader of term 3 was seen.
+    // The follower's own vote lags behind, but a leader of term 3 was observed.
     let trails = GroupView {
         vote: granted(1, 1),
         term: 1,
         ..knows
     };
-    let looks = [
-        look([leader(3, 3, &[old]), (4, trails)]),
-        look([leader(2, 2, &[])]),
+    let observations = [
+        observation([leader(3, 3, &[old]), (4, trails)]),
+        observation([leader(2, 2, &[])]),
     ];
-    assert_eq!(last(&looks), []);
+    assert_eq!(last(&observations), []);
 }
 
-/// Where votes cannot be seen, the leader that an entry names says under whom it was committed.
+/// If votes are not observable, the leader in the entry's ID determines the vote that committed it.
 #[test]
-fn an_entry_of_a_later_leader_may_be_lacking_before() {
+fn earlier_leader_may_lack_an_entry_of_a_later_leader() {
     let later = id(3, 3, 1);
     let knows = GroupView {
         committed: Some(later),
@@ -218,10 +238,13 @@ fn an_entry_of_a_later_leader_may_be_lacking_before() {
         ..follower(3, 3, &[later])
     };
     assert_eq!(
-        last(&[look([(4, knows.clone())]), look([leader(2, 2, &[])])]),
+        last(&[
+            observation([(4, knows.clone())]),
+            observation([leader(2, 2, &[])])
+        ]),
         []
     );
-    let found = last(&[look([(4, knows)]), look([leader(2, 4, &[])])]);
+    let found = last(&[observation([(4, knows)]), observation([leader(2, 4, &[])])]);
     assert!(
         matches!(found.as_slice(), [Violation::LeaderLacks { .. }]),
         "{found:?}"
@@ -229,26 +252,29 @@ fn an_entry_of_a_later_leader_may_be_lacking_before() {
 }
 
 #[test]
-fn what_is_in_the_snapshot_is_not_lacking() {
+fn entries_in_a_snapshot_are_not_missing() {
     let (node, view) = leader(2, 2, &[id(2, 2, 3)]);
     let purged = GroupView {
         purged: Some(FIRST[1]),
         ..view.clone()
     };
-    assert_eq!(last(&[committed_in_term_one(), look([(node, purged)])]), []);
+    assert_eq!(
+        last(&[committed_in_term_one(), observation([(node, purged)])]),
+        []
+    );
     let snapshot = GroupView {
         snapshot: Some(FIRST[1]),
         ..view
     };
     assert_eq!(
-        last(&[committed_in_term_one(), look([(node, snapshot)])]),
+        last(&[committed_in_term_one(), observation([(node, snapshot)])]),
         []
     );
 }
 
-/// A follower that got a snapshot has no entry to show.
+/// A node that installed a snapshot may have no entries at all.
 #[test]
-fn what_is_in_the_snapshot_is_not_lacking_in_an_empty_log() {
+fn entries_in_a_snapshot_are_not_missing_from_an_empty_log() {
     let (node, view) = leader(2, 2, &[]);
     let log = Some(LogView {
         from: 1,
@@ -260,32 +286,32 @@ fn what_is_in_the_snapshot_is_not_lacking_in_an_empty_log() {
         ..empty.clone()
     };
     assert_eq!(
-        last(&[committed_in_term_one(), look([(node, covered)])]),
+        last(&[committed_in_term_one(), observation([(node, covered)])]),
         []
     );
     assert_eq!(
-        last(&[committed_in_term_one(), look([(node, empty)])]).len(),
+        last(&[committed_in_term_one(), observation([(node, empty)])]).len(),
         1
     );
 }
 
-/// The paper's figure 8: an entry of term 2 that was committed in term 4, because a majority had it,
-/// is lacking in term 5.
+/// Figure 8 of the Raft paper: an entry from term 2 is committed in term 4 because a majority has
+/// it, and is then missing in term 5.
 #[test]
-fn an_old_entry_that_was_committed_by_counting_is_found_lacking() {
+fn losing_an_old_entry_committed_by_counting_replicas_is_reported() {
     let (old, other) = (id(2, 1, 2), id(3, 5, 2));
     let (one, view) = leader(1, 4, &[FIRST[0], old]);
     let counted = GroupView {
         committed: Some(old),
         ..view
     };
-    let looks = [
-        look([leader(1, 2, &[FIRST[0], old])]),
-        look([leader(5, 3, &[FIRST[0], other])]),
-        look([(one, counted)]),
-        look([leader(5, 5, &[FIRST[0], other])]),
+    let observations = [
+        observation([leader(1, 2, &[FIRST[0], old])]),
+        observation([leader(5, 3, &[FIRST[0], other])]),
+        observation([(one, counted)]),
+        observation([leader(5, 5, &[FIRST[0], other])]),
     ];
-    let found = last(&looks);
+    let found = last(&observations);
     assert!(
         matches!(found.as_slice(), [Violation::LeaderLacks { .. }]),
         "{found:?}"
@@ -293,64 +319,73 @@ fn an_old_entry_that_was_committed_by_counting_is_found_lacking() {
 }
 
 #[test]
-fn a_leader_is_looked_at_anew_in_each_of_its_terms() {
-    let looks = [
+fn leader_is_checked_again_in_each_term() {
+    let observations = [
         committed_in_term_one(),
-        look([leader(2, 2, &FIRST)]),
-        look([leader(2, 4, &FIRST[..1])]),
+        observation([leader(2, 2, &FIRST)]),
+        observation([leader(2, 4, &FIRST[..1])]),
     ];
-    let found = last(&looks);
+    let found = last(&observations);
     assert!(
         matches!(found.as_slice(), [Violation::LeaderLacks { .. }]),
         "{found:?}"
     );
 }
 
-/// A log that is shown later than the metrics tell of it is not short.
+/// Entries that the metrics report, but that were not observed in the log, are not missing.
 #[test]
-fn what_is_not_to_be_seen_is_not_lacking() {
+fn unobserved_entries_are_not_missing() {
     let (node, view) = leader(2, 2, &FIRST[..1]);
     let longer = GroupView {
         last_log: Some(id(2, 2, 3)),
         ..view.clone()
     };
-    assert_eq!(last(&[committed_in_term_one(), look([(node, longer)])]), []);
+    assert_eq!(
+        last(&[committed_in_term_one(), observation([(node, longer)])]),
+        []
+    );
     let blind = GroupView {
         last_log: None,
         log: None,
         ..view
     };
-    assert_eq!(last(&[committed_in_term_one(), look([(node, blind)])]), []);
-    // Of a log that was told from its second entry on, the first is not known.
+    assert_eq!(
+        last(&[committed_in_term_one(), observation([(node, blind)])]),
+        []
+    );
+    // If a log was reported from its second entry on, the first entry is unknown.
     let second = [id(1, 1, 2), id(2, 2, 3)];
     let partly = GroupView {
         last_log: None,
         ..leader(2, 2, &second).1
     };
-    assert_eq!(last(&[committed_in_term_one(), look([(2, partly)])]), []);
+    assert_eq!(
+        last(&[committed_in_term_one(), observation([(2, partly)])]),
+        []
+    );
     let short = GroupView {
         last_log: None,
         ..leader(2, 2, &FIRST[..1]).1
     };
     assert_eq!(
-        last(&[committed_in_term_one(), look([(2, short)])]).len(),
+        last(&[committed_in_term_one(), observation([(2, short)])]).len(),
         1
     );
 }
 
-/// What a leader was seen to have when it was elected is looked at again when more is committed.
+/// A leader that passed the check when it was elected is checked again when more is committed.
 #[test]
-fn a_leader_is_looked_at_again() {
+fn leader_is_checked_again_after_further_commits() {
     let more = id(1, 1, 3);
     let (one, view) = leader(1, 1, &[FIRST[0], FIRST[1], more]);
-    let first = look([(
+    let first = observation([(
         one,
         GroupView {
             committed: Some(FIRST[1]),
             ..view.clone()
         },
     )]);
-    let second = look([
+    let second = observation([
         (
             one,
             GroupView {
@@ -360,9 +395,9 @@ fn a_leader_is_looked_at_again() {
         ),
         leader(2, 2, &FIRST),
     ]);
-    let found = last(&[first, look([leader(2, 2, &FIRST)]), second]);
-    // Of those who voted for node 2, one had said before that it has the entry: else node 1 had not
-    // got it committed, before or after.
+    let found = last(&[first, observation([leader(2, 2, &FIRST)]), second]);
+    // One of node 2's voters must already have acknowledged the entry, or node 1 could not have
+    // committed it at any time.
     assert!(
         matches!(found.as_slice(), [Violation::LeaderLacks { node: 2, .. }]),
         "{found:?}"
@@ -370,7 +405,7 @@ fn a_leader_is_looked_at_again() {
 }
 
 #[test]
-fn a_vote_that_was_asked_for_is_less_than_one_that_was_granted() {
+fn requested_vote_is_less_than_granted_vote() {
     let asked = Vote {
         term: 3,
         node: 2,

@@ -1,4 +1,5 @@
-//! One link per pair, one live run of a peer, no earlier epoch.
+//! Tests the link invariants: one link per pair, one live incarnation per peer, no decreasing
+//! epoch.
 
 use quicraft_checker::cluster::{EndView, Limits, NodeView, Observation, Violation};
 
@@ -19,13 +20,13 @@ fn at(second: u64, nodes: Vec<NodeView>) -> Observation {
     }
 }
 
-/// Nodes 1 and 2, each with its end.
+/// Returns an observation of nodes 1 and 2 with these link ends.
 fn pair(second: u64, one: Vec<EndView>, two: Vec<EndView>) -> Observation {
     at(second, vec![with_ends(1, one), with_ends(2, two)])
 }
 
 #[test]
-fn an_end_has_one_link_after_the_grace() {
+fn two_links_are_reported_after_the_grace_period() {
     let two = |second| {
         pair(
             second,
@@ -50,7 +51,7 @@ fn an_end_has_one_link_after_the_grace() {
 }
 
 #[test]
-fn both_ends_take_the_same_connection_for_the_link_after_the_grace() {
+fn disagreeing_ends_are_reported_after_the_grace_period() {
     let differ = |second| pair(second, vec![end(2, 7)], vec![end(1, 8)]);
     let agree = |second| pair(second, vec![end(2, 8)], vec![end(1, 8)]);
     let lasted = seconds(6);
@@ -64,13 +65,13 @@ fn both_ends_take_the_same_connection_for_the_link_after_the_grace() {
     );
     assert_eq!(last(&[differ(10), differ(15)]), []);
     assert_eq!(last(&[differ(10), agree(12), differ(14), differ(19)]), []);
-    // A node that is down disagrees with nobody.
+    // A node that is down cannot disagree with its peer.
     let alone = |second| at(second, vec![with_ends(1, vec![end(2, 7)])]);
     assert_eq!(last(&[differ(10), alone(12), differ(14), differ(19)]), []);
 }
 
 #[test]
-fn a_link_has_two_ends_after_its_grace() {
+fn half_open_link_is_reported_after_the_grace_period() {
     let limits = Limits {
         half_open_grace: Some(seconds(20)),
         ..Limits::default()
@@ -88,7 +89,7 @@ fn a_link_has_two_ends_after_its_grace() {
     );
     assert_eq!(last_of(limits.clone(), &[half(10), half(30)]), []);
     assert_eq!(last(&[half(10), half(31)]), []);
-    // A link to a former run is no link to this one.
+    // A link to an earlier incarnation does not count as a link to the current one.
     let former = |second| {
         let old = EndView {
             peer_boot: Some(99),
@@ -100,7 +101,7 @@ fn a_link_has_two_ends_after_its_grace() {
 }
 
 #[test]
-fn an_end_has_links_to_one_run_of_a_peer() {
+fn links_to_two_incarnations_are_reported() {
     let runs = |boots: Vec<u128>| pair(1, vec![EndView { boots, ..end(2, 7) }], vec![end(1, 7)]);
     let expected = Violation::TwoIncarnations {
         node: 1,
@@ -114,7 +115,7 @@ fn an_end_has_links_to_one_run_of_a_peer() {
 }
 
 #[test]
-fn an_end_takes_no_earlier_epoch() {
+fn link_to_an_earlier_epoch_is_reported() {
     let epoch = |second, epoch| {
         pair(
             second,
@@ -135,7 +136,7 @@ fn an_end_takes_no_earlier_epoch() {
     assert_eq!(last(&[epoch(1, 5), epoch(2, 5), epoch(3, 6)]), []);
     assert_eq!(last(&[epoch(1, 0), epoch(2, 1)]), []);
     assert_eq!(last(&[epoch(1, 1), epoch(2, 0)]).len(), 1);
-    // What was seen is forgotten with the run that saw it, and only with it.
+    // A node forgets the epochs that it has seen when it restarts, and only then.
     let mut restarted = epoch(3, 4);
     restarted.nodes[0].boot = 11;
     assert_eq!(last(&[epoch(1, 5), restarted]), []);

@@ -1,25 +1,25 @@
-//! A leader within a stated time, and nothing that grows.
+//! Tests the checks for timely leader election and bounded resource counts.
 
 use quicraft_checker::cluster::{
     Count, CountBound, GroupView, Limits, NodeView, Observation, Violation,
 };
 
-use crate::build::{GROUP, follower, last, last_of, leader, look, node, seconds};
+use crate::build::{GROUP, follower, last, last_of, leader, node, observation, seconds};
 
-fn at(second: u64, healed: Option<u64>, look: Observation) -> Observation {
+fn at(second: u64, healed: Option<u64>, observation: Observation) -> Observation {
     Observation {
         at: seconds(second),
         healed_since: healed.map(seconds),
-        ..look
+        ..observation
     }
 }
 
 fn nobody_leads() -> Observation {
-    look([(1, follower(3, 2, &[]))])
+    observation([(1, follower(3, 2, &[]))])
 }
 
 #[test]
-fn a_group_has_a_leader_some_time_after_healing() {
+fn missing_leader_is_reported_after_healing() {
     let lasted = seconds(11);
     let expected = Violation::NoLeader {
         group: GROUP,
@@ -28,17 +28,17 @@ fn a_group_has_a_leader_some_time_after_healing() {
     assert_eq!(last(&[at(31, Some(20), nobody_leads())]), [expected]);
     assert_eq!(last(&[at(30, Some(20), nobody_leads())]), []);
     assert_eq!(last(&[at(99, None, nobody_leads())]), []);
-    let led = look([leader(1, 3, &[])]);
+    let led = observation([leader(1, 3, &[])]);
     assert_eq!(last(&[at(31, Some(20), led)]), []);
 }
 
 #[test]
-fn a_leader_that_is_lost_is_followed_by_another() {
-    let led = || look([leader(1, 3, &[])]);
-    let looks = |end| [at(25, Some(20), led()), at(end, Some(20), nobody_leads())];
-    assert_eq!(last(&looks(35)), []);
+fn leader_deadline_restarts_when_a_leader_is_lost() {
+    let led = || observation([leader(1, 3, &[])]);
+    let observations = |end| [at(25, Some(20), led()), at(end, Some(20), nobody_leads())];
+    assert_eq!(last(&observations(35)), []);
     assert_eq!(
-        last(&looks(36)),
+        last(&observations(36)),
         [Violation::NoLeader {
             group: GROUP,
             lasted: seconds(11)
@@ -47,21 +47,21 @@ fn a_leader_that_is_lost_is_followed_by_another() {
 }
 
 #[test]
-fn a_leader_that_few_follow_is_none() {
+fn leader_without_a_majority_does_not_count() {
     let (one, leads) = leader(1, 3, &[]);
     let follows = |id| (id, follower(3, 1, &[]));
     let elsewhere = |id| (id, follower(4, 2, &[]));
-    let few = look([(one, leads.clone()), elsewhere(2), elsewhere(3), follows(4)]);
+    let few = observation([(one, leads.clone()), elsewhere(2), elsewhere(3), follows(4)]);
     assert_eq!(last(&[at(31, Some(20), few)]).len(), 1);
-    let many = look([(one, leads.clone()), follows(2), elsewhere(3)]);
+    let many = observation([(one, leads.clone()), follows(2), elsewhere(3)]);
     assert_eq!(last(&[at(31, Some(20), many)]), []);
-    let other_of_this_term = look([(one, leads), (2, follower(3, 2, &[]))]);
+    let other_of_this_term = observation([(one, leads), (2, follower(3, 2, &[]))]);
     assert_eq!(last(&[at(31, Some(20), other_of_this_term)]).len(), 1);
 }
 
-/// Three nodes that were removed still run and show the group: they have no say in who leads it.
+/// Three removed nodes still run and report the group, but do not count towards the majority.
 #[test]
-fn whoever_does_not_vote_does_not_count() {
+fn non_voters_do_not_count_towards_the_majority() {
     let led_by = |voters: &[u64]| {
         let (node, view) = leader(1, 2, &[]);
         let voters = voters.iter().copied().collect();
@@ -70,7 +70,7 @@ fn whoever_does_not_vote_does_not_count() {
             (2, follower(2, 1, &[])),
         ];
         nodes.extend((3..=5).map(|removed| (removed, follower(1, 3, &[]))));
-        look(nodes)
+        observation(nodes)
     };
     assert!(led_by(&[1, 2]).all_led());
     assert!(led_by(&[1, 2, 6]).all_led());
@@ -79,14 +79,14 @@ fn whoever_does_not_vote_does_not_count() {
 }
 
 #[test]
-fn only_named_groups_need_a_leader_and_all_of_them_do() {
+fn exactly_the_listed_groups_need_a_leader() {
     let limits = |groups| Limits {
         groups: Some(groups),
         ..Limits::default()
     };
-    let look = || [at(31, Some(20), nobody_leads())];
-    assert_eq!(last_of(limits(vec![]), &look()), []);
-    let found = last_of(limits(vec![GROUP, 99]), &look());
+    let observation = || [at(31, Some(20), nobody_leads())];
+    assert_eq!(last_of(limits(vec![]), &observation()), []);
+    let found = last_of(limits(vec![GROUP, 99]), &observation());
     let groups: Vec<_> = found
         .iter()
         .map(|violation| match violation {
@@ -123,7 +123,7 @@ fn holds(what: &'static str, value: u64) -> Observation {
 }
 
 #[test]
-fn a_count_stays_within_its_bound() {
+fn count_above_its_bound_is_reported() {
     let exceeded = |value, at_most, at_rest| {
         vec![Violation::CountExceeded {
             node: 3,
@@ -133,7 +133,7 @@ fn a_count_stays_within_its_bound() {
             at_rest,
         }]
     };
-    let found = |look| last_of(bounded(), &[look]);
+    let found = |observation| last_of(bounded(), &[observation]);
     assert_eq!(found(holds("tasks", 101)), exceeded(101, 100, false));
     assert_eq!(found(holds("tasks", 100)), []);
     assert_eq!(found(holds("streams", 101)), []);

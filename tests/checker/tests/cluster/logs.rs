@@ -1,11 +1,11 @@
-//! Log matching: what an id stands for on every node, and what no log looks like.
+//! Tests the checks for log matching and log order.
 
 use quicraft_checker::cluster::{EntryView, GroupView, LogView, Violation};
 
-use crate::build::{GROUP, entry, follower, id, last, look};
+use crate::build::{GROUP, entry, follower, id, last, observation};
 
 #[test]
-fn an_id_stands_for_one_payload() {
+fn two_payloads_for_one_log_id_are_reported() {
     let shows = |payload| GroupView {
         log: Some(LogView {
             from: 1,
@@ -16,7 +16,7 @@ fn an_id_stands_for_one_payload() {
         }),
         ..follower(1, 1, &[id(1, 1, 1)])
     };
-    let found = last(&[look([(1, shows(5))]), look([(2, shows(6))])]);
+    let found = last(&[observation([(1, shows(5))]), observation([(2, shows(6))])]);
     let expected = Violation::EntryDiffers {
         group: GROUP,
         id: id(1, 1, 1),
@@ -24,18 +24,21 @@ fn an_id_stands_for_one_payload() {
         second: 2,
     };
     assert_eq!(found, [expected]);
-    assert_eq!(last(&[look([(1, shows(5))]), look([(2, shows(5))])]), []);
+    assert_eq!(
+        last(&[observation([(1, shows(5))]), observation([(2, shows(5))])]),
+        []
+    );
 }
 
 #[test]
-fn an_id_stands_for_one_past() {
+fn two_predecessors_for_one_log_id_are_reported() {
     let last_entry = id(2, 2, 2);
     let shows = |first| follower(2, 2, &[first, last_entry]);
-    let looks = [
-        look([(1, shows(id(1, 1, 1)))]),
-        look([(2, shows(id(1, 2, 1)))]),
+    let observations = [
+        observation([(1, shows(id(1, 1, 1)))]),
+        observation([(2, shows(id(1, 2, 1)))]),
     ];
-    let found = last(&looks);
+    let found = last(&observations);
     let [
         Violation::PastDiffers {
             id: of,
@@ -52,34 +55,37 @@ fn an_id_stands_for_one_past() {
     assert_eq!((*of, *was, *now), (last_entry, id(1, 1, 1), id(1, 2, 1)));
     assert_eq!(
         last(&[
-            look([(1, shows(id(1, 1, 1)))]),
-            look([(2, shows(id(1, 1, 1)))])
+            observation([(1, shows(id(1, 1, 1)))]),
+            observation([(2, shows(id(1, 1, 1)))])
         ]),
         []
     );
-    // Entries of one index and two leaders are two entries.
+    // Entries at the same index from different leaders are distinct entries.
     let other = follower(2, 3, &[id(1, 2, 1), id(2, 3, 2)]);
     assert_eq!(
-        last(&[look([(1, shows(id(1, 1, 1)))]), look([(2, other)])]),
+        last(&[
+            observation([(1, shows(id(1, 1, 1)))]),
+            observation([(2, other)])
+        ]),
         []
     );
 }
 
-/// The past of a first entry is known once a purged id, or another node, tells it.
+/// The predecessor of a log's first entry becomes known from a purged ID or from another node.
 #[test]
-fn a_past_that_was_unknown_is_filled_in() {
+fn unknown_predecessor_is_filled_in_later() {
     let second = id(2, 2, 2);
     let alone = follower(2, 2, &[second]);
     let after = |purged| GroupView {
         purged: Some(purged),
         ..alone.clone()
     };
-    let looks = [
-        look([(1, alone.clone())]),
-        look([(2, after(id(1, 1, 1)))]),
-        look([(3, follower(2, 2, &[id(1, 2, 1), second]))]),
+    let observations = [
+        observation([(1, alone.clone())]),
+        observation([(2, after(id(1, 1, 1)))]),
+        observation([(3, follower(2, 2, &[id(1, 2, 1), second]))]),
     ];
-    let found = last(&looks);
+    let found = last(&observations);
     assert!(
         matches!(found.as_slice(), [Violation::PastDiffers { .. }]),
         "{found:?}"
@@ -87,8 +93,8 @@ fn a_past_that_was_unknown_is_filled_in() {
 }
 
 #[test]
-fn a_log_has_no_gap_and_no_way_back() {
-    let ordered = |ids: &[_]| last(&[look([(1, follower(3, 1, ids))])]);
+fn gaps_and_decreasing_leaders_in_a_log_are_reported() {
+    let ordered = |ids: &[_]| last(&[observation([(1, follower(3, 1, ids))])]);
     for wrong in [
         [id(1, 1, 1), id(1, 1, 3)],
         [id(2, 1, 1), id(1, 1, 2)],
@@ -106,9 +112,9 @@ fn a_log_has_no_gap_and_no_way_back() {
     assert_eq!(ordered(&[id(1, 2, 1), id(2, 1, 2), id(2, 2, 3)]), []);
 }
 
-/// A look that tells the end of a log is joined to what was told before.
+/// A reported log suffix is joined to the entries reported earlier.
 #[test]
-fn a_log_is_told_in_parts() {
+fn log_can_be_reported_in_parts() {
     let tells = |from, ids: &[_]| GroupView {
         log: Some(LogView {
             from,
@@ -116,32 +122,32 @@ fn a_log_is_told_in_parts() {
         }),
         ..follower(3, 1, ids)
     };
-    let first = look([(1, tells(1, &[id(1, 1, 1), id(1, 1, 2)]))]);
-    let joined = look([(1, tells(3, &[id(3, 1, 3)]))]);
-    let other = look([(2, follower(3, 1, &[id(2, 2, 2), id(3, 1, 3)]))]);
+    let first = observation([(1, tells(1, &[id(1, 1, 1), id(1, 1, 2)]))]);
+    let joined = observation([(1, tells(3, &[id(3, 1, 3)]))]);
+    let other = observation([(2, follower(3, 1, &[id(2, 2, 2), id(3, 1, 3)]))]);
     let found = last(&[first.clone(), joined.clone(), other]);
     let [Violation::PastDiffers { was, now, .. }] = found.as_slice() else {
         panic!("{found:?}")
     };
     assert_eq!((*was, *now), (id(1, 1, 2), id(2, 2, 2)));
-    let same = look([(2, follower(3, 1, &[id(1, 1, 2), id(3, 1, 3)]))]);
+    let same = observation([(2, follower(3, 1, &[id(1, 1, 2), id(3, 1, 3)]))]);
     assert_eq!(last(&[first, joined, same]), []);
 }
 
-/// What was not committed is replaced by the next leader.
+/// The next leader may replace uncommitted entries.
 #[test]
-fn an_entry_may_be_replaced() {
-    let looks = [
-        look([(1, follower(1, 1, &[id(1, 1, 1), id(1, 1, 2)]))]),
-        look([(1, follower(2, 2, &[id(1, 1, 1), id(2, 2, 2)]))]),
+fn uncommitted_entry_may_be_replaced() {
+    let observations = [
+        observation([(1, follower(1, 1, &[id(1, 1, 1), id(1, 1, 2)]))]),
+        observation([(1, follower(2, 2, &[id(1, 1, 1), id(2, 2, 2)]))]),
     ];
-    assert_eq!(last(&looks), []);
+    assert_eq!(last(&observations), []);
 }
 
-/// An entry that is not committed is replaced by a snapshot, and the log goes on behind it: what the node
-/// had there before is not the past of the next entry.
+/// A snapshot replaces an uncommitted entry, and the log continues after it. The replaced entry is
+/// not the predecessor of the next one.
 #[test]
-fn a_snapshot_may_replace_the_entry_before() {
+fn snapshot_may_replace_the_preceding_entry() {
     let replaced = GroupView {
         purged: Some(id(2, 2, 2)),
         log: Some(LogView {
@@ -150,10 +156,10 @@ fn a_snapshot_may_replace_the_entry_before() {
         }),
         ..follower(2, 2, &[])
     };
-    let looks = [
-        look([(1, follower(2, 2, &[id(1, 1, 1), id(2, 2, 2), id(2, 2, 3)]))]),
-        look([(2, follower(1, 1, &[id(1, 1, 1), id(1, 1, 2)]))]),
-        look([(2, replaced)]),
+    let observations = [
+        observation([(1, follower(2, 2, &[id(1, 1, 1), id(2, 2, 2), id(2, 2, 3)]))]),
+        observation([(2, follower(1, 1, &[id(1, 1, 1), id(1, 1, 2)]))]),
+        observation([(2, replaced)]),
     ];
-    assert_eq!(last(&looks), []);
+    assert_eq!(last(&observations), []);
 }

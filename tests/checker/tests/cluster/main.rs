@@ -1,5 +1,5 @@
-//! Each invariant of a cluster: the smallest sequence of looks that breaks it, and one that just
-//! does not.
+//! Tests each cluster invariant with the shortest sequence of observations that violates it, and
+//! with a similar sequence that does not.
 
 mod build;
 mod committed;

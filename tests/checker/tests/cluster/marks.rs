@@ -1,4 +1,4 @@
-//! What only moves forward on a node.
+//! Tests the checks for values that must never decrease on a node.
 
 use quicraft_checker::cluster::{
     GroupView, LeaderIds, Limits, LogId, Mark, NodeView, Observation, Violation, Vote,
@@ -21,7 +21,7 @@ fn run(boot: u128, disk: u64, view: GroupView) -> Observation {
 }
 
 #[test]
-fn a_term_does_not_go_back_while_a_node_runs() {
+fn term_must_not_decrease_while_a_node_runs() {
     let term = |boot, term| {
         run(
             boot,
@@ -41,7 +41,7 @@ fn a_term_does_not_go_back_while_a_node_runs() {
     };
     assert_eq!(last(&[term(1, 4), term(1, 3)]), [expected]);
     assert_eq!(last(&[term(1, 4), term(1, 4)]), []);
-    // A vote that was not yet on the disk may be gone after a crash.
+    // A vote that was not yet saved may be lost in a crash.
     assert_eq!(last(&[term(1, 4), term(2, 3)]), []);
 }
 
@@ -67,7 +67,7 @@ fn acts_on(vote: Option<Vote>) -> Observation {
 }
 
 #[test]
-fn a_vote_does_not_go_back_while_a_node_runs() {
+fn vote_must_not_decrease_while_a_node_runs() {
     for (was, now) in [
         (vote(4, 1, false), vote(3, 9, true)),
         (vote(4, 2, false), vote(4, 1, true)),
@@ -95,7 +95,7 @@ fn a_vote_does_not_go_back_while_a_node_runs() {
 }
 
 #[test]
-fn a_term_has_one_vote_where_the_term_names_the_leader() {
+fn term_allows_one_vote_with_per_term_ids() {
     let limits = Limits {
         leader_ids: LeaderIds::PerTerm,
         ..Limits::default()
@@ -109,9 +109,9 @@ fn a_term_has_one_vote_where_the_term_names_the_leader() {
     assert_eq!(turns(vote(4, 2, true), vote(5, 1, false)), 0);
 }
 
-/// The vote on the disk never goes back, unless the disk is another one.
+/// The saved vote never decreases, unless the disk is replaced.
 #[test]
-fn a_saved_vote_does_not_go_back_at_all() {
+fn saved_vote_must_not_decrease_across_restarts() {
     let saved = |boot, disk, saved_vote| {
         run(
             boot,
@@ -138,13 +138,13 @@ fn a_saved_vote_does_not_go_back_at_all() {
     }
     assert_eq!(last(&[first.clone(), saved(2, 0, granted(4, 2))]), []);
     assert_eq!(last(&[first.clone(), saved(2, 1, granted(3, 2))]), []);
-    // A look that does not see the disk does not make it forgotten.
-    let looks = [first, saved(2, 0, None), saved(3, 0, granted(3, 2))];
-    assert_eq!(last(&looks).len(), 1);
+    // The saved vote is remembered across an observation that does not include it.
+    let observations = [first, saved(2, 0, None), saved(3, 0, granted(3, 2))];
+    assert_eq!(last(&observations).len(), 1);
 }
 
 #[test]
-fn marks_do_not_go_back_while_a_node_runs() {
+fn marks_must_not_decrease_while_a_node_runs() {
     let set = |mark, at: Option<LogId>| {
         let mut view = follower(1, 1, &[]);
         match mark {
@@ -170,7 +170,7 @@ fn marks_do_not_go_back_while_a_node_runs() {
             assert_eq!(found, [expected]);
         }
         assert_eq!(last(&[first.clone(), run(1, 0, set(mark, Some(was)))]), []);
-        // What was applied and not synced is applied again.
+        // After a restart, applied entries that were not synced are applied again.
         assert_eq!(last(&[first, run(2, 0, set(mark, None))]), []);
     }
 }

@@ -1,5 +1,5 @@
-//! A small Raft, under lost messages and crashes: as long as it is right, nothing may be found,
-//! whatever is looked at and when; and once it is wrong in one way, something must be.
+//! Runs the checker on a small Raft model with message loss and crashes. The correct model must
+//! produce no violations, whichever nodes are observed and when. Each injected bug must be found.
 
 use quicraft_checker::cluster::{
     ClusterChecker, EntryView, GroupView, LeaderIds, Limits, LogId, LogView, NodeView, Observation,
@@ -9,7 +9,7 @@ use quicraft_checker::cluster::{
 const NODES: usize = 5;
 const STEPS: usize = 600;
 
-/// A small generator of numbers (SplitMix64), so that a seed is a run.
+/// A small random number generator (SplitMix64), so that a seed determines the run.
 struct Dice(u64);
 
 impl Dice {
@@ -22,22 +22,22 @@ impl Dice {
     }
 }
 
-/// How it is wrong.
+/// A bug to inject into the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    /// A vote is given to whoever asks, however short its log.
+    /// Nodes vote for any candidate, however short its log is.
     VotesBlindly,
-    /// A crash takes the vote.
+    /// A crash loses the vote.
     ForgetsItsVote,
-    /// A crash takes the end of the log, though it was acknowledged.
+    /// A crash loses the end of the log, although it was acknowledged.
     AcknowledgesEarly,
-    /// A leader commits what one other node has.
+    /// A leader commits entries that only one other node has.
     CountsTooFew,
-    /// A follower keeps what contradicts the leader.
+    /// A follower keeps entries that conflict with the leader's.
     KeepsWhatItHas,
     /// A node applies an entry twice.
     AppliesTwice,
-    /// A follower applies what it has, committed or not.
+    /// A follower applies entries whether or not they are committed.
     AppliesEarly,
 }
 
@@ -46,13 +46,13 @@ struct Node {
     boot: u128,
     vote: Vote,
     leads: bool,
-    /// Entry `index` stands at `index - 1`.
+    /// The log, in which entry `index` is stored at `index - 1`.
     log: Vec<EntryView>,
     committed: usize,
     applied: usize,
     digest: u64,
     purged: usize,
-    /// While it leads: what each node is known to have.
+    /// On a leader, the number of entries that each node is known to have.
     has: [usize; NODES],
 }
 
@@ -134,7 +134,7 @@ impl Cluster {
         }
     }
 
-    /// The next term, asked of a few.
+    /// Makes node `at` campaign, reaching a random subset of the others.
     fn elect(&mut self, at: usize) {
         let term = self.nodes[at].vote.term + self.dice.below(2) as u64;
         let asked = Vote {
@@ -169,7 +169,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a node may turn from one vote to another.
+    /// Returns whether a node may change its vote from `was` to `now`.
     fn outweighs(&self, now: Vote, was: Vote) -> bool {
         match self.ids {
             LeaderIds::PerTermAndNode => now > was,
@@ -182,7 +182,7 @@ impl Cluster {
         let node = &mut self.nodes[at];
         node.boot += 1;
         node.leads = false;
-        // Applies are not synced: they are done again, from what is purged on.
+        // The state machine is not synced, so entries after the purged ones are applied again.
         node.committed = node.applied.min(node.committed);
         match bug {
             Some(Bug::ForgetsItsVote) => node.vote = Vote::default(),
@@ -194,7 +194,7 @@ impl Cluster {
         }
     }
 
-    /// Some more of the leader's log for another node.
+    /// Replicates more of the leader's log to node `other`.
     fn replicate(&mut self, at: usize, other: usize) {
         let leader = self.nodes[at].clone();
         let count = self.dice.below(leader.log.len() + 1).max(leader.has[other]);
@@ -264,10 +264,10 @@ impl Cluster {
         }
     }
 
-    fn look(&mut self) -> Observation {
+    fn observation(&mut self) -> Observation {
         let mut nodes = Vec::new();
         for (at, node) in self.nodes.iter().enumerate() {
-            // Some nodes cannot be asked.
+            // Some nodes cannot be queried.
             if self.dice.below(5) > 0 {
                 nodes.push(NodeView {
                     node: at as u64 + 1,
@@ -284,7 +284,7 @@ impl Cluster {
     }
 }
 
-/// What is found first in a run.
+/// Runs the model and returns the first violations found.
 fn run(seed: u64, ids: LeaderIds, bug: Option<Bug>) -> Vec<Violation> {
     let limits = Limits {
         leader_ids: ids,
@@ -304,8 +304,8 @@ fn run(seed: u64, ids: LeaderIds, bug: Option<Bug>) -> Vec<Violation> {
         for _ in 0..=cluster.dice.below(4) {
             cluster.step();
         }
-        let look = cluster.look();
-        let found = checker.observe(&look);
+        let observation = cluster.observation();
+        let found = checker.observe(&observation);
         if !found.is_empty() {
             return found;
         }
@@ -314,7 +314,7 @@ fn run(seed: u64, ids: LeaderIds, bug: Option<Bug>) -> Vec<Violation> {
 }
 
 #[test]
-fn a_right_raft_is_never_accused() {
+fn correct_raft_has_no_violations() {
     for ids in [LeaderIds::PerTermAndNode, LeaderIds::PerTerm] {
         for seed in 0..100 {
             assert_eq!(run(seed, ids, None), [], "{ids:?}, seed {seed}");
@@ -322,7 +322,7 @@ fn a_right_raft_is_never_accused() {
     }
 }
 
-/// In how many of 40 runs something is found, and the names of what is.
+/// Returns how many of 40 runs find a violation, and the names of the violations.
 fn found(bug: Bug, ids: LeaderIds) -> (usize, Vec<String>) {
     let mut names = Vec::new();
     let mut runs = 0;
@@ -345,7 +345,7 @@ fn found(bug: Bug, ids: LeaderIds) -> (usize, Vec<String>) {
 }
 
 #[test]
-fn a_wrong_raft_is_accused() {
+fn each_injected_bug_is_found() {
     for ids in [LeaderIds::PerTermAndNode, LeaderIds::PerTerm] {
         for (bug, at_least) in [
             (Bug::VotesBlindly, 10),

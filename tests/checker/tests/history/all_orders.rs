@@ -1,17 +1,19 @@
-//! The definition itself: tries every order of a small history. It shares nothing with the crate.
+//! A brute-force reference checker that tries every order of a small history. It shares no logic
+//! with the crate.
 
 use std::collections::BTreeSet;
 
 use quicraft_checker::history::{Action, Operation, Outcome, Value};
 
-/// Whether a register that holds `held` can explain `operations`, all of one key.
+/// Returns whether `operations`, which all use one key, are linearizable from the value `held`.
 pub(crate) fn explained(held: Option<Value>, operations: &[Operation]) -> bool {
-    let told = |operation: &Operation| operation.outcome != Outcome::NotDone;
-    let left: Vec<Operation> = operations.iter().copied().filter(told).collect();
+    let possible = |operation: &Operation| operation.outcome != Outcome::NotDone;
+    let left: Vec<Operation> = operations.iter().copied().filter(possible).collect();
     any_order(held, &left)
 }
 
-/// What a register may hold after `operations`, none of them open, if it held `held` before.
+/// Returns the values that a register can hold after the operations in `left`, starting from
+/// `held`. None of them may be open.
 pub(crate) fn reached(held: Option<Value>, left: &[Operation]) -> BTreeSet<Option<Value>> {
     if left.is_empty() {
         return BTreeSet::from([held]);
@@ -36,7 +38,7 @@ fn is_open(operation: &Operation) -> bool {
 }
 
 fn any_order(held: Option<Value>, left: &[Operation]) -> bool {
-    // What is open may happen never.
+    // An open operation may never take effect.
     if left.iter().all(is_open) {
         return true;
     }
@@ -54,7 +56,7 @@ fn any_order(held: Option<Value>, left: &[Operation]) -> bool {
     })
 }
 
-/// What the register holds after `next`, if it could answer so.
+/// Returns the register's value after `next`, or `None` if its outcome is impossible.
 fn after(held: Option<Value>, next: &Operation) -> Option<Option<Value>> {
     match (next.action, next.outcome) {
         (Action::Read, Outcome::Unknown) => Some(held),
@@ -70,6 +72,6 @@ fn after(held: Option<Value>, next: &Operation) -> Option<Option<Value>> {
             (held == value && held != expected).then_some(held)
         }
         (Action::Swap { expected, .. }, Outcome::KeptUnseen) => (held != expected).then_some(held),
-        (_, outcome) => panic!("no outcome of it: {outcome:?}"),
+        (_, outcome) => panic!("the outcome does not fit the action: {outcome:?}"),
     }
 }

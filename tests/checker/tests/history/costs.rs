@@ -1,4 +1,4 @@
-//! What a check costs: that long histories are decided, and in how many steps.
+//! Tests that long histories are decided within a bounded number of steps.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use quicraft_checker::history::{Limits, Verdict};
 
 use crate::workload::Workload;
 
-/// 10,000 operations of 16 clients on 16 keys, a fifth of them unknown: linear, a few steps each.
+/// The cost is linear for 10,000 operations by 16 clients on 16 keys, with up to a fifth unknown.
 #[test]
 fn ten_thousand_operations_are_decided() {
     for unknown in [0, 5, 20] {
@@ -27,9 +27,10 @@ fn ten_thousand_operations_are_decided() {
     }
 }
 
-/// Clients that never pause, on one key: there is nothing to cut, and still few wrong ways to go.
+/// With one key and clients that never pause, the history cannot be split, but the search still
+/// backtracks little.
 #[test]
-fn a_key_that_never_rests_is_decided() {
+fn key_that_is_never_idle_is_decided() {
     for unknown in [0, 20] {
         let workload = Workload {
             operations: 1_000,
@@ -47,7 +48,8 @@ fn a_key_that_never_rests_is_decided() {
     }
 }
 
-/// Not a test: `cargo test -p quicraft-checker --test history measure -- --ignored --nocapture`.
+/// A benchmark, run with `cargo test -p quicraft-checker --test history measure -- --ignored
+/// --nocapture`.
 #[test]
 #[ignore = "prints how long checks take"]
 fn measure() {

@@ -1,4 +1,4 @@
-//! Known examples, written as pictures, and the bounds.
+//! Tests the linearizability checker with known examples, and tests its limits.
 
 use quicraft_checker::history::{
     Action, History, Key, Limits, Operation, Outcome, Undecided, Value, Verdict,
@@ -61,12 +61,12 @@ fn verdict(operations: &[Operation]) -> Verdict {
 }
 
 #[test]
-fn nothing_is_linearizable() {
+fn empty_history_is_linearizable() {
     assert_eq!(verdict(&[]), Verdict::Linearizable);
 }
 
-/// Herlihy and Wing 1990, figure 1, told of registers: overlapping writes may be in either order, and
-/// a read after both may see either.
+/// Figure 1 of Herlihy and Wing 1990, adapted to registers: overlapping writes may take effect in
+/// either order, so a later read may see either value.
 #[test]
 fn overlapping_writes_may_be_in_either_order() {
     for seen in [1, 2] {
@@ -75,7 +75,7 @@ fn overlapping_writes_may_be_in_either_order() {
     }
 }
 
-/// Sequentially consistent, and not linearizable.
+/// This history is sequentially consistent but not linearizable.
 #[test]
 fn readers_must_agree_on_the_order() {
     let operations = [
@@ -88,7 +88,7 @@ fn readers_must_agree_on_the_order() {
 }
 
 #[test]
-fn a_read_within_a_write_may_see_it_and_then_everyone_must() {
+fn later_reads_must_see_a_write_that_one_read_saw() {
     let old = write(0, 1, 1);
     let seen = [old, write(10, 60, 2), read(20, 30, 2), read(40, 50, 2)];
     assert_eq!(verdict(&seen), Verdict::Linearizable);
@@ -97,7 +97,7 @@ fn a_read_within_a_write_may_see_it_and_then_everyone_must() {
 }
 
 #[test]
-fn an_end_and_a_begin_at_one_moment_overlap() {
+fn end_and_start_at_the_same_time_overlap() {
     assert_eq!(
         verdict(&[write(0, 10, 1), write(10, 20, 2), read(30, 40, 1)]),
         Verdict::Linearizable
@@ -109,7 +109,7 @@ fn an_end_and_a_begin_at_one_moment_overlap() {
 }
 
 #[test]
-fn what_is_unknown_may_come_late_and_once() {
+fn unknown_write_may_take_effect_late_but_only_once() {
     let old = write(0, 1, 1);
     let lost = open(write(2, 3, 2));
     assert_eq!(
@@ -133,7 +133,7 @@ fn what_is_unknown_may_come_late_and_once() {
 }
 
 #[test]
-fn what_is_not_done_is_not_seen() {
+fn refused_write_must_not_be_observed() {
     let refused = Operation {
         outcome: Outcome::NotDone,
         ..write(2, 3, 2)
@@ -149,7 +149,7 @@ fn what_is_not_done_is_not_seen() {
 }
 
 #[test]
-fn one_value_is_swapped_once() {
+fn value_can_be_swapped_only_once() {
     let first = swap(2, 9, 1, 2, Outcome::Swapped);
     let twice = [write(0, 1, 1), first, swap(3, 8, 1, 3, Outcome::Swapped)];
     assert_eq!(verdict(&twice), Verdict::NotLinearizable);
@@ -159,7 +159,7 @@ fn one_value_is_swapped_once() {
         swap(3, 8, 1, 3, Outcome::Kept(Some(2))),
     ];
     assert_eq!(verdict(&kept), Verdict::Linearizable);
-    // "Kept, but it held what you expected."
+    // The swap failed, yet reports that the register held the expected value.
     let contrary = [write(0, 1, 1), swap(3, 8, 1, 3, Outcome::Kept(Some(1)))];
     assert_eq!(verdict(&contrary), Verdict::NotLinearizable);
     let unseen = [write(0, 1, 1), swap(3, 8, 1, 3, Outcome::KeptUnseen)];
@@ -167,7 +167,7 @@ fn one_value_is_swapped_once() {
 }
 
 #[test]
-fn keys_are_apart() {
+fn keys_are_checked_independently() {
     let elsewhere = |key| Operation {
         key,
         ..read(4, 5, 1)
@@ -201,7 +201,7 @@ fn the_smallest_window_is_printed() {
     };
     let expected = "\
 group 7 key 1 is not linearizable: 3 of its 404 operations cannot be explained
-  before them it held 191
+  initial value: 191
   client 1000 at node 1: write 1001 -> done      1000 to 1001     ||
   client 1002 at node 1: write 1002 -> done      1002 to 1006       ||
   client 3 at node 5: read -> 1001               1010 to 1014         ||
@@ -210,7 +210,7 @@ group 7 key 1 is not linearizable: 3 of its 404 operations cannot be explained
 }
 
 #[test]
-fn an_outcome_of_another_action_is_undecided() {
+fn mismatched_outcome_is_undecided() {
     for wrong in [
         operation(0, 1, Action::Read, Outcome::Written),
         operation(0, 1, Action::Write(1), Outcome::Kept(None)),
@@ -225,9 +225,9 @@ fn an_outcome_of_another_action_is_undecided() {
     }
 }
 
-/// Three steps decide a write and a read: the write, the read too early and the read, or less.
+/// One step fewer than the search needs leaves the key undecided.
 #[test]
-fn too_few_steps_are_undecided_and_enough_are_a_pass() {
+fn step_limit_separates_undecided_from_linearizable() {
     let operations = [write(0, 9, 1), read(1, 8, 1), read(2, 7, 1)];
     let steps = history(&operations).check(&Limits::default()).steps;
     let with = |steps_max| {
@@ -252,9 +252,9 @@ fn too_few_steps_are_undecided_and_enough_are_a_pass() {
     };
 }
 
-/// Wherever the steps end, in the first piece of a history or in the last one.
+/// Running out of steps never reports an anomaly, in whichever piece of the history it happens.
 #[test]
-fn no_bound_makes_an_accusation() {
+fn step_limit_never_causes_a_false_anomaly() {
     let mut operations = Vec::new();
     for number in 0..100 {
         operations.push(write(number * 10, number * 10 + 5, number));
@@ -278,9 +278,10 @@ fn no_bound_makes_an_accusation() {
     }
 }
 
-/// However long a history is: each read begins when the write ends that it does not see.
+/// Each read starts exactly when the write that it misses ends, so the history must not be split
+/// there.
 #[test]
-fn no_cut_parts_what_overlaps_in_one_moment() {
+fn splitting_keeps_touching_operations_together() {
     let mut operations = vec![write(0, 5, 0)];
     for number in 1..100 {
         operations.push(write(number * 10, number * 10 + 5, number));
@@ -289,9 +290,9 @@ fn no_cut_parts_what_overlaps_in_one_moment() {
     assert_eq!(verdict(&operations), Verdict::Linearizable);
 }
 
-/// However long a history is: one of two writes of a value is open, and is done at the very end.
+/// One of two writes of the same value is open and takes effect at the very end of a long history.
 #[test]
-fn no_cut_ends_what_is_open() {
+fn splitting_keeps_open_operations_open() {
     let mut operations = vec![open(write(0, 1, 7)), write(0, 1, 7)];
     for number in 1..100 {
         operations.push(write(number * 10, number * 10 + 5, 100 + number));
@@ -305,7 +306,7 @@ fn no_cut_ends_what_is_open() {
 }
 
 #[test]
-fn too_few_bytes_are_undecided() {
+fn exceeding_the_memory_limit_is_undecided() {
     let operations = [write(0, 9, 1), read(1, 8, 1), read(2, 7, 1)];
     let with = |bytes_max| {
         history(&operations).check(&Limits {
@@ -317,9 +318,9 @@ fn too_few_bytes_are_undecided() {
     assert_eq!(with(100).verdict(), Verdict::Undecided);
 }
 
-/// An anomaly on one key is found although another key is too expensive.
+/// An anomaly on one key is reported although another key exceeds the budget.
 #[test]
-fn an_anomaly_outweighs_what_is_undecided() {
+fn anomaly_takes_precedence_over_an_undecided_key() {
     let other = Key {
         group: 9,
         number: 9,

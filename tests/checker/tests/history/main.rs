@@ -1,5 +1,5 @@
-//! What the check of histories accepts and rejects: known examples, every small history against a
-//! search of all orders, and histories of a register that is right, or wrong in one way.
+//! Tests the linearizability checker with known examples, with small histories compared against a
+//! brute-force search, and with histories of correct and buggy registers.
 
 mod all_orders;
 mod costs;

@@ -1,4 +1,4 @@
-//! Long histories: of a register that is right, and of registers that are wrong once.
+//! Tests long histories of a correct register, and of registers that misbehave once.
 
 use proptest::prelude::*;
 use quicraft_checker::history::{Action, Limits, Operation, Verdict};
@@ -22,13 +22,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_right_register_is_accepted(workload in workload()) {
+    fn correct_register_is_accepted(workload in workload()) {
         let report = workload.run().check(&Limits::default());
         prop_assert_eq!(report.verdict(), Verdict::Linearizable, "{:?}", report);
     }
 
     #[test]
-    fn a_right_register_is_accepted_where_values_repeat(workload in workload(), values in 2..20_u64) {
+    fn correct_register_with_repeated_values_is_accepted(workload in workload(), values in 2..20_u64) {
         let workload = Workload {
             operations: workload.operations / 4,
             clients: workload.clients.min(5),
@@ -41,8 +41,8 @@ proptest! {
     }
 }
 
-/// How many of 60 histories of a wrong register are rejected; those that are plainly wrong all must
-/// be, and what is printed of them must be short.
+/// Returns how many of 60 histories of a buggy register are rejected. Asserts that all obviously
+/// wrong ones are rejected, and that the reported windows are short.
 fn rejected(bug: Bug) -> usize {
     let mut rejected = 0;
     for seed in 0..60 {
@@ -66,7 +66,8 @@ fn rejected(bug: Bug) -> usize {
         if report.verdict() == Verdict::NotLinearizable {
             rejected += 1;
             let anomaly = &report.anomalies[0];
-            // Whoever is shown to see a value is shown with who wrote it, unless that was before.
+            // The window must include the writer of each observed value, unless the write started
+            // earlier.
             let first = anomaly.window[0].begun;
             for value in anomaly.window.iter().filter_map(saw) {
                 let writes = |operation: &&Operation| match operation.action {
@@ -96,16 +97,16 @@ fn a_stale_read_is_rejected() {
 
 #[test]
 fn a_lost_write_is_rejected() {
-    // Often nobody looks before the next write.
+    // The lost value is often overwritten before anything reads it.
     assert!(rejected(Bug::LostWrite) >= 10);
 }
 
 #[test]
-fn a_swap_that_is_done_twice_is_rejected() {
+fn a_repeated_swap_is_rejected() {
     assert!(rejected(Bug::TwiceSwap) >= 15);
 }
 
 #[test]
-fn a_write_that_comes_late_is_rejected() {
+fn a_late_write_is_rejected() {
     assert!(rejected(Bug::LateWrite) >= 10);
 }

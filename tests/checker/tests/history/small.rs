@@ -1,5 +1,6 @@
-//! Every kind of small history, against the definition: values repeat, operations stay open, answers
-//! are anything. And what is printed of a wrong one is wrong by itself.
+//! Compares the checker with a brute-force search on arbitrary small histories, including repeated
+//! values, open operations and arbitrary responses. Also checks that each reported window is itself
+//! not linearizable.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ fn value(values: Value) -> impl Strategy<Value = Option<Value>> {
     prop_oneof![1 => Just(None), 4 => (1..=values).prop_map(Some)]
 }
 
-fn asked_and_told(values: Value) -> impl Strategy<Value = (Action, Outcome)> {
+fn action_and_outcome(values: Value) -> impl Strategy<Value = (Action, Outcome)> {
     let read = prop_oneof![
         6 => value(values).prop_map(Outcome::Read),
         1 => Just(Outcome::Unknown),
@@ -42,7 +43,7 @@ fn asked_and_told(values: Value) -> impl Strategy<Value = (Action, Outcome)> {
 }
 
 fn operation(values: Value, moments: u64) -> impl Strategy<Value = Operation> {
-    (asked_and_told(values), 0..moments, 0..moments / 2).prop_map(
+    (action_and_outcome(values), 0..moments, 0..moments / 2).prop_map(
         |((action, outcome), begun, lasts)| Operation {
             client: 0,
             node: 0,
@@ -55,9 +56,9 @@ fn operation(values: Value, moments: u64) -> impl Strategy<Value = Operation> {
     )
 }
 
-/// An operation that is done, and more likely to be explained than not.
-fn well(values: Value, moments: u64) -> impl Strategy<Value = Operation> {
-    let asked_and_told = prop_oneof![
+/// Generates a completed operation that is likely to be linearizable.
+fn plausible(values: Value, moments: u64) -> impl Strategy<Value = Operation> {
+    let action_and_outcome = prop_oneof![
         12 => (1..=values).prop_map(|value| (Action::Write(value), Outcome::Written)),
         1 => value(values).prop_map(|value| (Action::Read, Outcome::Read(value))),
         1 => (value(values), 1..=values).prop_map(|(expected, new)| {
@@ -67,7 +68,7 @@ fn well(values: Value, moments: u64) -> impl Strategy<Value = Operation> {
             (Action::Swap { expected, new }, Outcome::KeptUnseen)
         }),
     ];
-    (asked_and_told, 0..moments, 0..moments).prop_map(|((action, outcome), begun, lasts)| {
+    (action_and_outcome, 0..moments, 0..moments).prop_map(|((action, outcome), begun, lasts)| {
         Operation {
             client: 0,
             node: 0,
@@ -103,7 +104,7 @@ fn agrees(operations: &[Operation]) -> Result<(), TestCaseError> {
         for &before in &anomaly.before {
             prop_assert!(
                 !explained(before, &anomaly.window),
-                "the window is well:\n{}",
+                "the window is linearizable:\n{}",
                 anomaly
             );
         }
@@ -115,21 +116,21 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn agrees_with_the_definition_where_values_repeat(
+    fn matches_brute_force_with_repeated_values(
         operations in prop::collection::vec(operation(3, 12), 1..=6),
     ) {
         agrees(&operations)?;
     }
 
     #[test]
-    fn agrees_with_the_definition_where_values_are_many(
+    fn matches_brute_force_with_many_values(
         operations in prop::collection::vec(operation(8, 20), 1..=7),
     ) {
         agrees(&operations)?;
     }
 
     #[test]
-    fn agrees_with_the_definition_where_each_value_is_written_once(
+    fn matches_brute_force_with_unique_values(
         operations in prop::collection::vec(operation(5, 14), 1..=7),
     ) {
         let mut operations = operations;
@@ -144,10 +145,11 @@ proptest! {
         agrees(&operations)?;
     }
 
-    /// Many small histories, one after the other: each begins with what the one before may have left.
+    /// Chains many small histories, each of which starts from the values that the previous one can
+    /// leave.
     #[test]
-    fn agrees_with_the_definition_piece_by_piece(
-        pieces in prop::collection::vec(prop::collection::vec(well(3, 8), 1..=5), 1..40),
+    fn matches_brute_force_piece_by_piece(
+        pieces in prop::collection::vec(prop::collection::vec(plausible(3, 8), 1..=5), 1..40),
     ) {
         let mut held = BTreeSet::from([None]);
         let mut all = Vec::new();
@@ -168,7 +170,7 @@ proptest! {
         prop_assert_eq!(report.verdict(), expected);
         for anomaly in report.anomalies.iter().filter(|anomaly| anomaly.window.len() <= 8) {
             for &before in &anomaly.before {
-                prop_assert!(!explained(before, &anomaly.window), "well:\n{}", anomaly);
+                prop_assert!(!explained(before, &anomaly.window), "linearizable:\n{}", anomaly);
             }
         }
     }

@@ -1,9 +1,9 @@
-//! Histories of a register in memory, asked by several clients at once, with delays from a seed; and
-//! of registers that are wrong in one way.
+//! Generates histories of an in-memory register with concurrent clients and seeded delays. The
+//! register can be given one bug.
 
 use quicraft_checker::history::{Action, History, Key, Operation, Outcome, Ticket, Value};
 
-/// A small generator of numbers (SplitMix64), so that a seed is a history.
+/// A small random number generator (SplitMix64), so that a seed determines the history.
 #[derive(Clone, Debug)]
 pub(crate) struct Dice(pub(crate) u64);
 
@@ -25,29 +25,29 @@ impl Dice {
     }
 }
 
-/// How a register is wrong, once.
+/// A bug that the register exhibits once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
-    /// A read is answered from before the last acknowledged write.
+    /// A read returns a value from before the last acknowledged write.
     StaleRead,
-    /// A write is acknowledged and not done.
+    /// A write is acknowledged but not applied.
     LostWrite,
-    /// A swap is done again later, whatever the register holds then.
+    /// A swap is applied again later, regardless of the register's value at that time.
     TwiceSwap,
-    /// A write is acknowledged, and done after a later one.
+    /// A write is acknowledged, but applied after a later write.
     LateWrite,
 }
 
-/// Who asks, and how.
+/// The parameters of a generated history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Workload {
     pub(crate) seed: u64,
     pub(crate) operations: usize,
     pub(crate) clients: usize,
     pub(crate) keys: u64,
-    /// Of a hundred operations, how many are not answered.
+    /// The percentage of operations that get no response.
     pub(crate) unknown: u64,
-    /// How many values there are; `None` writes each once.
+    /// The number of distinct values. With `None`, each value is written once.
     pub(crate) values: Option<u64>,
     pub(crate) bug: Option<Bug>,
 }
@@ -66,15 +66,15 @@ impl Default for Workload {
     }
 }
 
-/// Something under way.
+/// An operation in flight.
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     ticket: Option<Ticket>,
     key: usize,
     action: Action,
-    /// What the register answered, once it did.
+    /// The register's response, once it has executed the operation.
     answer: Option<Outcome>,
-    /// It will never reach the register.
+    /// Whether the request was lost before it reached the register.
     is_lost: bool,
 }
 
@@ -83,20 +83,20 @@ struct Run {
     dice: Dice,
     workload: Workload,
     history: History,
-    /// What each register held, the present last.
+    /// The successive values of each register, ending with the current one.
     held: Vec<Vec<Option<Value>>>,
     next_value: Value,
-    /// What is under way for each client.
-    clients: Vec<Option<UnderWay>>,
-    /// What clients gave up, and may be done yet.
-    ghosts: Vec<UnderWay>,
-    /// Done by the wrong register later.
+    /// Each client's operation in flight.
+    clients: Vec<Option<InFlight>>,
+    /// Operations that clients abandoned, which may still take effect.
+    ghosts: Vec<InFlight>,
+    /// Writes that the buggy register will apply later.
     later: Vec<(usize, Value)>,
     bug: Option<Bug>,
 }
 
 impl Workload {
-    /// The history of it.
+    /// Runs the workload and returns its history.
     pub(crate) fn run(self) -> History {
         let mut run = Run {
             dice: Dice(self.seed),
@@ -117,7 +117,7 @@ impl Workload {
 }
 
 impl Run {
-    /// Somebody goes on by one step.
+    /// Advances a random client by one step.
     fn step(&mut self) {
         if !self.ghosts.is_empty() && self.dice.percent(5) {
             let ghost = self.dice.below(self.ghosts.len() as u64) as usize;
@@ -132,7 +132,7 @@ impl Run {
         match self.clients[client].take() {
             None if self.history.len() < self.workload.operations => self.begin(client),
             None => {}
-            Some(under_way) => self.go_on(client, under_way),
+            Some(in_flight) => self.go_on(client, in_flight),
         }
     }
 
@@ -142,7 +142,7 @@ impl Run {
             0..4 => Action::Read,
             4..7 => Action::Write(self.value()),
             _ => {
-                // Half of the swaps expect what is there.
+                // Half of the swaps expect the current value.
                 let held = &self.held[key];
                 let back = if self.dice.percent(50) { 1 } else { 2 };
                 let expected = held[held.len().saturating_sub(back)];
@@ -158,7 +158,7 @@ impl Run {
         };
         let ticket = self.history.begin(client as u64, 1, of, action);
         let is_lost = self.dice.percent(self.workload.unknown) && self.dice.percent(50);
-        self.clients[client] = Some(UnderWay {
+        self.clients[client] = Some(InFlight {
             ticket: Some(ticket),
             key,
             action,
@@ -175,34 +175,34 @@ impl Run {
         }
     }
 
-    fn go_on(&mut self, client: usize, mut under_way: UnderWay) {
-        let gives_up = under_way.is_lost || self.dice.percent(self.workload.unknown);
+    fn go_on(&mut self, client: usize, mut in_flight: InFlight) {
+        let gives_up = in_flight.is_lost || self.dice.percent(self.workload.unknown);
         if gives_up && self.dice.percent(50) {
-            if let Some(ticket) = under_way.ticket.take() {
+            if let Some(ticket) = in_flight.ticket.take() {
                 self.history.end(ticket, Outcome::Unknown);
             }
-            if under_way.answer.is_none() && !under_way.is_lost {
-                self.ghosts.push(under_way);
+            if in_flight.answer.is_none() && !in_flight.is_lost {
+                self.ghosts.push(in_flight);
             }
             return;
         }
-        match under_way.answer {
-            None if !under_way.is_lost => {
-                under_way.answer = Some(self.answer(under_way.key, under_way.action));
-                self.clients[client] = Some(under_way);
+        match in_flight.answer {
+            None if !in_flight.is_lost => {
+                in_flight.answer = Some(self.answer(in_flight.key, in_flight.action));
+                self.clients[client] = Some(in_flight);
             }
             Some(answer) => {
-                if let Some(ticket) = under_way.ticket {
+                if let Some(ticket) = in_flight.ticket {
                     self.history.end(ticket, answer);
                 }
             }
-            None => self.clients[client] = Some(under_way),
+            None => self.clients[client] = Some(in_flight),
         }
     }
 
-    /// What the register answers, right or wrong.
+    /// Returns the register's response, which is wrong if the bug triggers.
     fn answer(&mut self, key: usize, action: Action) -> Outcome {
-        // It goes wrong in the middle, once there is something to be wrong about.
+        // Trigger the bug halfway through, once the register has enough history.
         let is_due = self.history.len() * 2 > self.workload.operations && self.held[key].len() > 8;
         match (self.bug.filter(|_| is_due), action) {
             (Some(Bug::StaleRead), Action::Read) => {
@@ -231,7 +231,7 @@ impl Run {
         }
     }
 
-    /// What a right register does.
+    /// Executes an action on a correct register.
     fn apply(&mut self, key: usize, action: Action) -> Outcome {
         let held = &mut self.held[key];
         let now = held.last().copied().flatten();
@@ -250,7 +250,7 @@ impl Run {
     }
 }
 
-/// What an operation wrote for sure.
+/// Returns the value that an operation definitely wrote.
 fn wrote(operation: &Operation) -> Option<Value> {
     match (operation.action, operation.outcome) {
         (Action::Write(value), Outcome::Written) => Some(value),
@@ -259,7 +259,7 @@ fn wrote(operation: &Operation) -> Option<Value> {
     }
 }
 
-/// What an operation saw for sure.
+/// Returns the value that an operation definitely observed.
 pub(crate) fn saw(operation: &Operation) -> Option<Value> {
     match (operation.action, operation.outcome) {
         (_, Outcome::Read(value) | Outcome::Kept(value)) => value,
@@ -268,8 +268,8 @@ pub(crate) fn saw(operation: &Operation) -> Option<Value> {
     }
 }
 
-/// Whether a history in which each value is written once is wrong for a reason that needs no search:
-/// a value was seen after it was surely overwritten.
+/// Returns whether a history with unique values is obviously wrong, because a value was observed
+/// after it had definitely been overwritten.
 pub(crate) fn is_plainly_wrong(operations: &[Operation]) -> bool {
     operations.iter().any(|reader| {
         let Some(seen) = saw(reader) else {
