@@ -1,7 +1,7 @@
-"""Adds up which lines were reached, by crate and by file. It must not know how they were counted.
+"""Summarises line coverage from an lcov file, by crate and by file.
 
-Inline tests are no lines of a crate: everything from `#[cfg(test)]` before a `mod tests {` on is left
-out, and so is every file that is compiled for tests only.
+Test code is excluded: everything from the `#[cfg(test)]` before a `mod tests {` onwards, and every
+file that is only compiled for tests.
 """
 
 import os
@@ -14,7 +14,7 @@ BELOW = 95
 
 
 def files(path):
-    """Yields each file with how often each of its lines was reached."""
+    """Yields each file's name and the execution count of each of its lines."""
     name, counts = None, {}
     for row in open(path, encoding="utf-8"):
         if row.startswith("SF:"):

@@ -1,4 +1,4 @@
-//! Tells the program by which compiler it is built: instruction counts depend on it.
+//! Records the compiler version for the program, because instruction counts depend on it.
 
 use std::process::Command;
 

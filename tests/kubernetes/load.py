@@ -1,4 +1,4 @@
-"""Clients of the Service `kv`: each write goes to a pod that is ready, and again until it is acknowledged."""
+"""Clients of the `kv` Service. Each write goes to a ready pod and is retried until acknowledged."""
 
 import random
 import threading
@@ -6,7 +6,7 @@ import time
 
 
 class Load:
-    """Writers that remember what was acknowledged."""
+    """Writer threads that record their acknowledged writes."""
 
     KEYS = 200
 
@@ -48,11 +48,11 @@ class Load:
         return True
 
     def count(self):
-        """Writes that were acknowledged so far."""
+        """Returns the number of writes acknowledged so far."""
         return sum(max(written.values(), default=0) for written in self.acknowledged)
 
     def lost(self, pod):
-        """Keys that a pod shows with a value from before the last one that was acknowledged."""
+        """Returns the keys for which `pod` has a value older than the last acknowledged one."""
         lost = []
         for written in self.acknowledged:
             for key, number in list(written.items()):

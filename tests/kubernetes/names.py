@@ -1,4 +1,4 @@
-"""The DNS of the cluster: names of pods, with addresses that lag behind where the pods are."""
+"""The cluster's DNS server, whose records lag behind the pods' actual addresses."""
 
 import socket
 import struct
@@ -7,7 +7,7 @@ import time
 
 
 class Names:
-    """Answers for `POD.kv-nodes.default.svc.cluster.local`, and knows no other name."""
+    """Resolves `POD.kv-nodes.default.svc.cluster.local` and no other names."""
 
     ZONE = ".kv-nodes.default.svc.cluster.local"
 
@@ -18,7 +18,7 @@ class Names:
         threading.Thread(target=self._serve, daemon=True).start()
 
     def publish(self, pod, address, lag):
-        """Names the new address of a pod after `lag` seconds; until then the former one is told."""
+        """Publishes a pod's new address after `lag` seconds. The old one is served until then."""
         self._records.setdefault(pod, []).append((time.monotonic() + lag, address))
 
     def _address(self, name):
@@ -32,7 +32,7 @@ class Names:
             try:
                 self._socket.sendto(self._answer(query), client)
             except (IndexError, UnicodeDecodeError, struct.error):
-                pass  # No question.
+                pass  # Ignore malformed queries.
 
     def _answer(self, query):
         labels, at = [], 12
@@ -43,7 +43,7 @@ class Names:
         (kind,) = struct.unpack("!H", query[at + 1 : at + 3])
         address = self._address(".".join(labels))
         is_found = address and kind == 1
-        # A pod has no address of IPv6, which is an answer without records; another name is an error.
+        # An IPv6 query for a pod gets an empty response. An unknown name gets NXDOMAIN.
         code = 0x8580 if address else 0x8583
         answer = query[:2] + struct.pack("!5H", code, 1, int(bool(is_found)), 0, 0) + question
         if is_found:

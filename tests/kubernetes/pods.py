@@ -1,4 +1,4 @@
-"""Pods: processes of `kv` with a network, a name and a volume of their own, started as kv.yaml says."""
+"""Simulated pods: `kv` processes with their own network, name and volume, started from kv.yaml."""
 
 import os
 import pathlib
@@ -19,7 +19,7 @@ def run(*command, **options):
 
 
 def block(manifest, begin, joined=False):
-    """The text of the YAML block behind the line that ends with `begin`."""
+    """Returns the YAML block that follows the line that ends with `begin`."""
     lines = manifest.split(begin + "\n", 1)[1].splitlines()
     indent = len(lines[0]) - len(lines[0].lstrip())
     end = next(i for i, line in enumerate(lines) if line and len(line) - len(line.lstrip()) < indent)
@@ -28,21 +28,21 @@ def block(manifest, begin, joined=False):
 
 
 class Pod:
-    """One pod of the StatefulSet. It has another address after each start."""
+    """One pod of the StatefulSet. It gets a new address each time it starts."""
 
     last_address = 1
 
-    def __init__(self, ordinal, folder, programs, manifest, names):
+    def __init__(self, ordinal, directory, programs, manifest, names):
         self.name = f"kv-{ordinal}"
         self.node = ordinal + 1
         self._names = names
         self._process = None
-        self._log = folder / f"{self.name}.log"
-        volume = folder / self.name
+        self._log = directory / f"{self.name}.log"
+        volume = directory / self.name
         volume.mkdir()
         run("chown", USER, volume)
         script = block(manifest, "- |")
-        self._start = script.replace(" /data ", f" {volume} ").replace('"/tls/', f'"{folder}/tls/')
+        self._start = script.replace(" /data ", f" {volume} ").replace('"/tls/', f'"{directory}/tls/')
         self._stop = block(manifest, "- >-", joined=True)
         self._environment = {"PATH": f"{programs}:{os.environ['PATH']}", "HOSTNAME": self.name}
 
@@ -51,7 +51,7 @@ class Pod:
         return [*command, "--clear-groups", "sh", "-c", script]
 
     def start(self, lag):
-        """Starts it at a new address, which others can look up after `lag` seconds."""
+        """Starts the pod at a new address, which appears in DNS after `lag` seconds."""
         Pod.last_address += 1
         self.address = f"10.244.{Pod.last_address // 250}.{Pod.last_address % 250 + 1}"
         link = f"pod{Pod.last_address}"
@@ -72,13 +72,13 @@ class Pod:
         run("ip", "netns", "delete", self.name)
 
     def kill(self):
-        """The machine is lost."""
+        """Kills the pod, as if its machine had failed."""
         self._process.kill()
         self._process.wait()
         self._gone()
 
     def terminate(self):
-        """Stops it as the scheduler does: the hook, the signal, and after the time of grace the end."""
+        """Stops the pod as Kubernetes does: runs the preStop hook, sends SIGTERM, and waits for it."""
         hook = subprocess.run(
             self._inside(self._stop), env=self._environment, capture_output=True, timeout=60
         )
@@ -87,11 +87,11 @@ class Pod:
         self._process.send_signal(signal.SIGTERM)
         code = self._process.wait(60)
         if code:
-            raise SystemExit(f"{self.name} ended with {code}: {self._log}")
+            raise SystemExit(f"{self.name} exited with code {code}; see {self._log}")
         self._gone()
 
     def ask(self, method, path, body=None, limit=5):
-        """The answer of its HTTP front, or an `OSError`."""
+        """Sends an HTTP request to the pod and returns the response body, or raises `OSError`."""
         headers = {"content-type": "application/json", "x-deadline-ms": str(int(limit * 1000))}
         url = f"http://{self.address}:8080{path}"
         request = urllib.request.Request(url, data=body, method=method, headers=headers)
@@ -102,11 +102,11 @@ class Pod:
             raise OSError(f"{self.name}, {path}: {refused}: {refused.read().decode()}") from None
 
     def is_ready(self):
-        """The readiness probe of kv.yaml."""
+        """Runs the readiness probe from kv.yaml."""
         if self._process is None:
             return False
         if self._process.poll() is not None:
-            raise SystemExit(f"{self.name} ended by itself: {self._log}")
+            raise SystemExit(f"{self.name} exited unexpectedly; see {self._log}")
         try:
             self.ask("GET", "/readyz")
         except OSError:
@@ -117,19 +117,19 @@ class Pod:
         since = time.monotonic()
         while not self.is_ready():
             if time.monotonic() - since > limit:
-                raise SystemExit(f"{self.name} is not ready after {limit} s: {self._log}")
+                raise SystemExit(f"{self.name} is not ready after {limit} s; see {self._log}")
             time.sleep(0.2)
         return time.monotonic() - since
 
 
-def certificates(folder, programs, count):
-    """The Secrets of certificates.yaml, as a volume of a pod has them."""
+def certificates(directory, programs, count):
+    """Creates the Secrets from certificates.yaml, laid out as in a pod's volume."""
     issuer = pathlib.Path(programs) / "quicraft-certs"
-    ca, key, tls = folder / "ca", folder / "ca.key", folder / "tls"
+    ca, key, tls = directory / "ca", directory / "ca.key", directory / "tls"
     quiet = {"stdout": subprocess.DEVNULL}
     run(issuer, "ca", "init", "--cluster", "kv.example", "--out", ca, "--ca-key", key, **quiet)
     for node in map(str, range(1, count + 1)):
-        issued = folder / f"issued-{node}"
+        issued = directory / f"issued-{node}"
         names = ["--cluster", "kv.example", "--id", node]
         run(issuer, "node", "issue", *names, "--ca", ca, "--ca-key", key, "--out", issued, **quiet)
         (tls / node).mkdir(parents=True)

@@ -1,7 +1,7 @@
-//! libFuzzer's wrapper of `quicraft_tests::fuzz::snapshot_reply`.
+//! The libFuzzer wrapper for `quicraft_tests::fuzz::snapshot_reply`.
 
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let _taken = quicraft_tests::fuzz::snapshot_reply(data);
+    let _accepted = quicraft_tests::fuzz::snapshot_reply(data);
 });

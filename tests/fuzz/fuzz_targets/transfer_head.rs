@@ -1,7 +1,7 @@
-//! libFuzzer's wrapper of `quicraft_tests::fuzz::transfer_head`.
+//! The libFuzzer wrapper for `quicraft_tests::fuzz::transfer_head`.
 
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let _taken = quicraft_tests::fuzz::transfer_head(data);
+    let _accepted = quicraft_tests::fuzz::transfer_head(data);
 });

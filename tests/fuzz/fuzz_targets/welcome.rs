@@ -1,7 +1,7 @@
-//! libFuzzer's wrapper of `quicraft_tests::fuzz::welcome`.
+//! The libFuzzer wrapper for `quicraft_tests::fuzz::welcome`.
 
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let _taken = quicraft_tests::fuzz::welcome(data);
+    let _accepted = quicraft_tests::fuzz::welcome(data);
 });

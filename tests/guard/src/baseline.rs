@@ -1,4 +1,4 @@
-//! What the paths took when somebody looked last, and how far they may be from it.
+//! The recorded instruction count of each path, and the tolerance for deviations from it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,19 +9,20 @@ use crate::Failure;
 use crate::counting::Tools;
 use crate::paths::Path;
 
-/// Committed beside the code: `name count` in each line, behind the tools.
+/// The committed baseline file. It lists the tool versions, then one `name count` per line.
 const FILE: &str = "baseline.txt";
 
-/// How far from the baseline a path may be, in either direction.
+/// The allowed deviation from the baseline, in either direction.
 ///
-/// A path without a runtime takes the same each time, and a change elsewhere in the program leaves it
-/// alone: the crates that are counted are built in one unit each. In several, the compiler divides the
-/// code in another way after each change, which moved `decode` by 8 %. Over a link, keys and the seeds
-/// of hash maps differ: 0.6 % in the worst of six runs. One copy more of each body moves
-/// `lane-send` by 85 % and the whole calls by 3.7 %.
+/// A path that needs no runtime has the same count in every run. Unrelated changes do not affect it
+/// either, because the measured crates are built with one codegen unit. With several, the compiler
+/// partitions the code differently after each change.
+///
+/// Paths that use a link vary by up to about 0.6 % because keys and hash seeds differ. One extra
+/// copy of each body adds about 3.7 % to a complete call, so the tolerance lies between the two.
 const TOLERANCE_PERCENT: f64 = 3.0;
 
-/// The counts of all paths, and the tools they were counted with.
+/// The counts of all paths, and the tools that produced them.
 #[derive(Debug, Default)]
 pub(crate) struct Baseline {
     tools: Tools,
@@ -46,7 +47,7 @@ impl Baseline {
         let mut baseline = Self::default();
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         for line in lines.filter(|line| !line.trim().is_empty()) {
-            let broken = || format!("{FILE}: {line} is no name with a value");
+            let broken = || format!("{FILE}: expected a name and a value, found: {line}");
             let (name, value) = line.split_once(' ').ok_or_else(broken)?;
             match name {
                 "rustc:" => value.clone_into(&mut baseline.tools.rustc),
@@ -73,8 +74,10 @@ impl Baseline {
         self.counts.get(path).copied()
     }
 
-    /// Why counts made here cannot be compared with these. Another compiler moves a path by more than
-    /// a copy does, so a tolerance that is wide enough for it would notice nothing.
+    /// Returns the reason that local counts cannot be compared with this baseline, if any.
+    ///
+    /// Another compiler changes a count by more than an extra copy does, so a tolerance wide enough
+    /// to cover it would detect nothing.
     pub(crate) fn made_elsewhere(&self, here: &Tools) -> Option<String> {
         let made = &self.tools;
         let pairs = [
@@ -83,7 +86,9 @@ impl Baseline {
             (&made.processor, &here.processor),
         ];
         let (made, here) = pairs.into_iter().find(|(made, here)| made != here)?;
-        Some(format!("the baseline is of {made}, and this is {here}"))
+        Some(format!(
+            "the baseline was recorded with {made}, but this machine has {here}"
+        ))
     }
 
     pub(crate) fn judge(&self, path: &Path, counted: u64) -> Verdict {
@@ -115,7 +120,7 @@ fn file() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(FILE)
 }
 
-/// What became of one path.
+/// The comparison of one path with the baseline.
 #[derive(Debug)]
 pub(crate) struct Verdict {
     path: &'static str,
@@ -134,12 +139,12 @@ impl Verdict {
 
     fn percent(&self) -> Option<f64> {
         let before = self.before? as f64;
-        // In this order 3 of 100 are 3 %; what 103 / 100 - 1 is, is a little more.
+        // In this order, 3 in 100 is exactly 3 %. `103 / 100 - 1` would round to slightly more.
         Some((self.counted as f64 - before) / before * 100.0)
     }
 
-    /// Whether it is near the baseline. One that is far below is not: a baseline that is too high
-    /// would hide what comes next.
+    /// Returns whether the count is within the tolerance. A much lower count also fails, because a
+    /// baseline that is too high would hide the next regression.
     pub(crate) fn is_fine(&self) -> bool {
         let percent = self.percent();
         percent.is_some_and(|percent| percent.abs() <= TOLERANCE_PERCENT)
@@ -150,7 +155,7 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<14} {:>12} instructions", self.path, self.counted)?;
         match (self.percent(), self.is_fine()) {
-            (None, _) => f.write_str(", and the baseline does not know it"),
+            (None, _) => f.write_str(", not in the baseline"),
             (Some(percent), true) => write!(f, ", {percent:+.2} %"),
             (Some(percent), false) => {
                 write!(
@@ -180,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tolerance_holds_on_both_sides() {
+    fn tolerance_applies_in_both_directions() {
         let fine = |counted| Verdict::of(&PATH, Some(1_000), counted).is_fine();
         assert!(fine(1_030) && fine(970) && fine(1_000));
         assert!(!fine(1_031) && !fine(969));
@@ -188,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_baseline_is_read_as_it_was_written() {
+    fn baseline_round_trips() {
         let mut written = Baseline::made_with(tools());
         written.insert("a-path", 77);
         let read = Baseline::parse(&written.to_string()).unwrap();
@@ -198,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn another_compiler_valgrind_or_processor_is_told() {
+    fn different_compiler_valgrind_or_processor_is_reported() {
         let baseline = Baseline::made_with(tools());
         let mut here = tools();
         here.rustc = "rustc 3".to_owned();

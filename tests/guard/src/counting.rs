@@ -1,24 +1,24 @@
-//! Runs one path under callgrind and reads the count. It must not know what the count should be.
+//! Runs one path under callgrind and reads its instruction count.
 
 use std::fs;
 use std::process::Command;
 
 use crate::Failure;
 
-/// The compiler by which this program was built; see `build.rs`.
+/// The compiler that built this program. See `build.rs`.
 const RUSTC: &str = env!("GUARD_RUSTC");
 
-/// What a count depends on beside the code.
+/// The factors other than the code that affect a count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tools {
     pub(crate) rustc: String,
     pub(crate) valgrind: String,
-    /// The C library copies, and ring encrypts, by what the processor can do. Who made it does not
-    /// matter: counts on an AMD EPYC and an Intel Xeon were the same, and over a link 0.4 % apart.
+    /// The CPU architecture and features, which determine how libc copies and how ring encrypts.
+    /// The vendor makes no significant difference.
     pub(crate) processor: String,
 }
 
-/// The tools here; `None` without valgrind.
+/// Returns the local tools, or `None` if valgrind is not installed.
 pub(crate) fn tools() -> Option<Tools> {
     let output = Command::new("valgrind").arg("--version").output().ok()?;
     let valgrind = String::from_utf8(output.stdout).ok()?;
@@ -30,31 +30,32 @@ pub(crate) fn tools() -> Option<Tools> {
 }
 
 fn processor() -> String {
-    let told = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let avx2 = told.split_whitespace().any(|flag| flag == "avx2");
+    let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let avx2 = cpuinfo.split_whitespace().any(|flag| flag == "avx2");
     let with = if avx2 { "with" } else { "without" };
     format!("{} {with} AVX2", std::env::consts::ARCH)
 }
 
-/// The instructions that one path takes, its setup and its end apart.
+/// Counts the instructions of one path, excluding its setup and teardown.
 pub(crate) fn count(path: &str) -> Result<u64, Failure> {
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
-        // Counts only inside `paths::guarded_work`, whatever its type parameters are.
+        // Count only inside `paths::guarded_work`, whatever its type parameters are.
         .arg("--toggle-collect=*guarded_work*")
         .arg(std::env::current_exe()?)
         .args(["path", path])
         .output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
-        return Err(format!("{path} failed under valgrind:\n{said}").into());
+        return Err(format!("{path} failed under valgrind:\n{stderr}").into());
     }
-    collected(&said).ok_or_else(|| format!("valgrind counted nothing of {path}:\n{said}").into())
+    collected(&stderr)
+        .ok_or_else(|| format!("valgrind counted no instructions for {path}:\n{stderr}").into())
 }
 
-/// The number behind `Collected :`, which is above 0 where anything was counted.
-fn collected(said: &str) -> Option<u64> {
-    let (_, after) = said.split_once("Collected :")?;
+/// Parses the number after `Collected :`. Returns `None` if it is missing or 0.
+fn collected(stderr: &str) -> Option<u64> {
+    let (_, after) = stderr.split_once("Collected :")?;
     let count = after.split_whitespace().next()?.parse().ok()?;
     (count > 0).then_some(count)
 }
@@ -64,9 +65,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_count_stands_behind_its_word() {
-        let said = "==7== Events    : Ir\n==7== Collected : 1234\n==7== I   refs:      1,234\n";
-        assert_eq!(collected(said), Some(1_234));
+    fn parses_the_collected_count() {
+        let stderr = "==7== Events    : Ir\n==7== Collected : 1234\n==7== I   refs:      1,234\n";
+        assert_eq!(collected(stderr), Some(1_234));
         assert_eq!(collected("==7== Collected : 0\n"), None);
         assert_eq!(collected("==7== I   refs:      1,234\n"), None);
     }

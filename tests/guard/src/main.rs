@@ -1,8 +1,8 @@
-//! The guard of the hot paths: how many instructions each takes, beside a committed baseline.
+//! Compares the instruction counts of the hot paths with a committed baseline.
 //!
-//! Instructions are counted by valgrind's callgrind, which a busy machine does not disturb. The same
-//! program is what is counted (`path NAME`, which runs one path once) and what counts (`check`, which
-//! starts itself under valgrind for each path).
+//! Instructions are counted with valgrind's callgrind, so machine load does not affect the result.
+//! The program measures itself: `check` runs it under valgrind once per path with `path NAME`,
+//! which executes that path once.
 
 mod baseline;
 mod counting;
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Compares every path with the baseline; `false` if one left its tolerance.
+/// Compares every path with the baseline. Returns `false` if any is outside the tolerance.
 fn check() -> Result<bool, Failure> {
     let Some(here) = counting::tools() else {
         println!("skipped: instruction counts of the hot paths, because valgrind is not installed");
@@ -47,7 +47,7 @@ fn check() -> Result<bool, Failure> {
     if let Some(other) = baseline.made_elsewhere(&here) {
         println!("skipped: instruction counts of the hot paths, because {other}");
         println!(
-            "         (make guard-baseline writes one for this machine, and prints the difference)"
+            "         (`make guard-baseline` records one for this machine and prints the differences)"
         );
         return Ok(true);
     }
@@ -59,15 +59,13 @@ fn check() -> Result<bool, Failure> {
         all_fine &= verdict.is_fine();
     }
     if !all_fine {
-        println!(
-            "A path that grew is looked at first. If the change is meant, make guard-baseline"
-        );
-        println!("writes what it takes now; the commit says why.");
+        println!("Investigate any path that grew. If the change is intended, run");
+        println!("`make guard-baseline` and explain why in the commit message.");
     }
     Ok(all_fine)
 }
 
-/// Writes what every path takes now, and prints the difference.
+/// Records the current counts as the baseline and prints the differences.
 fn write() -> Result<bool, Failure> {
     let here = counting::tools().ok_or("valgrind is not installed")?;
     let before = Baseline::read().unwrap_or_default();

@@ -1,6 +1,7 @@
-//! Two transports with a link between them, on a network in memory and in virtual time. It must not know
-//! what goes over the link. The clusters of the tests would do, but they bring openraft's core, which
-//! is slow to optimise.
+//! Two linked transports on an in-memory network in virtual time.
+//!
+//! The test harness's clusters would also work, but they pull in openraft's core, which is slow to
+//! compile with optimisation.
 
 use std::time::Duration;
 
@@ -17,12 +18,12 @@ const LINK_LIMIT: Duration = Duration::from_secs(30);
 pub(crate) struct Pair {
     pub(crate) one: Transport,
     pub(crate) two: Transport,
-    /// Delivers as long as it lives.
+    /// Keeps the network running until dropped.
     _switch: Switch,
 }
 
 impl Pair {
-    /// Nodes 1 and 2, once each of them has the link.
+    /// Starts nodes 1 and 2 and waits until both have the link.
     pub(crate) async fn linked() -> Result<Self, Failure> {
         let switch = Switch::new(1);
         switch.set_default(Conditions::delayed(ROUND_TRIP / 2));
@@ -32,7 +33,7 @@ impl Pair {
             let node = NodeId::new(number.into())?;
             roster.insert(RosterEntry::new(node, vec![address(number).into()]))?;
         }
-        // What the path carries, so that nobody looks for it while something is counted.
+        // Match the path's MTU, so that MTU discovery does not run during a measurement.
         let mut config = TransportConfig::default();
         config.datagram_bytes_max = 1_452;
         let start = |number: u8| {

@@ -1,5 +1,7 @@
-//! The paths whose instructions are counted. Each makes ready what it needs, does its work once inside
-//! [`guarded_work`], and looks at what came out, so that nothing is left out by a clever compiler.
+//! The code paths whose instructions are counted.
+//!
+//! Each prepares its input, does its work once inside [`guarded_work`], and checks the result so
+//! that the compiler cannot optimise the work away.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -24,14 +26,14 @@ use crate::Failure;
 use crate::pair::Pair;
 use crate::types::{Command, TypeConfig};
 
-/// One of them.
+/// A measured code path.
 #[derive(Debug)]
 pub(crate) struct Path {
     pub(crate) name: &'static str,
     pub(crate) run: fn() -> Result<(), Failure>,
 }
 
-/// All of them.
+/// All measured paths.
 pub(crate) const ALL: &[Path] = &[
     Path {
         name: "encode",
@@ -59,19 +61,19 @@ pub(crate) const ALL: &[Path] = &[
     },
 ];
 
-/// Runs one once.
+/// Runs the path called `name` once.
 pub(crate) fn run(name: &str) -> Result<(), Failure> {
     let path = ALL.iter().find(|path| path.name == name);
-    (path.ok_or("no path has this name")?.run)()
+    (path.ok_or("unknown path name")?.run)()
 }
 
-/// The only function in which instructions are counted; valgrind is told its name.
+/// The only function in which instructions are counted. valgrind selects it by name.
 #[inline(never)]
 fn guarded_work<T>(work: impl FnOnce() -> T) -> T {
     black_box(work())
 }
 
-/// Entries of an append request, and the bytes of the command in each.
+/// The number of entries in an append request, and the size of each command.
 const ENTRIES: u64 = 64;
 const COMMAND_BYTES: usize = 256;
 
@@ -93,7 +95,7 @@ fn request() -> AppendEntriesRequest<TypeConfig> {
 fn encode() -> Result<(), Failure> {
     let request = request();
     let frame = guarded_work(|| fuzzing::append_frame(request))?.ok_or("no frame")?;
-    same(
+    ensure(
         frame.len() > ENTRIES as usize * COMMAND_BYTES,
         "a frame is too small",
     )
@@ -102,13 +104,13 @@ fn encode() -> Result<(), Failure> {
 fn decode() -> Result<(), Failure> {
     let frame = fuzzing::append_frame(request())?.ok_or("no frame")?;
     let decoded = guarded_work(|| fuzzing::append_request::<TypeConfig>(&frame));
-    same(
+    ensure(
         decoded.is_some_and(|decoded| decoded.entries == request().entries),
-        "other entries",
+        "the decoded entries differ",
     )
 }
 
-/// Frames of a lane, and the bytes of the body in each: what 256 callers have ready together.
+/// The number of frames and the size of each body, as if 256 callers sent at the same time.
 const FRAMES: u64 = 256;
 const BODY_BYTES: usize = 256;
 const BODY: Bytes = Bytes::from_static(&[3; BODY_BYTES]);
@@ -126,10 +128,10 @@ fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 fn lane_send() -> Result<(), Failure> {
     let (runtime, frames) = (runtime()?, frames());
     let chunks = guarded_work(|| runtime.block_on(fuzzing::leaving(frames)));
-    same(chunks.len() == 1, "frames did not leave together")
+    ensure(chunks.len() == 1, "the frames were not sent in one write")
 }
 
-/// A piece of a stream: the part of it in one ordinary datagram.
+/// The number of stream bytes in a typical datagram.
 const PIECE_BYTES: usize = 1_400;
 
 fn lane_receive() -> Result<(), Failure> {
@@ -152,23 +154,23 @@ fn lane_receive() -> Result<(), Failure> {
         }
         Ok::<_, Failure>(received)
     })?;
-    same(received == frames(), "other frames")
+    ensure(received == frames(), "the received frames differ")
 }
 
-/// Where the calls go.
+/// The group that receives the calls.
 const GROUP: GroupId = GroupId::new(1);
-/// Each caller calls so often.
+/// The number of calls per caller.
 const ROUNDS: usize = 8;
 const CALLERS: usize = 256;
-/// In virtual time, of which the link's round trip takes 2 ms.
+/// The call timeout in virtual time. The link's round trip takes 2 ms.
 const CALL_LIMIT: Duration = Duration::from_secs(60);
 
-/// Whole calls on the Call lane: both ends, quinn and TLS included.
+/// Measures complete calls on the Call lane, including both ends, quinn and TLS.
 fn call() -> Result<(), Failure> {
     over_a_link(CallLane::Call)
 }
 
-/// The same on Control, where a frame is handed to its group's service beside those of all others.
+/// Measures complete calls on the Control lane, which dispatches the frames of all groups together.
 fn dispatch() -> Result<(), Failure> {
     over_a_link(CallLane::Control)
 }
@@ -185,18 +187,18 @@ fn over_a_link(lane: CallLane) -> Result<(), Failure> {
     let runtime = runtime()?;
     let pair = runtime.block_on(Pair::linked())?;
     let _serving = {
-        // Its tasks, if it ever starts any, belong to the runtime.
+        // Registration may spawn tasks, so enter the runtime.
         let _inside = runtime.enter();
         pair.two.register(GROUP, Arc::new(Echo))?
     };
     let peer = pair.one.peer(pair.two.node_id());
-    // Once before it counts: windows are open then, and buffers have their size.
+    // Warm up first, so that flow control windows are open and buffers are allocated.
     runtime.block_on(calls(&peer, lane))?;
     let answered = guarded_work(|| runtime.block_on(calls(&peer, lane)))?;
-    same(answered == CALLERS * ROUNDS, "calls were not answered")
+    ensure(answered == CALLERS * ROUNDS, "calls were not answered")
 }
 
-/// All calls of all callers. Returns how many were answered with their body.
+/// Runs all callers. Returns the number of calls whose body was echoed correctly.
 async fn calls(peer: &Peer, lane: CallLane) -> Result<usize, Failure> {
     let deadline = Instant::now() + CALL_LIMIT;
     let callers = (0..CALLERS).map(|_| async move {
@@ -210,6 +212,6 @@ async fn calls(peer: &Peer, lane: CallLane) -> Result<usize, Failure> {
     Ok(try_join_all(callers).await?.into_iter().sum())
 }
 
-fn same(fine: bool, otherwise: &'static str) -> Result<(), Failure> {
+fn ensure(fine: bool, otherwise: &'static str) -> Result<(), Failure> {
     if fine { Ok(()) } else { Err(otherwise.into()) }
 }

@@ -1,5 +1,5 @@
-//! What the counted requests replicate. It has types of its own, because those of the tests bring whole
-//! clusters with them.
+//! The Raft types of the measured requests. The test harness's types are not used because they
+//! would pull in the complete cluster code.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// Opaque bytes, and nothing in answer.
+    /// Raft types with opaque commands and an empty response.
     pub(crate) TypeConfig: D = Command, R = (), NodeId = u64, Node = openraft::BasicNode
 );
 

@@ -1,4 +1,4 @@
-//! The part of the crate that says what an identity is.
+//! The modules of the identity crate that define a node's identity.
 
 mod cluster;
 mod identity;

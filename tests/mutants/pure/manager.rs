@@ -1,5 +1,9 @@
-//! The parts of the manager that decide without I/O, and what they name of the rest.
-#![allow(dead_code, unused_imports, reason = "the rest of the manager uses them")]
+//! The manager's I/O-free modules, with stubs for the types that they import from the rest.
+#![allow(
+    dead_code,
+    unused_imports,
+    reason = "the rest of the manager uses them"
+)]
 
 mod group_name;
 

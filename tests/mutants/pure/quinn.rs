@@ -1,16 +1,16 @@
-//! What the pure parts of the transport name of quinn: the type of a close code.
+//! A stub for the only quinn type that the transport's pure modules use: that of a close code.
 
-/// A number of QUIC.
+/// A QUIC variable-length integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VarInt(u32);
 
 impl VarInt {
-    /// This number.
+    /// Wraps `number`.
     pub const fn from_u32(number: u32) -> Self {
         Self(number)
     }
 
-    /// The number.
+    /// Returns the integer's value.
     pub const fn into_inner(self) -> u64 {
         self.0 as u64
     }

@@ -1,5 +1,9 @@
-//! The parts of the transport that decide without I/O, and what they need of the rest.
-#![allow(dead_code, unused_imports, reason = "the rest of the transport uses them")]
+//! The transport's I/O-free modules, with stubs for the types that they import from the rest.
+#![allow(
+    dead_code,
+    unused_imports,
+    reason = "the rest of the transport uses them"
+)]
 
 pub mod admission;
 pub mod close;

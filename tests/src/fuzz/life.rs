@@ -31,7 +31,7 @@ pub fn life(data: &[u8]) -> bool {
     !data.is_empty()
 }
 
-/// How far an adopted connection has progressed towards closing.
+/// The lifecycle stage of an adopted connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Live,

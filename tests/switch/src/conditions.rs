@@ -1,53 +1,53 @@
-//! What one direction between two hosts does to datagrams.
+//! The network conditions of one direction between two hosts.
 //!
-//! Only numbers and their limits; the decisions that follow from them are made in `path`.
+//! This module only defines the parameters and their limits. `path` applies them.
 
 use std::time::Duration;
 
-/// The largest payload that fits into a UDP datagram over IPv4: 65,535 bytes less 20 of the IP
-/// header and 8 of the UDP header. As with a kernel, a send of more fails, and that counts the
-/// whole batch of a segmented send, not one datagram of it.
+/// The largest UDP payload over IPv4: 65,535 bytes minus 20 for the IP header and 8 for the UDP
+/// header. As in a kernel, a larger send fails. For a segmented send, the limit applies to the
+/// whole batch.
 pub const MAX_DATAGRAM_BYTES: usize = 65_507;
 
 /// The largest payload of a UDP datagram in an Ethernet frame of 1,500 bytes.
 const ETHERNET_DATAGRAM_BYTES: usize = 1_472;
 
-/// The smallest default queue of a path with limited bandwidth, in bytes. It is what a small
-/// router has at least: a path with no delay would otherwise get a queue of nothing.
+/// The smallest default queue of a bandwidth-limited path, in bytes, typical of a small router.
+/// Without it, a path with no delay would have no queue.
 const MIN_QUEUE_BYTES: u64 = 256 * 1024;
 
-/// A bandwidth in bytes per second from one in megabits per second.
+/// Converts megabits per second to bytes per second.
 pub const fn megabits(per_second: u64) -> u64 {
     per_second * 125_000
 }
 
-/// The conditions on one path. The default is a perfect network: no delay, no loss, no limit.
+/// The conditions on one path. The default is a perfect network with no delay, loss or limits.
 ///
-/// Payload bytes are what counts for bandwidth, queue and MTU; headers of IP and UDP do not.
+/// Only payload bytes count towards the bandwidth, queue and MTU. IP and UDP headers do not.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Conditions {
-    /// How long a datagram travels after it left the queue.
+    /// The propagation delay after a datagram leaves the queue.
     pub delay: Duration,
-    /// Up to how much longer than `delay` a datagram may travel, evenly distributed. Jitter alone
-    /// keeps the order of datagrams.
+    /// The maximum random delay added to `delay`, uniformly distributed. Jitter alone does not
+    /// reorder datagrams.
     pub jitter: Duration,
-    /// The probability, 0 to 1, that a datagram is lost. It is lost behind the bottleneck, so it
-    /// has used its share of the bandwidth.
+    /// The probability, from 0 to 1, that a datagram is lost. Loss happens after the bottleneck, so
+    /// a lost datagram still uses bandwidth.
     pub loss: f64,
-    /// The probability, 0 to 1, that a datagram is overtaken by those sent after it.
+    /// The probability, from 0 to 1, that a datagram is delayed so that later ones overtake it.
     pub reordering: f64,
-    /// How much later than its turn an overtaken datagram arrives. Default 5 ms.
+    /// The extra delay of a reordered datagram. Default: 5 ms.
     pub reordering_delay: Duration,
-    /// The probability, 0 to 1, that a datagram arrives twice, the copy directly behind it.
+    /// The probability, from 0 to 1, that a datagram arrives twice in a row.
     pub duplication: f64,
-    /// The probability, 0 to 1, that one byte of a datagram arrives as another.
+    /// The probability, from 0 to 1, that one byte of a datagram is corrupted.
     pub corruption: f64,
-    /// Bytes per second that the path carries. `None`, the default, is no limit.
+    /// The bandwidth in bytes per second. Default: `None`, which is unlimited.
     pub bandwidth: Option<u64>,
-    /// How many bytes may wait for a path with limited bandwidth; a datagram that does not fit is
-    /// dropped. `None`, the default, is [`Conditions::queue_limit`]'s choice.
+    /// The queue size of a bandwidth-limited path, in bytes. Datagrams that do not fit are dropped.
+    /// Default: `None`, which lets [`Conditions::queue_limit`] choose.
     pub queue_bytes: Option<u64>,
-    /// The largest datagram that passes. Default [`MAX_DATAGRAM_BYTES`].
+    /// The largest datagram that the path carries. Default: [`MAX_DATAGRAM_BYTES`].
     pub mtu: usize,
 }
 
@@ -69,7 +69,7 @@ impl Default for Conditions {
 }
 
 impl Conditions {
-    /// A network with this delay in each direction and the frames of an Ethernet, perfect otherwise.
+    /// Returns conditions with this one-way delay and an Ethernet MTU, and no other impairments.
     pub fn delayed(delay: Duration) -> Self {
         Self {
             delay,
@@ -78,8 +78,9 @@ impl Conditions {
         }
     }
 
-    /// How many bytes may wait in the queue: what was set, else the bandwidth times the round trip
-    /// (twice `delay`), at least 256 KiB. `None` without a bandwidth: then nothing waits.
+    /// Returns the queue size in bytes. If `queue_bytes` is not set, this is the bandwidth times
+    /// the round trip (twice `delay`), but at least 256 KiB. Returns `None` if the bandwidth is
+    /// unlimited, because nothing is queued then.
     pub fn queue_limit(&self) -> Option<u64> {
         let bandwidth = self.bandwidth?;
         Some(self.queue_bytes.unwrap_or_else(|| {
@@ -91,9 +92,11 @@ impl Conditions {
         }))
     }
 
+    /// Validates the conditions.
+    ///
     /// # Panics
     ///
-    /// If a probability is not within 0 to 1, or the bandwidth is 0 (block the path instead).
+    /// If a probability is outside 0 to 1, or the bandwidth is 0 (block the path instead).
     pub(crate) fn assert_valid(&self) {
         for (name, probability) in [
             ("loss", self.loss),

@@ -1,61 +1,62 @@
-//! What happened to the datagrams of a path.
+//! Per-path counters of sent, delivered and dropped datagrams.
 
 use std::ops::AddAssign;
 
-/// What a path has carried since the switch was made.
+/// The traffic on a path since the switch was created.
 ///
-/// `sent + duplicated = delivered + dropped + still under way` holds at any time, in datagrams.
+/// Counted in datagrams, `sent + duplicated = delivered + dropped + in flight` always holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Datagrams that a socket sent; a segmented send counts as its datagrams.
+    /// Datagrams sent by a socket. Each datagram of a segmented send counts separately.
     pub sent: u64,
-    /// Their payload in bytes.
+    /// Payload bytes sent.
     pub sent_bytes: u64,
-    /// Datagrams that reached a socket, copies included.
+    /// Datagrams that reached a socket, including duplicates.
     pub delivered: u64,
-    /// Their payload in bytes.
+    /// Payload bytes delivered.
     pub delivered_bytes: u64,
-    /// Copies that the path made.
+    /// Duplicates created by the path.
     pub duplicated: u64,
-    /// Datagrams that were held back, so that later ones overtook them.
+    /// Datagrams that were delayed so that later ones could overtake them.
     pub reordered: u64,
-    /// Datagrams of which a byte was changed.
+    /// Datagrams in which a byte was corrupted.
     pub corrupted: u64,
-    /// The most bytes that ever waited for the bandwidth of the path.
+    /// The peak length of the path's queue, in bytes.
     pub longest_queue_bytes: u64,
-    /// Datagrams that reached nobody, by cause.
+    /// Dropped datagrams, by cause.
     pub dropped: Drops,
 }
 
-/// Datagrams that reached nobody, by cause.
+/// The number of dropped datagrams, by cause.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Drops {
-    /// By the probability of loss.
+    /// Dropped by random loss.
     pub lost: u64,
-    /// The queue for the bandwidth was full.
+    /// The path's queue was full.
     pub queue_full: u64,
-    /// Larger than the path's MTU, or than any UDP datagram (then a segmented send counts once).
+    /// The datagram exceeded the path's MTU or the maximum UDP size. In the latter case, a
+    /// segmented send counts once.
     pub too_large: u64,
-    /// The path was blocked or its sender silenced, when they were sent or when they were due.
+    /// The path was blocked or the sender was silenced, either at sending or at delivery.
     pub blocked: u64,
-    /// Nobody held the address when they were due.
+    /// No socket was bound to the destination at delivery.
     pub unbound: u64,
-    /// The receiving socket had no room left.
+    /// The receiving socket's buffer was full.
     pub receive_buffer: u64,
     /// The sending socket had been detached by a crash.
     pub detached: u64,
-    /// The sending socket was paused, and had sent more than it can hold.
+    /// The sending socket was paused and its send buffer was full.
     pub held_full: u64,
-    /// The sending socket has no address of the destination's family.
+    /// The sending socket had no address in the destination's family.
     pub no_route: u64,
-    /// A firewall before the receiver had not seen it send to the sender lately.
+    /// The receiver's firewall had not recently seen a datagram to the sender.
     pub guarded: u64,
-    /// The switch as a whole had too many bytes under way.
+    /// The switch had too many bytes in flight overall.
     pub switch_full: u64,
 }
 
 impl Drops {
-    /// All drops together.
+    /// Returns the total number of dropped datagrams.
     pub fn total(&self) -> u64 {
         let Self {
             lost,
@@ -76,7 +77,7 @@ impl Drops {
 }
 
 impl AddAssign for Counters {
-    /// Adds up; of `longest_queue_bytes` the longer one remains.
+    /// Adds the counters, and keeps the larger `longest_queue_bytes`.
     fn add_assign(&mut self, other: Self) {
         self.sent += other.sent;
         self.sent_bytes += other.sent_bytes;

@@ -1,7 +1,7 @@
-//! The one task of a switch: it hands datagrams over when they are due.
+//! The switch's only task, which delivers datagrams when they are due.
 //!
-//! `Switch::new` starts it, it owns nothing but the timer, and it is aborted when the last clone
-//! of the switch is dropped. One task means one order of delivery.
+//! `Switch::new` starts it, and it is aborted when the last clone of the switch is dropped. It owns
+//! only the timer. Having a single task makes the order of delivery deterministic.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::state::State;
 
-/// What the switch, its sockets and its task share.
+/// State shared by the switch, its sockets and its task.
 #[derive(Debug)]
 pub(crate) struct Shared {
     state: Mutex<State>,
-    /// Told when something is due earlier than all that the task knew of.
+    /// Notified when a datagram becomes due earlier than the task's current deadline.
     earlier: Notify,
 }
 
@@ -26,17 +26,18 @@ impl Shared {
         }
     }
 
-    /// The state; never held across an await or a wake-up. A panic of a test while it held the
-    /// lock must not hide itself behind the panics of everybody else, hence no poisoning.
+    /// Locks the state. The guard must not be held across an await or a wake-up.
+    ///
+    /// Poisoning is ignored, so that a test's original panic is not buried under follow-up panics.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn tell_delivery(&self) {
+    pub(crate) fn wake_delivery(&self) {
         self.earlier.notify_one();
     }
 
-    /// Hands over what is due, and says when the next is.
+    /// Delivers all due datagrams and returns when the next one is due.
     fn deliver(&self) -> Option<Instant> {
         let (readers, next_due) = {
             let mut state = self.lock();
@@ -48,14 +49,14 @@ impl Shared {
         next_due
     }
 
-    /// Delivers until it is aborted.
+    /// Delivers datagrams until the task is aborted.
     pub(crate) async fn deliver_forever(&self) {
         loop {
             let Some(due) = self.deliver() else {
                 self.earlier.notified().await;
                 continue;
             };
-            // Biased, because a choice by chance would differ from run to run.
+            // Use a biased select, because a random choice would differ between runs.
             tokio::select! {
                 biased;
                 () = sleep_until(due) => {}

@@ -1,6 +1,7 @@
-//! What a test does to hosts and sockets while they run.
+//! The faults that a test can inject into running hosts and sockets.
 //!
-//! Each knob changes the tables behind the switch's lock; what follows from it is decided there.
+//! Each method only updates the tables under the switch's lock, which determine what happens to
+//! later datagrams.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 use crate::network::Switch;
 
 impl Switch {
-    /// Blocks one direction: a one-way partition.
+    /// Blocks one direction, creating a one-way partition.
     pub fn block_one_way(&self, from: IpAddr, to: IpAddr) {
         self.state().paths.between(from, to).blocked = true;
     }
@@ -22,14 +23,14 @@ impl Switch {
         self.block_one_way(b, a);
     }
 
-    /// Opens both directions between two hosts again.
+    /// Unblocks both directions between two hosts.
     pub fn unblock(&self, a: IpAddr, b: IpAddr) {
         let mut state = self.state();
         state.paths.between(a, b).blocked = false;
         state.paths.between(b, a).blocked = false;
     }
 
-    /// Blocks both directions between every host of one side and every host of the other.
+    /// Blocks both directions between every host in `side` and every host in `other_side`.
     pub fn partition(&self, side: &[IpAddr], other_side: &[IpAddr]) {
         for &a in side {
             for &b in other_side {
@@ -38,70 +39,74 @@ impl Switch {
         }
     }
 
-    /// Opens all that was blocked or silenced. Conditions and firewalls stay as they are.
+    /// Clears all blocks and silences. Conditions and firewalls are unchanged.
     pub fn heal(&self) {
         let mut state = self.state();
         state.paths.unblock_all();
         state.silenced.clear();
     }
 
-    /// Cuts the sending side of a host: from now on nothing of it gets out, nor what is under way
-    /// from it, while it still hears the others. A close frame that it sends is stranded. Ended by
-    /// [`Switch::heal`].
+    /// Drops everything that a host sends, including datagrams already in flight and close frames.
+    /// The host can still receive. [`Switch::heal`] undoes this.
     pub fn silence(&self, host: IpAddr) {
         self.state().silenced.insert(host);
     }
 
-    /// Puts a firewall or NAT before `guarded`: what `other` sends comes in only if `guarded` has
-    /// sent to that very address and port within `keep` before. So only `guarded` can open.
+    /// Puts a firewall or NAT in front of `guarded`. A datagram from `other` passes only if
+    /// `guarded` has sent to the same address and port within the last `keep`, so only `guarded`
+    /// can open a connection.
     pub fn guard(&self, guarded: IpAddr, other: IpAddr, keep: Duration) {
         self.state().guards.set(guarded, other, keep);
     }
 
-    /// Takes the firewall between two hosts away.
+    /// Removes the firewall between two hosts.
     pub fn unguard(&self, guarded: IpAddr, other: IpAddr) {
         self.state().guards.remove(guarded, other);
     }
 
-    /// Moves the socket at `from` to `to` while it lives: its datagrams have the new source from now
-    /// on, answers go there, and what is under way to the old address reaches nobody. The socket
-    /// itself is not told, as behind a NAT that has rebound it or a path that failed over.
+    /// Moves an open socket from `from` to `to`. Its datagrams get the new source address,
+    /// responses go there, and datagrams in flight to the old address are lost. The socket is not
+    /// notified, as after a NAT rebinding or a path failover.
     ///
     /// # Errors
     ///
-    /// `AddrNotAvailable` if no socket is at `from`, `AddrInUse` if one is at `to`, `InvalidInput` if
-    /// the two are not of one family.
+    /// Returns `AddrNotAvailable` if no socket is bound to `from`, `AddrInUse` if one is bound to
+    /// `to`, and `InvalidInput` if the addresses are in different families.
     pub fn rebind(&self, from: SocketAddr, to: SocketAddr) -> io::Result<()> {
         self.state().inboxes.rebind(from, to)
     }
 
-    /// Pauses the process behind the socket at `address`, as SIGSTOP does, until
-    /// [`Switch::resume`]: what comes in waits in the socket's buffer, up to its size, and what it
-    /// sends is held back, up to the same size. False if there is none.
+    /// Pauses the process that owns the socket at `address`, like SIGSTOP, until
+    /// [`Switch::resume`]. Returns `false` if there is no such socket.
     ///
-    /// All nodes of a test share one runtime, so the tasks behind the socket go on meanwhile, which
-    /// a stopped process's do not: its timers fire on time instead of late, so it may give up links
-    /// and dial during the pause, and what it sends for that leaves at the end of the pause, in
-    /// order. Calls between its own tasks are not paused. A process that is stopped for longer than
-    /// its timers last does the same things a moment after it is continued.
+    /// Incoming datagrams wait in the socket's receive buffer, and outgoing ones are held back,
+    /// each up to the size of that buffer.
+    ///
+    /// Unlike those of a stopped process, the socket's tasks keep running, because all nodes share
+    /// one runtime. Their timers fire on time, so the node may drop links and redial during the
+    /// pause. The resulting datagrams are sent in order when the pause ends. Calls between the
+    /// node's own tasks are not paused. A real process that is stopped for longer than its timers
+    /// does the same things just after it resumes.
     pub fn pause(&self, address: SocketAddr) -> bool {
         self.state().inboxes.pause(address)
     }
 
-    /// Ends a pause: what waited is read, and what was held leaves.
+    /// Ends a pause. Buffered datagrams become readable, and held ones are sent.
     pub fn resume(&self, address: SocketAddr) {
         let (reader, earlier) = self.state().resume(address, Instant::now());
         if earlier {
-            self.tell_delivery();
+            self.wake_delivery();
         }
         if let Some(reader) = reader {
             reader.wake();
         }
     }
 
-    /// Detaches the socket at `address` at once, as `kill -9` does: nothing more from it gets out
-    /// or in, however long its owner lives on, and a new socket can bind the address. What it had
-    /// sent is under way and arrives. False if there was none.
+    /// Detaches the socket at `address` immediately, like `kill -9`. Returns `false` if there is no
+    /// such socket.
+    ///
+    /// The socket can no longer send or receive, even if its owner keeps running, and a new socket
+    /// can bind the address. Datagrams that it already sent are still delivered.
     pub fn crash(&self, address: SocketAddr) -> bool {
         self.state().inboxes.detach(address)
     }

@@ -1,7 +1,7 @@
-//! Firewalls between pairs of hosts that let in only what was asked for.
+//! Firewalls between pairs of hosts that only let responses in.
 //!
-//! What a NAT and a stateful firewall have in common, and nothing else of them: addresses are not
-//! translated here (`Switch::rebind` does that).
+//! They model the filtering that NATs and stateful firewalls have in common. They do not translate
+//! addresses, which `Switch::rebind` simulates.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// One firewall, directly before the host that it guards.
+/// A firewall directly in front of the host that it guards.
 #[derive(Debug)]
 struct Guard {
     keep: Duration,
-    /// When the guarded end last sent, by (guarded, other) socket address. As with most devices,
-    /// what comes in does not keep a hole open.
+    /// When the guarded host last sent, keyed by (guarded, other) socket address. As on most
+    /// devices, incoming traffic does not keep the entry alive.
     sent: BTreeMap<(SocketAddr, SocketAddr), Instant>,
 }
 
-/// All firewalls, by (guarded, other) host.
+/// All firewalls, keyed by (guarded, other) host.
 #[derive(Debug, Default)]
 pub(crate) struct Guards {
     by_ends: BTreeMap<(IpAddr, IpAddr), Guard>,
@@ -34,7 +34,7 @@ impl Guards {
         self.by_ends.remove(&(guarded, other));
     }
 
-    /// A datagram leaves: its answers may come in from now on.
+    /// Records an outgoing datagram, which allows responses from now on.
     pub(crate) fn leaves(&mut self, from: SocketAddr, to: SocketAddr, now: Instant) {
         if let Some(guard) = self.by_ends.get_mut(&(from.ip(), to.ip())) {
             let keep = guard.keep;
@@ -43,7 +43,7 @@ impl Guards {
         }
     }
 
-    /// Whether a datagram that has come to its receiver's firewall passes.
+    /// Returns whether a datagram passes its receiver's firewall.
     pub(crate) fn lets_in(&self, from: SocketAddr, to: SocketAddr, now: Instant) -> bool {
         let Some(guard) = self.by_ends.get(&(to.ip(), from.ip())) else {
             return true;

@@ -1,4 +1,4 @@
-//! Which socket holds which address, and what it has not read yet.
+//! The table of bound sockets and their unread datagrams.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -8,41 +8,41 @@ use std::task::Waker;
 use crate::socket::SocketOptions;
 use crate::state::Datagram;
 
-/// The ports that a bind to port 0 takes: the dynamic range of RFC 6335.
+/// The ports used when binding to port 0: the dynamic range of RFC 6335.
 const DYNAMIC_PORTS: std::ops::RangeInclusive<u16> = 49_152..=65_535;
 
-/// One hold of addresses by a socket. The number tells a socket from its successor at the same
-/// address: one that was detached must not touch the other's inbox.
+/// A socket's claim on its addresses. The number distinguishes it from a later socket at the same
+/// address, so that a detached socket cannot access its successor's inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Binding {
-    /// What the socket was bound to, and believes to have: the network may see it elsewhere.
+    /// The address that the socket was bound to. The network may see it at another address.
     pub(crate) address: SocketAddr,
     number: u64,
 }
 
-/// What became of a datagram that reached an address.
+/// The outcome of delivering a datagram to an address.
 #[derive(Debug)]
 pub(crate) enum Arrival {
-    /// It waits to be read; this reader is to be woken.
+    /// The datagram was queued. The caller must wake this reader.
     Unread(Option<Waker>),
-    /// Nobody holds the address.
+    /// No socket is bound to the address.
     Unbound,
-    /// The socket has no room for it.
+    /// The socket's receive buffer is full.
     Full,
 }
 
-/// What becomes of a datagram that a socket sends.
+/// The outcome of sending a datagram from a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Departure {
-    /// It leaves, with this source.
+    /// The datagram is sent with this source address.
     From(SocketAddr),
     /// The socket was detached.
     Detached,
-    /// The socket has no address of the destination's family.
+    /// The socket has no address in the destination's family.
     NoRoute,
 }
 
-/// What is behind a paused socket when it continues.
+/// The waiting reader and the held datagrams of a socket that has been resumed.
 #[derive(Debug, Default)]
 pub(crate) struct Continued {
     pub(crate) reader: Option<Waker>,
@@ -57,10 +57,10 @@ pub(crate) struct Inboxes {
     bindings: u64,
 }
 
-/// What a bound socket has received and nobody has read yet, and what it sent while it was paused.
+/// A bound socket's unread datagrams, and those that it sent while paused.
 #[derive(Debug)]
 struct Inbox {
-    /// Where the network sees the socket: one address of each family that it has.
+    /// The addresses at which the network sees the socket, at most one per family.
     addresses: Vec<SocketAddr>,
     unread: VecDeque<Datagram>,
     unread_bytes: usize,
@@ -72,7 +72,7 @@ struct Inbox {
 }
 
 impl Inbox {
-    /// Where the network sees what the socket sends there.
+    /// Returns the source address for datagrams sent to `to`.
     fn source_for(&self, to: SocketAddr) -> Option<SocketAddr> {
         let same_family = |address: &&SocketAddr| address.is_ipv6() == to.is_ipv6();
         self.addresses.iter().find(same_family).copied()
@@ -80,7 +80,7 @@ impl Inbox {
 }
 
 impl Inboxes {
-    /// Gives `addresses` to a new socket, with a free port where one has none.
+    /// Binds a new socket to `addresses`. Port 0 selects a free port.
     pub(crate) fn bind(
         &mut self,
         addresses: &[SocketAddr],
@@ -93,7 +93,7 @@ impl Inboxes {
         let Some(&address) = free.first() else {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "a socket has at least one address",
+                "a socket needs at least one address",
             ));
         };
         self.bindings += 1;
@@ -117,12 +117,12 @@ impl Inboxes {
         Ok(Binding { address, number })
     }
 
-    /// `address`, if a socket can have it, with a free port if it has none.
+    /// Returns `address` if it is available, replacing port 0 with a free port.
     fn free(&self, mut address: SocketAddr) -> io::Result<SocketAddr> {
         if address.ip().is_unspecified() {
             return Err(io::Error::new(
                 io::ErrorKind::AddrNotAvailable,
-                format!("{address}: a host of the switch has one address, name it"),
+                format!("{address}: the switch needs a specific IP address"),
             ));
         }
         if address.port() == 0 {
@@ -145,18 +145,18 @@ impl Inboxes {
         Ok(address)
     }
 
-    /// From now on the network sees the socket at `from` at `to` instead.
+    /// Makes the network see the socket at `to` instead of `from`.
     pub(crate) fn rebind(&mut self, from: SocketAddr, to: SocketAddr) -> io::Result<()> {
         if from.is_ipv6() != to.is_ipv6() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("{from} cannot become {to}: they are of two families"),
+                format!("{from} cannot become {to}: the address families differ"),
             ));
         }
         let Some(&number) = self.by_address.get(&from) else {
             return Err(io::Error::new(
                 io::ErrorKind::AddrNotAvailable,
-                format!("{from}: no socket is there"),
+                format!("{from}: no socket is bound to this address"),
             ));
         };
         let to = self.free(to)?;
@@ -171,13 +171,13 @@ impl Inboxes {
         Ok(())
     }
 
-    /// Takes its addresses from whoever holds this one; true if somebody did.
+    /// Unbinds all addresses of the socket at `address`. Returns whether there was such a socket.
     pub(crate) fn detach(&mut self, address: SocketAddr) -> bool {
         let holder = self.by_address.get(&address).copied();
         holder.is_some_and(|number| self.remove(number))
     }
 
-    /// Takes the addresses from this socket, if it still holds them.
+    /// Releases this socket's addresses, if it still holds them.
     pub(crate) fn unbind(&mut self, binding: Binding) {
         self.remove(binding.number);
     }
@@ -192,13 +192,13 @@ impl Inboxes {
         true
     }
 
-    /// Stops the socket at `address` until it is continued; true if there is one.
+    /// Pauses the socket at `address`. Returns whether there is such a socket.
     pub(crate) fn pause(&mut self, address: SocketAddr) -> bool {
         let inbox = self.at(address);
         inbox.map(|inbox| inbox.paused = true).is_some()
     }
 
-    /// Ends a pause.
+    /// Resumes the socket at `address`.
     pub(crate) fn resume(&mut self, address: SocketAddr) -> Continued {
         let Some(inbox) = self.at(address) else {
             return Continued::default();
@@ -207,7 +207,7 @@ impl Inboxes {
         inbox.held_bytes = 0;
         let mut held = std::mem::take(&mut inbox.held);
         for datagram in &mut held {
-            // The socket may have been moved during its pause.
+            // The socket may have been rebound while it was paused.
             let source = inbox.source_for(datagram.to);
             datagram.from = source.unwrap_or(datagram.from);
         }
@@ -217,7 +217,7 @@ impl Inboxes {
         }
     }
 
-    /// With which source a datagram of this socket for `to` leaves.
+    /// Determines the source address of a datagram from this socket to `to`.
     pub(crate) fn departure(&self, binding: Binding, to: SocketAddr) -> Departure {
         let Some(inbox) = self.by_number.get(&binding.number) else {
             return Departure::Detached;
@@ -226,8 +226,8 @@ impl Inboxes {
         source.map_or(Departure::NoRoute, Departure::From)
     }
 
-    /// Keeps what a paused socket sends until it continues. Gives it back if the socket runs, and
-    /// says `Err` if there is no room for it.
+    /// Holds back a datagram if the socket is paused, and returns it otherwise. Returns `Err` if
+    /// the socket is paused and its buffer is full.
     pub(crate) fn hold(
         &mut self,
         binding: Binding,
@@ -262,7 +262,7 @@ impl Inboxes {
         Arrival::Unread(inbox.reader.take())
     }
 
-    /// The next datagram for this socket.
+    /// Removes and returns the socket's next unread datagram.
     pub(crate) fn take(&mut self, binding: Binding) -> Option<Datagram> {
         let inbox = self.inbox(binding).filter(|inbox| !inbox.paused)?;
         let datagram = inbox.unread.pop_front()?;
@@ -270,7 +270,7 @@ impl Inboxes {
         Some(datagram)
     }
 
-    /// Wakes `reader` at the next datagram for this socket.
+    /// Registers `reader` to be woken by the socket's next datagram.
     pub(crate) fn wait(&mut self, binding: Binding, reader: &Waker) {
         if let Some(inbox) = self.inbox(binding) {
             inbox.reader = Some(reader.clone());
@@ -287,6 +287,6 @@ impl Inboxes {
     }
 }
 
-/// A bound of a socket is reached.
+/// The error for a socket buffer that is full.
 #[derive(Debug)]
 pub(crate) struct Full;

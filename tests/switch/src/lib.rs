@@ -1,27 +1,27 @@
 //! An in-memory UDP network for real quinn endpoints.
 //!
-//! What this room is for: carry datagrams between sockets of one process as a described network
-//! would (delay, loss, bandwidth, partitions), the same way each time for the same seed.
-//! It must not know what the datagrams carry: no QUIC, no TLS, no Raft.
+//! The switch carries datagrams between sockets in one process, with configurable delay, loss,
+//! bandwidth and partitions. Its behaviour is reproducible for a given seed. It treats datagrams as
+//! opaque bytes.
 //!
-//! - [`Switch`]: the network, and the knobs that a test turns while it runs;
-//! - [`Conditions`]: what one direction between two hosts does to datagrams;
-//! - [`Counters`]: what happened to them, with every drop by its cause;
-//! - [`SwitchSocket`]: one bound socket, the `quinn::AsyncUdpSocket`;
-//! - `path` decides the fate of a datagram, `paths`, `guards` and `inboxes` are the tables of
-//!   directions, of firewalls and of bound addresses, `state` holds them and what is under way behind
-//!   the one lock, `delivery` is the one task that hands datagrams over when they are due;
-//! - `faults` is what a test does to hosts and sockets: partitions, firewalls, crashes, pauses, and
-//!   addresses that change.
+//! - [`Switch`]: the network, which a test can reconfigure while it runs.
+//! - [`Conditions`]: the behaviour of one direction between two hosts.
+//! - [`Counters`]: traffic statistics, including the cause of every drop.
+//! - [`SwitchSocket`]: a bound socket, which implements `quinn::AsyncUdpSocket`.
 //!
-//! **Hosts and paths.** A host is an IP address; sockets of one host share its paths. A path is one
-//! direction from a host to a host and has its own conditions, counters, queue and random numbers,
-//! so what happens on one path never changes the random choices on another. A socket may have one
-//! address of each family; its host is then two hosts to the switch, one of each family.
+//! Internally, `path` decides the outcome of each datagram. `paths`, `guards` and `inboxes` are the
+//! tables of directions, firewalls and bound addresses. `state` holds these tables and the
+//! datagrams in flight under one lock, and `delivery` is the task that delivers datagrams when they
+//! are due. `faults` implements partitions, firewalls, crashes, pauses and address changes.
 //!
-//! **Time** is `tokio::time` throughout. tokio's timers have a resolution of one millisecond, so
-//! datagrams that are due within the same millisecond are handed over together at its end, in
-//! order; delays of whole milliseconds are exact.
+//! **Hosts and paths.** A host is an IP address, and all its sockets share its paths. A path is one
+//! direction between two hosts. Each path has its own conditions, counters, queue and random number
+//! generator, so traffic on one path never affects the random choices on another. A dual-stack
+//! socket has one address in each family, which the switch treats as two hosts.
+//!
+//! **Time.** The switch uses `tokio::time`, whose timers have a resolution of one millisecond.
+//! Datagrams that are due within the same millisecond are delivered together at its end, in order.
+//! Delays of whole milliseconds are exact.
 
 mod conditions;
 mod counters;

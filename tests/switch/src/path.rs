@@ -1,7 +1,6 @@
-//! One direction from a host to a host: decides what becomes of each datagram.
+//! One direction between two hosts, which decides the outcome of each datagram.
 //!
-//! No lock, no task and no socket here: a path is told the time and a size, and answers with a
-//! [`Fate`].
+//! A path uses no lock, task or socket. It takes the time and a size, and returns an [`Outcome`].
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,13 +14,13 @@ use crate::counters::Counters;
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
-/// What becomes of a datagram that was sent.
+/// The outcome of sending a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
-    /// It goes no further; the counters say why.
+pub(crate) enum Outcome {
+    /// The datagram was dropped, and the counters record the cause.
     Dropped,
-    /// It is due at this time, and so is its copy, if there is one. If it is corrupted, the number says
-    /// which of its bytes is changed, and how.
+    /// The datagram is due at `at`, together with its duplicate if `copied` is set. `corrupted`
+    /// determines which byte is changed, and how.
     Due {
         at: Instant,
         copied: bool,
@@ -29,25 +28,25 @@ pub(crate) enum Fate {
     },
 }
 
-/// One direction from a host to a host.
+/// One direction between two hosts.
 #[derive(Debug)]
 pub(crate) struct Path {
-    /// The path's own conditions; without them it follows the default of the switch.
+    /// The path's own conditions, which override the switch's default.
     own: Option<Conditions>,
     pub(crate) blocked: bool,
     pub(crate) counters: Counters,
     rng: StdRng,
-    /// For corruption alone: so the other choices are what they were before there was any.
+    /// A separate generator for corruption, so that it does not affect the other random choices.
     noise: StdRng,
-    /// When the last byte that waits for the bandwidth will have left.
+    /// When the last queued byte will have been transmitted.
     free_at: Option<Instant>,
-    /// When the latest datagram is due that was not held back: jitter keeps the order by it.
+    /// The due time of the latest datagram that was not reordered. It stops jitter from reordering.
     latest_due: Option<Instant>,
 }
 
 impl Path {
-    /// The random numbers of a path depend on the seed and its two ends alone. The three are mixed
-    /// so that no two paths of a switch, and no path of two seeds, share them.
+    /// Creates a path whose random numbers depend only on the seed and its two ends. These are
+    /// mixed so that different paths and different seeds never share a sequence.
     pub(crate) fn new(seed: u64, from: IpAddr, to: IpAddr) -> Self {
         let from = bits(from) ^ u128::from(seed);
         let to = bits(to) ^ (u128::from(seed) << 64);
@@ -69,28 +68,29 @@ impl Path {
         self.own.as_ref().unwrap_or(default)
     }
 
-    /// From now on these conditions hold.
+    /// Sets the path's conditions.
     pub(crate) fn set(&mut self, conditions: Conditions) {
         self.own = Some(conditions);
         self.reroute();
     }
 
-    /// What is under way arrives as it was going to, and what is sent from now on may overtake it,
-    /// as after a change of route.
+    /// Lets new datagrams overtake those in flight, as after a route change. Datagrams in flight
+    /// keep their due times.
     pub(crate) fn reroute(&mut self) {
         self.latest_due = None;
     }
 
-    /// Decides about a datagram of `bytes` that is sent `now`; its sender may be cut off.
+    /// Decides the outcome of a datagram of `bytes` sent at `now`. `cut` means that the sender is
+    /// silenced.
     pub(crate) fn send(
         &mut self,
         now: Instant,
         bytes: usize,
         cut: bool,
         default: &Conditions,
-    ) -> Fate {
-        // Always drawn, whether a knob needs it or not: turning one knob then leaves the random
-        // choices of the others as they were.
+    ) -> Outcome {
+        // Always generate all four values, so that changing one condition does not affect the
+        // random choices for the others.
         let [lost, late, copied, jitter]: [f64; 4] = self.rng.random();
         let conditions = self.own.as_ref().unwrap_or(default);
 
@@ -98,11 +98,11 @@ impl Path {
         self.counters.sent_bytes += bytes as u64;
         if self.blocked || cut {
             self.counters.dropped.blocked += 1;
-            return Fate::Dropped;
+            return Outcome::Dropped;
         }
         if bytes > conditions.mtu {
             self.counters.dropped.too_large += 1;
-            return Fate::Dropped;
+            return Outcome::Dropped;
         }
         let left = match conditions.bandwidth {
             None => now,
@@ -112,7 +112,7 @@ impl Path {
                 let waiting = bytes_in(starts - now, bandwidth) + bytes as u64;
                 if waiting > limit {
                     self.counters.dropped.queue_full += 1;
-                    return Fate::Dropped;
+                    return Outcome::Dropped;
                 }
                 self.counters.longest_queue_bytes = self.counters.longest_queue_bytes.max(waiting);
                 let left = starts + time_for(bytes, bandwidth);
@@ -122,7 +122,7 @@ impl Path {
         };
         if lost < conditions.loss {
             self.counters.dropped.lost += 1;
-            return Fate::Dropped;
+            return Outcome::Dropped;
         }
         let in_order = (left + conditions.delay + conditions.jitter.mul_f64(jitter))
             .max(self.latest_due.unwrap_or(left));
@@ -138,7 +138,7 @@ impl Path {
         let corruption = self.noise.random::<f64>() < conditions.corruption;
         let corrupted = corruption.then(|| self.noise.random());
         self.counters.corrupted += u64::from(corruption);
-        Fate::Due {
+        Outcome::Due {
             at,
             copied,
             corrupted,
@@ -146,7 +146,7 @@ impl Path {
     }
 }
 
-/// IPv4 addresses become their mapped IPv6 form, so that all differ.
+/// Converts an address to bits. IPv4 addresses are mapped to IPv6 so that all results are distinct.
 fn bits(host: IpAddr) -> u128 {
     match host {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().to_bits(),
@@ -154,13 +154,13 @@ fn bits(host: IpAddr) -> u128 {
     }
 }
 
-/// How many bytes leave in `time`, rounded up, so that a queue is never taken for shorter than it is.
+/// Returns the bytes transmitted in `time`, rounded up so that a queue is never underestimated.
 fn bytes_in(time: Duration, bandwidth: u64) -> u64 {
     let bytes = (time.as_nanos() * u128::from(bandwidth)).div_ceil(NANOS_PER_SECOND);
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
-/// How long `bytes` take, rounded down to a nanosecond.
+/// Returns the time needed to transmit `bytes`, rounded down to a nanosecond.
 fn time_for(bytes: usize, bandwidth: u64) -> Duration {
     let nanos = bytes as u128 * NANOS_PER_SECOND / u128::from(bandwidth);
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))

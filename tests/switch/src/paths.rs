@@ -1,4 +1,4 @@
-//! All paths of a switch, made when they are first used.
+//! All paths of a switch, each created on first use.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use crate::conditions::Conditions;
 use crate::counters::Counters;
-use crate::path::{Fate, Path};
+use crate::path::{Outcome, Path};
 
-/// All paths, by their two ends, and the conditions of those that have none of their own.
+/// All paths, keyed by their two ends, and the default conditions.
 #[derive(Debug)]
 pub(crate) struct Paths {
     seed: u64,
@@ -32,7 +32,8 @@ impl Paths {
             .or_insert_with(|| Path::new(self.seed, from, to))
     }
 
-    /// Decides about a datagram of `bytes` that is sent `now`, by a sender that may be cut off.
+    /// Decides the outcome of a datagram of `bytes` sent at `now`. `cut` means that the sender is
+    /// silenced.
     pub(crate) fn send(
         &mut self,
         from: IpAddr,
@@ -40,7 +41,7 @@ impl Paths {
         bytes: usize,
         now: Instant,
         cut: bool,
-    ) -> Fate {
+    ) -> Outcome {
         let path = self
             .by_ends
             .entry((from, to))

@@ -1,4 +1,4 @@
-//! The send buffer of a socket whose card is slower than its process: now and then it is full.
+//! A send buffer that periodically fills up, as when a process sends faster than its network card.
 
 use std::io;
 use std::num::NonZeroU32;
@@ -10,12 +10,12 @@ use std::time::Duration;
 use quinn::UdpPoller;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// How long a full buffer takes nothing: one tick of the timer.
+/// How long a full buffer rejects sends: one timer tick.
 const DRAIN: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 pub(crate) struct SendBuffer {
-    /// Sends that fill it; without a number it is never full.
+    /// The number of sends that fill the buffer. With `None`, it never fills.
     sends_max: Option<NonZeroU32>,
     state: Mutex<State>,
 }
@@ -32,7 +32,7 @@ impl SendBuffer {
         Arc::new(Self { sends_max, state })
     }
 
-    /// Counts a send; `WouldBlock` while it is full.
+    /// Counts a send. Returns `WouldBlock` while the buffer is full.
     pub(crate) fn take(&self) -> io::Result<()> {
         let Some(sends_max) = self.sends_max else {
             return Ok(());
@@ -66,7 +66,7 @@ impl SendBuffer {
 #[derive(Debug)]
 struct Poller {
     buffer: Arc<SendBuffer>,
-    /// Wakes the task when the buffer has room again.
+    /// Wakes the task when the buffer has space again.
     drained: Option<Pin<Box<Sleep>>>,
 }
 

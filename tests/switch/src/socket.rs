@@ -1,4 +1,4 @@
-//! One bound socket of the switch, as quinn wants it.
+//! A socket on the switch, which implements quinn's socket trait.
 
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -16,20 +16,22 @@ use crate::delivery::Shared;
 use crate::inboxes::Binding;
 use crate::send_buffer::SendBuffer;
 
-/// What the kernel would decide for a socket.
+/// Socket properties that the kernel would normally determine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SocketOptions {
-    /// How many datagrams one send may carry (segmentation offload). Default 64, as on
-    /// Linux; 1 is a kernel without offload.
+    /// The maximum number of datagrams per send (segmentation offload). Default: 64, as on Linux.
+    /// Use 1 for a kernel without offload.
     pub max_transmit_segments: usize,
-    /// Whether the card refuses the segmented sends that its kernel has promised. Then the first is lost,
-    /// and from there on each send carries one datagram, as with quinn's own sockets. Default false.
+    /// Whether the network card rejects the segmented sends that the kernel claims to support. The
+    /// first such send is then lost, and every later send carries one datagram, as with quinn's own
+    /// sockets. Default: `false`.
     pub refuses_segments: bool,
-    /// After so many sends the send buffer is full for a millisecond, again and again. Default: never.
+    /// The number of sends after which the send buffer is full for a millisecond, repeatedly.
+    /// Default: never.
     pub full_after: Option<NonZeroU32>,
-    /// How many bytes may wait to be read; a datagram that does not fit is dropped. The same bounds
-    /// what the socket sends while it is paused. Default 4 MiB, what the transport asks the kernel
-    /// for.
+    /// The receive buffer size in bytes. Datagrams that do not fit are dropped. This also limits
+    /// how much a paused socket can send. Default: 4 MiB, which is what the transport requests from
+    /// the kernel.
     pub receive_buffer_bytes: usize,
 }
 
@@ -44,19 +46,21 @@ impl Default for SocketOptions {
     }
 }
 
-/// One bound socket of the switch.
+/// A bound socket on the switch.
 ///
-/// Sending fails only for a full send buffer, as with quinn's own sockets, which log the kernel's other
-/// errors and go on: what cannot be sent is dropped and counted. Dropping the socket frees its
-/// address; what is under way to it reaches the next socket that binds the address, or nobody.
+/// A send only fails if the send buffer is full. Anything else that cannot be sent is dropped and
+/// counted, just as quinn's own sockets log other kernel errors and continue. Dropping the socket
+/// frees its address. Datagrams in flight to it reach the next socket that binds the address, if
+/// any.
 #[derive(Debug)]
 pub struct SwitchSocket {
     shared: Arc<Shared>,
     binding: Binding,
-    /// What it was bound to, for `dst_ip`: a host behind a NAT knows no other address of itself.
+    /// The bound addresses, reported as `dst_ip`. A host behind a NAT does not know its public
+    /// address.
     own: Vec<SocketAddr>,
     options: SocketOptions,
-    /// Whether a segmented send was refused.
+    /// Whether a segmented send has been rejected.
     refused: AtomicBool,
     send_buffer: Arc<SendBuffer>,
 }
@@ -78,7 +82,7 @@ impl SwitchSocket {
         }))
     }
 
-    /// An address as this socket sees it: one of IPv6 sees IPv4 in its mapped form.
+    /// Returns `ip` as this socket sees it. An IPv6 socket sees IPv4 addresses in mapped form.
     fn seen(&self, ip: IpAddr) -> IpAddr {
         match ip {
             IpAddr::V4(v4) if self.binding.address.is_ipv6() => v4.to_ipv6_mapped().into(),
@@ -86,7 +90,7 @@ impl SwitchSocket {
         }
     }
 
-    /// The address at which a datagram from there comes in.
+    /// Returns the local address on which datagrams from `from` arrive.
     fn own_ip(&self, from: IpAddr) -> Option<IpAddr> {
         let same_family = |own: &&SocketAddr| own.is_ipv6() == from.is_ipv6();
         let own = self.own.iter().find(same_family)?;
@@ -116,7 +120,7 @@ impl AsyncUdpSocket for SwitchSocket {
             .lock()
             .send(self.binding, transmit, Instant::now());
         if earlier {
-            self.shared.tell_delivery();
+            self.shared.wake_delivery();
         }
         Ok(())
     }
@@ -133,7 +137,7 @@ impl AsyncUdpSocket for SwitchSocket {
             let Some(datagram) = state.inboxes.take(self.binding) else {
                 break;
             };
-            // A datagram larger than the buffer is cut, as `recvmsg` does.
+            // Truncate a datagram that is larger than the buffer, as `recvmsg` does.
             let len = datagram.payload.len().min(buf.len());
             buf[..len].copy_from_slice(&datagram.payload[..len]);
             *meta = RecvMeta {

@@ -1,7 +1,7 @@
-//! Everything of the switch that stands behind its one lock: paths, sockets, datagrams under way.
+//! The state under the switch's lock: paths, sockets and datagrams in flight.
 //!
-//! Plain data and synchronous methods: whoever holds the lock asks, and wakes whom it is told to
-//! wake after it let go.
+//! All methods are synchronous. They return wakers, which the caller must wake after releasing the
+//! lock.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeSet, BinaryHeap};
@@ -16,13 +16,15 @@ use crate::conditions::MAX_DATAGRAM_BYTES;
 use crate::counters::Drops;
 use crate::guards::Guards;
 use crate::inboxes::{Arrival, Binding, Departure, Full, Inboxes};
-use crate::path::Fate;
+use crate::path::Outcome;
 use crate::paths::Paths;
 
-/// The most bytes that may be under way in the whole switch. It only guards the test process
-/// against a sender without bandwidth limit on a path with much delay; 256 MiB is over ten
-/// bandwidth-delay products of the largest network in the tests (1 Gbit/s at 200 ms).
-const UNDER_WAY_LIMIT_BYTES: usize = 256 * 1024 * 1024;
+/// The maximum number of bytes in flight on the whole switch.
+///
+/// It only protects the test process from a sender with unlimited bandwidth on a path with a long
+/// delay. 256 MiB is more than ten times the bandwidth-delay product of the largest network in the
+/// tests (1 Gbit/s at 200 ms).
+const IN_FLIGHT_LIMIT_BYTES: usize = 256 * 1024 * 1024;
 
 /// A datagram, from the moment it is sent until it is read.
 #[derive(Debug, Clone)]
@@ -33,46 +35,46 @@ pub(crate) struct Datagram {
     pub(crate) ecn: Option<EcnCodepoint>,
 }
 
-/// A datagram under way. The sequence number keeps those that are due at the same time in the
-/// order in which they were sent.
+/// A datagram in flight. The sequence number keeps datagrams with the same due time in sending
+/// order.
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     at: Instant,
     sequence: u64,
     datagram: Datagram,
 }
 
-impl PartialEq for UnderWay {
+impl PartialEq for InFlight {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for UnderWay {}
+impl Eq for InFlight {}
 
-impl PartialOrd for UnderWay {
+impl PartialOrd for InFlight {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for UnderWay {
+impl Ord for InFlight {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.at, self.sequence).cmp(&(other.at, other.sequence))
     }
 }
 
-/// Everything behind the lock.
+/// All state that the lock protects.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) paths: Paths,
     pub(crate) inboxes: Inboxes,
     pub(crate) guards: Guards,
-    /// Hosts of which nothing gets out.
+    /// Hosts whose outgoing datagrams are dropped.
     pub(crate) silenced: BTreeSet<IpAddr>,
-    under_way: BinaryHeap<Reverse<UnderWay>>,
-    under_way_bytes: usize,
-    under_way_limit_bytes: usize,
+    in_flight: BinaryHeap<Reverse<InFlight>>,
+    in_flight_bytes: usize,
+    in_flight_limit_bytes: usize,
     sequence: u64,
 }
 
@@ -83,25 +85,25 @@ impl State {
             inboxes: Inboxes::default(),
             guards: Guards::default(),
             silenced: BTreeSet::new(),
-            under_way: BinaryHeap::new(),
-            under_way_bytes: 0,
-            under_way_limit_bytes: UNDER_WAY_LIMIT_BYTES,
+            in_flight: BinaryHeap::new(),
+            in_flight_bytes: 0,
+            in_flight_limit_bytes: IN_FLIGHT_LIMIT_BYTES,
             sequence: 0,
         }
     }
 
-    pub(crate) fn under_way(&self) -> usize {
-        self.under_way.len()
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight.len()
     }
 
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.under_way.peek().map(|Reverse(next)| next.at)
+        self.in_flight.peek().map(|Reverse(next)| next.at)
     }
 
-    /// Sends what `transmit` describes, split into its datagrams. True if one of them is due
-    /// before all that were under way, so that the delivery must be told.
+    /// Splits `transmit` into datagrams and sends them. Returns `true` if one is due before all
+    /// others in flight, in which case the delivery task must be woken.
     pub(crate) fn send(&mut self, from: Binding, transmit: &Transmit<'_>, now: Instant) -> bool {
-        // A socket of both families names IPv4 destinations in their mapped form.
+        // A dual-stack socket gives IPv4 destinations in mapped form.
         let to = canonical(transmit.destination);
         let departure = self.inboxes.departure(from, to);
         let Departure::From(source) = departure else {
@@ -118,7 +120,7 @@ impl State {
             return false;
         }
         let due_before = self.next_due();
-        // One copy for the whole batch; its datagrams are views of it.
+        // Copy the batch once. Its datagrams are slices of that copy.
         let mut rest = Bytes::copy_from_slice(transmit.contents);
         let segment = transmit.segment_size.unwrap_or(rest.len()).max(1);
         loop {
@@ -142,8 +144,8 @@ impl State {
         self.is_earlier(due_before)
     }
 
-    /// Ends the pause of the socket at `address`: what it held leaves now. Returns whom to wake, and
-    /// whether the delivery must be told.
+    /// Resumes the socket at `address` and sends its held datagrams. Returns the reader to wake,
+    /// and whether the delivery task must be woken.
     pub(crate) fn resume(&mut self, address: SocketAddr, now: Instant) -> (Option<Waker>, bool) {
         let due_before = self.next_due();
         let continued = self.inboxes.resume(address);
@@ -153,7 +155,7 @@ impl State {
         (continued.reader, self.is_earlier(due_before))
     }
 
-    /// Whether something is due before all that was under way.
+    /// Returns whether the next due time is now earlier than `due_before`.
     fn is_earlier(&self, due_before: Option<Instant>) -> bool {
         match (self.next_due(), due_before) {
             (Some(due), Some(before)) => due < before,
@@ -161,7 +163,7 @@ impl State {
         }
     }
 
-    /// Counts what does not even reach its path.
+    /// Counts a send that is dropped before it reaches its path.
     fn count_unsent(&mut self, from: SocketAddr, to: SocketAddr, bytes: usize) -> &mut Drops {
         let counters = &mut self.paths.between(from.ip(), to.ip()).counters;
         counters.sent += 1;
@@ -175,8 +177,8 @@ impl State {
         self.guards.leaves(datagram.from, datagram.to, now);
         let cut = self.silenced.contains(&from);
         match self.paths.send(from, to, bytes, now, cut) {
-            Fate::Dropped => {}
-            Fate::Due {
+            Outcome::Dropped => {}
+            Outcome::Due {
                 at,
                 copied,
                 corrupted,
@@ -194,29 +196,29 @@ impl State {
 
     fn carry(&mut self, at: Instant, datagram: Datagram) {
         let bytes = datagram.payload.len();
-        if self.under_way_bytes + bytes > self.under_way_limit_bytes {
+        if self.in_flight_bytes + bytes > self.in_flight_limit_bytes {
             let path = self.paths.between(datagram.from.ip(), datagram.to.ip());
             path.counters.dropped.switch_full += 1;
             return;
         }
-        self.under_way_bytes += bytes;
+        self.in_flight_bytes += bytes;
         self.sequence += 1;
-        self.under_way.push(Reverse(UnderWay {
+        self.in_flight.push(Reverse(InFlight {
             at,
             sequence: self.sequence,
             datagram,
         }));
     }
 
-    /// Hands over what is due by `now`, and returns whom to wake.
+    /// Delivers all datagrams due by `now` and returns the readers to wake.
     pub(crate) fn deliver(&mut self, now: Instant) -> Vec<Waker> {
         let mut readers = Vec::new();
         while self.next_due().is_some_and(|due| due <= now)
-            && let Some(Reverse(next)) = self.under_way.pop()
+            && let Some(Reverse(next)) = self.in_flight.pop()
         {
             let datagram = next.datagram;
             let bytes = datagram.payload.len();
-            self.under_way_bytes -= bytes;
+            self.in_flight_bytes -= bytes;
             let path = self.paths.between(datagram.from.ip(), datagram.to.ip());
             let counters = &mut path.counters;
             if path.blocked || self.silenced.contains(&datagram.from.ip()) {
@@ -241,7 +243,7 @@ impl State {
     }
 }
 
-/// The same bytes but for one.
+/// Returns a copy of `payload` with one byte changed.
 fn corrupt(payload: &Bytes, how: u64) -> Bytes {
     let mut bytes = payload.to_vec();
     let [mask, place @ ..] = how.to_be_bytes();
@@ -250,13 +252,13 @@ fn corrupt(payload: &Bytes, how: u64) -> Bytes {
         .fold(0, |place, &byte| place << 8 | usize::from(byte));
     let length = bytes.len().max(1);
     if let Some(byte) = bytes.get_mut(place % length) {
-        // Any mask but 0 changes it.
+        // Any nonzero mask changes the byte.
         *byte ^= mask.max(1);
     }
     bytes.into()
 }
 
-/// The address in its own family: a mapped IPv4 address as IPv4.
+/// Converts an IPv4-mapped address to IPv4, and leaves other addresses unchanged.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
@@ -267,9 +269,9 @@ mod tests {
     use crate::socket::SocketOptions;
 
     #[tokio::test(start_paused = true)]
-    async fn bytes_under_way_are_bounded() {
+    async fn bytes_in_flight_are_bounded() {
         let mut state = State::new(1);
-        state.under_way_limit_bytes = 100;
+        state.in_flight_limit_bytes = 100;
         let source = "10.0.0.1:1".parse().unwrap();
         let from = state
             .inboxes
@@ -290,6 +292,6 @@ mod tests {
         assert_eq!(send(40), 0);
         assert_eq!(send(1), 1);
         state.deliver(Instant::now());
-        assert_eq!((state.under_way(), state.under_way_bytes), (0, 0));
+        assert_eq!((state.in_flight(), state.in_flight_bytes), (0, 0));
     }
 }
