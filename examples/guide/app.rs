@@ -1,5 +1,5 @@
-//! The application: its commands, its answers, and the state machine. No stop of the guide changes
-//! more of it than what stands under "for the manager".
+//! The guide's application: its commands, responses and state machine. The only parts that any
+//! stage of the guide adds are those marked "For the manager".
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,37 +14,38 @@ use quicraft_manager::{Meta, MetaCommand, MetaReply, MetaState};
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// What the application replicates.
+    /// The application's openraft type configuration.
     pub Types: D = Command, R = Answer, NodeId = u64, Node = BasicNode
 );
 
-/// What a client asks for.
+/// A command that a client proposes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Command {
-    /// Sets a word.
+    /// Sets a key to a value.
     Put {
-        /// Its name.
+        /// The key to set.
         key: String,
-        /// What it is from now on.
+        /// The new value.
         value: String,
     },
-    /// For the manager: a change of the cluster.
+    /// For the manager: a change to the cluster state.
     Cluster(Box<MetaCommand>),
-    /// Removes a word. Release 1 cannot read it; it stands last, so that the others are read as before.
+    /// Removes a key. Release 1 cannot decode this variant. It comes last so that the encoding of
+    /// the other variants is unchanged.
     Remove {
-        /// Its name.
+        /// The key to remove.
         key: String,
     },
 }
 
-/// What applying a command gave.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The value before.
+    /// The key's previous value.
     Was(Option<String>),
-    /// Nothing: an entry of openraft's own.
+    /// The result of openraft's internal entries.
     Nothing,
-    /// For the manager.
+    /// For the manager: the result of a cluster change.
     Cluster(MetaReply),
 }
 
@@ -75,11 +76,11 @@ impl TryFrom<Answer> for MetaReply {
     }
 }
 
-/// The state machine of one group on one node, in memory. Clones are the same machine.
+/// The in-memory state machine of one group on one node. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     held: Arc<Mutex<Held>>,
-    /// For the manager: the cluster, in the group that holds it.
+    /// For the manager: the cluster state, which only the `meta` group uses.
     meta: Meta,
 }
 
@@ -92,12 +93,12 @@ struct Held {
 }
 
 impl Machine {
-    /// The value of a word, as this node has applied it.
+    /// Returns the locally applied value of `key`.
     pub fn get(&self, key: &str) -> Option<String> {
         self.held().words.get(key).cloned()
     }
 
-    /// For the manager: the cluster as this node has applied it.
+    /// For the manager: returns the locally applied cluster state.
     pub const fn meta(&self) -> &Meta {
         &self.meta
     }
@@ -131,7 +132,8 @@ impl RaftStateMachine<Types> for Machine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            // One lock for the entry and its id: openraft builds snapshots meanwhile.
+            // Update the state and the log ID under one lock, because openraft builds snapshots
+            // concurrently.
             let mut held = self.held();
             held.last = Some(entry.log_id);
             let answer = match entry.payload {

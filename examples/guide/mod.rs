@@ -1,6 +1,8 @@
-//! The code of `docs/guide.md`: one small application that moves from a network of its own to
-//! Quicraft's transport, and then to its manager. A test runs all three stops, and compares every
-//! block of the guide with these files. They are apart from the library, because each of them compiles openraft anew.
+//! The code of `docs/guide.md`: a small application that moves from its own network layer to
+//! Quicraft's transport, and then to the manager.
+//!
+//! Tests run all three stages and compare each code block in the guide with these files. The files
+//! are not part of the library, because each stage instantiates openraft again and slows the build.
 
 pub mod app;
 pub mod on_manager;

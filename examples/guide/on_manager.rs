@@ -1,5 +1,5 @@
-//! Stop 3: the same application on the manager. The manager founds the cluster, opens its groups,
-//! takes nodes in, and finds the leader for every proposal and read.
+//! Stage 3: the application on the manager. The manager bootstraps the cluster, opens its groups,
+//! adds nodes, and routes every proposal and read to the leader.
 
 use std::error::Error;
 use std::path::Path;
@@ -20,17 +20,18 @@ use tokio::time::Instant;
 use super::app::{Answer, Command, Machine, Types};
 use quicraft_examples::memory::Log;
 
-/// The number of the group that holds the cluster. It is the same on all nodes, for ever.
+/// The ID of the group that holds the cluster state. It must be the same on all nodes and never
+/// change.
 const META: GroupId = GroupId::new(1);
 
-/// The release of this application. 2 is the first that can read `Command::Remove`.
+/// The application's release number. Release 2 is the first that can decode `Command::Remove`.
 const RELEASE: u64 = 2;
 
 type AppGroup = Group<Types, Machine>;
 
-/// How this node opens its part of a group: what `Raft::new` was given before.
+/// Opens this node's replica of a group, with the arguments that used to go to `Raft::new`.
 async fn open(manager: RaftManager, name: GroupName, id: GroupId) -> Result<(), FactoryError> {
-    // A real host opens here what its disk holds under this number: a name may be given again.
+    // A real application opens its storage here. Key it by `id`, because a name can be reused.
     let (log, machine) = (Log::default(), Machine::default());
     let raft_config = Arc::new(raft_config::lan());
     let spec = GroupSpec::new(name, id, raft_config, log, machine, MemorySnapshots::new());
@@ -50,7 +51,7 @@ impl Node {
         Ok(NodeRecord::new(node, [address.to_string()]))
     }
 
-    /// Takes part in the cluster: the same call on every node and after every restart.
+    /// Joins the cluster. Every node makes the same call, on every start.
     async fn take_part(
         &self,
         members: Vec<NodeRecord>,
@@ -69,7 +70,7 @@ impl Node {
             machine,
             MemorySnapshots::new(),
         );
-        // The second function deletes what is stored of a group; here nothing is.
+        // The second function deletes a group's stored data. This example has none.
         let factory = group_factory(open, |_, _| async { Ok(()) });
         self.manager
             .initialize_cluster::<Types, _, _, _>(spec, meta, group, factory)
@@ -97,18 +98,18 @@ fn start(
     Ok(Node { manager, transport })
 }
 
-/// Sets a word, from whatever node this is.
+/// Sets a key. Works on any node.
 async fn put(group: &AppGroup, key: &str, value: &str) -> Result<Answer, RequestError> {
     let command = Command::Put {
         key: key.to_owned(),
         value: value.to_owned(),
     };
-    // Setting the same word twice does no harm, so the manager may repeat it.
+    // Setting a key twice is harmless, so the manager may retry the command.
     let options = RequestOptions::until(Instant::now() + Duration::from_secs(10)).idempotent();
     Ok(group.propose(command, options).await?.response)
 }
 
-/// Removes a word, if every node can read that.
+/// Removes a key. Fails unless every node runs a release that can decode the command.
 async fn remove(
     manager: &RaftManager,
     group: &AppGroup,
@@ -122,18 +123,18 @@ async fn remove(
     Ok(group.propose(command, options).await?.response)
 }
 
-/// Reads a word, on whatever node this is: everything acknowledged before is in it.
+/// Reads a key on any node. The read sees every write that was acknowledged before it.
 async fn get(group: &AppGroup, key: &'static str) -> Result<Option<String>, RequestError> {
     let deadline = Instant::now() + Duration::from_secs(10);
     let look = move |machine: &Machine| machine.get(key);
     group.query(ReadPolicy::ReadIndex, deadline, look).await
 }
 
-/// A cluster of two that grows to three. `data` is a folder for all.
+/// Runs a two-node cluster and grows it to three. Each node gets a subdirectory of `data`.
 ///
 /// # Errors
 ///
-/// Whatever goes wrong.
+/// Returns the first error from any step.
 pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     let limit = Duration::from_secs(60);
     let raft_config = Arc::new(raft_config::lan());
@@ -157,7 +158,7 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     put(&here, "stop", "three").await?;
     put(&there, "from", "a follower or a leader").await?;
     if get(&there, "stop").await?.as_deref() != Some("three") {
-        return Err("a read has missed a write".into());
+        return Err("a read missed a write".into());
     }
 
     let third = start(&authority, 3, data, &raft_config)?;
@@ -170,17 +171,17 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
         .await?;
     let group: AppGroup = third.manager.group(&words)?;
     if get(&group, "stop").await?.as_deref() != Some("three") {
-        return Err("the new node has missed a write".into());
+        return Err("the new node missed a write".into());
     }
 
-    // All nodes have release 2 here, and say so at their first link.
+    // All nodes here run release 2, which each reports when its first link comes up.
     let mut events = first.manager.events();
     while first.manager.lowest_release() < Some(2) {
         events.recv().await?;
     }
     remove(&first.manager, &here, "stop".to_owned()).await?;
     if get(&group, "stop").await?.is_some() {
-        return Err("a word that was removed is there".into());
+        return Err("the removed key still exists".into());
     }
 
     for node in [third, second, first] {

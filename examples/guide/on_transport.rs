@@ -1,5 +1,5 @@
-//! Stop 2: the same application on Quicraft's transport. Its Raft, its storage and its calls of
-//! openraft are what they were.
+//! Stage 2: the application on Quicraft's transport. Its Raft instance, storage and openraft calls
+//! are unchanged.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -18,14 +18,14 @@ use quicraft_transport::{
 use super::app::{Command, Machine, Types};
 use quicraft_examples::memory::Log;
 
-/// The number of the group on the wire, the same on all nodes. The two highest are taken.
+/// The group's ID on the wire. It must be the same on all nodes. The two highest IDs are reserved.
 const GROUP: GroupId = GroupId::new(1);
 
 struct Node {
     raft: Raft<Types, Machine>,
     machine: Machine,
     transport: Transport,
-    /// The group answers its peers as long as this lives.
+    /// The group serves its peers until this is dropped.
     _serving: Registration,
 }
 
@@ -67,7 +67,7 @@ async fn start(
     })
 }
 
-/// Tells a node where another one is. That is also what lets the other one in.
+/// Adds `there` to the roster of `here`, which both gives its address and allows it to connect.
 fn introduce(here: &Node, there: &Node) -> Result<(), Box<dyn Error>> {
     let address = there.transport.local_addr().ok_or("no address")?;
     let entry = RosterEntry::new(there.transport.node_id(), vec![address.into()]);
@@ -75,11 +75,12 @@ fn introduce(here: &Node, there: &Node) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Two nodes, a word, and its copy on the other node. `data` is a folder for both.
+/// Starts two nodes, writes a key on one and checks it on the other. Each node gets a subdirectory
+/// of `data`.
 ///
 /// # Errors
 ///
-/// Whatever goes wrong.
+/// Returns the first error from any step.
 pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     let limit = Duration::from_secs(30);
     let authority = Authority::new(ClusterName::new("guide.example")?)?;
@@ -112,7 +113,7 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
         .applied_index_at_least(Some(written.log_id.index), "the copy")
         .await?;
     if nodes[1].machine.get("stop").as_deref() != Some("two") {
-        return Err("the other node has another word".into());
+        return Err("the follower has a different value".into());
     }
     for node in nodes {
         node.raft.shutdown().await?;

@@ -1,5 +1,5 @@
-//! Stop 1: the application with a network of its own. Here it is a map of the nodes in this process;
-//! it stands for whatever carries openraft's messages today.
+//! Stage 1: the application with its own network layer. An in-process map of nodes takes the place
+//! of whatever carries your openraft messages today.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -20,19 +20,19 @@ use quicraft_examples::memory::Log;
 
 type AppRaft = Raft<Types, Machine>;
 
-/// Every node that can be called.
+/// An in-process network: a map of all reachable nodes.
 #[derive(Debug, Clone, Default)]
 pub struct OwnNetwork(Arc<Mutex<BTreeMap<u64, AppRaft>>>);
 
 impl OwnNetwork {
-    /// Lets the others call a node.
+    /// Registers `raft` as node `id`, so that other nodes can call it.
     pub fn answer_for(&self, id: u64, raft: AppRaft) {
         let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         nodes.insert(id, raft);
     }
 }
 
-/// The way to one node.
+/// The RPC client for one target node.
 #[derive(Debug)]
 pub struct OwnClient {
     network: OwnNetwork,
@@ -44,7 +44,7 @@ impl OwnClient {
         let nodes = self.network.0.lock();
         let nodes = nodes.unwrap_or_else(PoisonError::into_inner);
         let target = nodes.get(&self.target).cloned();
-        target.ok_or_else(|| Unreachable::from_string("nobody answers"))
+        target.ok_or_else(|| Unreachable::from_string("the node is not registered"))
     }
 }
 
@@ -106,11 +106,11 @@ async fn start(id: u64, own_network: &OwnNetwork) -> Result<(AppRaft, Machine), 
     Ok((raft, machine))
 }
 
-/// Two nodes, a word, and its copy on the other node.
+/// Starts two nodes, writes a key on one and checks it on the other.
 ///
 /// # Errors
 ///
-/// Whatever goes wrong.
+/// Returns the first error from any step.
 pub async fn run() -> Result<(), Box<dyn Error>> {
     let limit = Duration::from_secs(30);
     let network = OwnNetwork::default();
@@ -133,7 +133,7 @@ pub async fn run() -> Result<(), Box<dyn Error>> {
         .applied_index_at_least(Some(written.log_id.index), "the copy")
         .await?;
     if machine.get("stop").as_deref() != Some("one") {
-        return Err("the other node has another word".into());
+        return Err("the follower has a different value".into());
     }
     first.shutdown().await?;
     second.shutdown().await?;

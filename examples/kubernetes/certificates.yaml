@@ -1,6 +1,6 @@
-# A CA for the cluster and a certificate for each node, which cert-manager issues and renews. A node takes the new
-# files up without a restart. Node N is the pod kv-(N - 1); one more pod needs one more certificate here and one more
-# entry in the volume `tls` of kv.yaml.
+# A CA for the cluster and a certificate for each node, issued and renewed by cert-manager. Nodes
+# load renewed files without a restart. Node N runs in the pod kv-(N - 1). Each additional pod needs
+# a certificate here and an entry in the `tls` volume in kv.yaml.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
@@ -37,7 +37,7 @@ metadata:
   name: kv-node-1
 spec:
   secretName: kv-node-1
-  # The identity: the name of the cluster, and the id of the node.
+  # The node's identity: the cluster name and the node ID.
   uris: ["spiffe://kv.example/node/1"]
   usages: [digital signature, server auth, client auth]
   duration: 2160h

@@ -1,11 +1,11 @@
-# Three nodes of `kv`, which found their cluster by themselves. certificates.yaml comes before.
+# Three `kv` nodes that bootstrap their cluster automatically. Apply certificates.yaml first.
 apiVersion: v1
 kind: Service
 metadata:
   name: kv-nodes
 spec:
   clusterIP: None
-  # Nodes have to find each other before any of them is ready.
+  # Nodes must be able to resolve each other before any of them is ready.
   publishNotReadyAddresses: true
   selector:
     app: kv
@@ -16,7 +16,7 @@ spec:
     - name: http
       port: 8080
 ---
-# For clients: any node takes any request.
+# The service for clients. Any node can serve any request.
 apiVersion: v1
 kind: Service
 metadata:
@@ -34,7 +34,7 @@ kind: PodDisruptionBudget
 metadata:
   name: kv
 spec:
-  # Two of three nodes have to be there for every write.
+  # Every write needs two of the three nodes.
   maxUnavailable: 1
   selector:
     matchLabels:
@@ -47,7 +47,7 @@ metadata:
 spec:
   serviceName: kv-nodes
   replicas: 3
-  # All at once: the first one founds the cluster when the others have answered.
+  # Start all pods together, because the first node bootstraps only after the others respond.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -98,7 +98,7 @@ spec:
               protocol: UDP
             - name: http
               containerPort: 8080
-          # Founding waits for all three nodes, and a long log is applied before the groups are open.
+          # Bootstrap waits for all three nodes, and groups open only after replaying their logs.
           startupProbe:
             httpGet:
               path: /healthz
@@ -120,7 +120,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                # Its leaders go to the other nodes before clients do.
+                # Transfer this node's leaderships before its clients move to other nodes.
                 command:
                   - sh
                   - -c
@@ -145,8 +145,8 @@ spec:
               mountPath: /tls
               readOnly: true
       volumes:
-        # A StatefulSet mounts the same in all its pods, so each sees the keys of all. Where that is too much, run a
-        # StatefulSet of one replica for each node.
+        # A StatefulSet mounts the same volumes in all pods, so each pod can read every node's key.
+        # If that is unacceptable, run a separate single-replica StatefulSet for each node.
         - name: tls
           projected:
             defaultMode: 0440

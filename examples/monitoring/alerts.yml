@@ -1,7 +1,9 @@
-# Alert rules for Prometheus, for nodes with a manager. `critical` is worth waking somebody for, `warning` can wait for the
-# morning. None fires while nodes are restarted one after the other. `make alerts` runs alerts_test.yml.
+# Prometheus alert rules for nodes that use the manager. A `critical` alert should page someone, and
+# a `warning` can wait until morning. No alert fires during a rolling restart. `make alerts` runs
+# the tests in alerts_test.yml.
 #
-# A counter of events appears with its first event, so `increase` sees the second one. What these rules wait for repeats.
+# An event counter is created by its first event, so `increase` only detects the second. That is
+# enough here, because all the events that these rules watch for repeat.
 
 groups:
   - name: quicraft
@@ -12,7 +14,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} knows no leader of {{ $value }} of its groups, so it cannot write there."
+          summary: "{{ $labels.instance }} has no leader for {{ $value }} of its groups and cannot write to them."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftGroupFailed
@@ -21,7 +23,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Groups have failed on {{ $labels.instance }} and run there no more: {{ $value }}."
+          summary: "Groups that have failed and stopped on {{ $labels.instance }}: {{ $value }}."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftEntryUndecodable
@@ -30,7 +32,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} or a peer of it cannot read a log entry, and a group stands still there."
+          summary: "{{ $labels.instance }} or one of its peers cannot decode a log entry, so a group is stalled on that node."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftDuplicateNode
@@ -38,20 +40,20 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Two live processes claim the same node, as {{ $labels.instance }} has found."
+          summary: "{{ $labels.instance }} has seen two live processes with the same node ID."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
-      # Without a cluster there may be no group yet that could lack a leader.
+      # Before the cluster forms there may be no groups, so the leader alert would not fire.
       - alert: QuicraftClusterNotFormed
         expr: quicraft_formation_state{state=~"asking|failed"} == 1
         for: 15m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has not come into a cluster: its state is {{ $labels.state }}."
+          summary: "{{ $labels.instance }} has not joined a cluster: its state is {{ $labels.state }}."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
-      # One alert for a follower, however many groups and leaders it has.
+      # One alert per follower, regardless of how many groups and leaders it has.
       - alert: QuicraftFollowerBehind
         expr: max without (instance, group) (quicraft_replication_lag_seconds) > 30
         for: 10m
@@ -61,35 +63,35 @@ groups:
           summary: "Node {{ $labels.peer }} is {{ $value | humanizeDuration }} behind the leader of a group."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
-      # A node that was removed shows 0 too, until this one restarts. Nobody dials it, so it is named only beside one that is
-      # dialled in vain.
+      # A removed node also shows 0 until this node restarts. It is never dialled, so it appears in
+      # this alert only while dials to some other node are failing.
       - alert: QuicraftLinkDown
         expr: quicraft_link_up == 0 and ignoring (peer, event) increase(quicraft_events_total{event="dial_failed"}[5m]) > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has had no link to node {{ $labels.peer }} for 15 minutes, and its dials fail."
+          summary: "{{ $labels.instance }} has had no link to node {{ $labels.peer }} for 15 minutes, and its dials are failing."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
-      # A parked peer is tried every 5 minutes.
+      # After a fatal refusal, a peer is parked and retried only every 5 minutes.
       - alert: QuicraftPeerParked
         expr: quicraft_link_up == 0 and ignoring (peer, event) increase(quicraft_events_total{event="parked"}[15m]) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.peer }} refuses {{ $labels.instance }} for good."
+          summary: "Node {{ $labels.peer }} has refused {{ $labels.instance }} with a fatal error."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
-      # The window is shorter than `for`, so that the snapshots which one restart breaks do not count.
+      # The window is shorter than `for`, so transfers aborted by a single restart do not count.
       - alert: QuicraftSnapshotsFail
         expr: increase(quicraft_events_total{event="snapshot_failed"}[10m]) > 0
         for: 30m
         labels:
           severity: warning
         annotations:
-          summary: "Snapshots from or to {{ $labels.instance }} have kept failing for half an hour."
+          summary: "Snapshot transfers to or from {{ $labels.instance }} have been failing for 30 minutes."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftTimingUnsafe
@@ -98,7 +100,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The round trip from {{ $labels.instance }} to node {{ $labels.peer }} is too long for the timeouts of Raft."
+          summary: "The round trip from {{ $labels.instance }} to node {{ $labels.peer }} is too long for Raft's timeouts."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftUpgradeUnfinished
@@ -110,15 +112,15 @@ groups:
           summary: "A node still runs release {{ $value }}, a day after others were upgraded."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
-      # Only of the node itself: what is known of a peer's certificate stands still while there is no link. Where certificates
-      # live for less than a month, take a quarter of their life.
+      # Checks only the node's own certificate, because a peer's value is stale while its link is
+      # down. For certificates valid for less than a month, use a quarter of their lifetime.
       - alert: QuicraftCertificateNearEnd
         expr: quicraft_certificate_seconds_left{peer="self"} < 7 * 86400
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftCertificateEnds
@@ -127,7 +129,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}, and all its links with it."
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}, which will close all its links."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftCrlNearEnd
@@ -145,5 +147,5 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "A revocation list on {{ $labels.instance }} is overdue, and a day later no node is let in."
+          summary: "A revocation list on {{ $labels.instance }} is overdue. After one more day, no node will be admitted."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires

@@ -1,4 +1,4 @@
-# Run by `make alerts`: each alert stays silent when it should, and fires when it should.
+# Run by `make alerts`. Each alert has a case in which it stays silent and one in which it fires.
 
 rule_files:
   - alerts.yml
@@ -19,7 +19,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "a knows no leader of 3 of its groups, so it cannot write there."
+              summary: "a has no leader for 3 of its groups and cannot write to them."
               runbook_url: &runbook https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
   - interval: 1m
@@ -35,7 +35,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "Groups have failed on a and run there no more: 1."
+              summary: "Groups that have failed and stopped on a: 1."
               runbook_url: *runbook
 
   - interval: 1m
@@ -51,10 +51,10 @@ tests:
         exp_alerts:
           - exp_labels: { event: entry_undecodable, instance: a, severity: critical }
             exp_annotations:
-              summary: "a or a peer of it cannot read a log entry, and a group stands still there."
+              summary: "a or one of its peers cannot decode a log entry, so a group is stalled on that node."
               runbook_url: *runbook
 
-  # The counter appears with the first event.
+  # The counter is created by the first event.
   - interval: 1m
     input_series:
       - series: 'quicraft_events_total{event="duplicate_node",instance="a"}'
@@ -68,7 +68,7 @@ tests:
         exp_alerts:
           - exp_labels: { event: duplicate_node, instance: a, severity: critical }
             exp_annotations:
-              summary: "Two live processes claim the same node, as a has found."
+              summary: "a has seen two live processes with the same node ID."
               runbook_url: *runbook
 
   - interval: 1m
@@ -86,10 +86,10 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, state: asking, severity: critical }
             exp_annotations:
-              summary: "a has not come into a cluster: its state is asking."
+              summary: "a has not joined a cluster: its state is asking."
               runbook_url: *runbook
 
-  # Two leaders see one follower; of another nothing is known any more.
+  # Two leaders report the same lagging follower. The lag of a second follower is unknown.
   - interval: 1m
     input_series:
       - series: 'quicraft_replication_lag_seconds{group="kv/1",peer="3",instance="a"}'
@@ -125,7 +125,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, peer: "3", severity: warning }
             exp_annotations:
-              summary: "a has had no link to node 3 for 15 minutes, and its dials fail."
+              summary: "a has had no link to node 3 for 15 minutes, and its dials are failing."
               runbook_url: *runbook
 
   - interval: 1m
@@ -143,10 +143,10 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, peer: "3", severity: warning }
             exp_annotations:
-              summary: "Node 3 refuses a for good."
+              summary: "Node 3 has refused a with a fatal error."
               runbook_url: *runbook
 
-  # Many fail at once when a node restarts, and then one a minute.
+  # Many transfers fail together when a node restarts. Later, one fails every minute.
   - interval: 1m
     input_series:
       - series: 'quicraft_events_total{event="snapshot_failed",instance="a"}'
@@ -160,7 +160,7 @@ tests:
         exp_alerts:
           - exp_labels: { event: snapshot_failed, instance: a, severity: warning }
             exp_annotations:
-              summary: "Snapshots from or to a have kept failing for half an hour."
+              summary: "Snapshot transfers to or from a have been failing for 30 minutes."
               runbook_url: *runbook
 
   - interval: 1m
@@ -176,7 +176,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, peer: "3", severity: warning }
             exp_annotations:
-              summary: "The round trip from a to node 3 is too long for the timeouts of Raft."
+              summary: "The round trip from a to node 3 is too long for Raft's timeouts."
               runbook_url: *runbook
 
   - interval: 5m
@@ -201,7 +201,7 @@ tests:
               summary: "A node still runs release 7, a day after others were upgraded."
               runbook_url: *runbook
 
-  # What is known of a peer may be old.
+  # The value for a peer's certificate may be stale.
   - interval: 5m
     input_series:
       - series: 'quicraft_certificate_seconds_left{peer="self",instance="a"}'
@@ -217,7 +217,7 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, peer: self, severity: warning }
             exp_annotations:
-              summary: "The certificate of a ends in 6d 21h 0m 0s."
+              summary: "The certificate of a expires in 6d 21h 0m 0s."
               runbook_url: *runbook
 
   - interval: 5m
@@ -233,10 +233,10 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, peer: self, severity: critical }
             exp_annotations:
-              summary: "The certificate of a ends in 23h 45m 0s, and all its links with it."
+              summary: "The certificate of a expires in 23h 45m 0s, which will close all its links."
               runbook_url: *runbook
 
-  # The other node has no list.
+  # Node b has no CRL.
   - interval: 5m
     input_series:
       - series: 'quicraft_crl_seconds_left{instance="a"}'
@@ -268,11 +268,11 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "A revocation list on a is overdue, and a day later no node is let in."
+              summary: "A revocation list on a is overdue. After one more day, no node will be admitted."
               runbook_url: *runbook
 
-  # An ordinary rolling restart, as the last of three nodes sees it: each node is away for 4 minutes. Node d still shows what it
-  # knew of a node that was removed.
+  # An ordinary rolling restart, as seen by the last of three nodes. Each node is down for 4
+  # minutes. Node d still reports stale metrics for a node that was removed.
   - interval: 1m
     input_series:
       - series: 'quicraft_link_up{peer="1",instance="c"}'

@@ -1,8 +1,9 @@
-//! Hosts of Quicraft: the smallest one, and `kv`, a key-value store sharded over many Raft groups.
-//! [`quicraft_drills`] starts nodes of `kv`, kills one, and looks for lost writes; `kv-cluster` runs it.
+//! Example applications for Quicraft, from a minimal two-node program to `kv`, a key-value store
+//! sharded over many Raft groups. The `kv-cluster` binary uses [`quicraft_drills`] to start `kv`
+//! nodes, kill one and check for lost writes.
 //!
-//! This crate is what a host writes around the transport: storage, configuration and an HTTP
-//! front. Nothing in the transport depends on it.
+//! This crate shows what an application adds around the transport: storage, configuration and an
+//! HTTP API.
 
 pub mod kv;
 #[cfg(feature = "openraft-09")]

@@ -1,5 +1,5 @@
-//! A list of nodes in a file, as `own_pki` follows it: a line `ID HOST:PORT` for each node. Blanks and
-//! tabs may stand between and around them, and what follows a `#` is a comment.
+//! Parses the node list that `own_pki` watches, which has one `ID HOST:PORT` line per node. Spaces
+//! and tabs may surround the fields, and `#` starts a comment.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,55 +10,56 @@ use quicraft_transport::{InvalidAddress, PeerAddress};
 
 use crate::text_file::read_text;
 
-/// Why a list of nodes is not taken. Lines are counted from 1.
+/// The reason why a node list was rejected. Line numbers start at 1.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeListError {
-    /// The file cannot be read, or is no text.
+    /// The file cannot be read or is not text.
     #[error("it cannot be read: {0}")]
     Read(#[from] io::Error),
-    /// A line is something else than an entry.
-    #[error("line {line} is {text:?}; write ID HOST:PORT, with a blank between them")]
+    /// A line does not have the form `ID HOST:PORT`.
+    #[error("line {line} is {text:?}; write ID HOST:PORT, with a space between them")]
     Malformed {
-        /// Where.
+        /// The line number.
         line: usize,
-        /// The line.
+        /// The text of the line.
         text: String,
     },
-    /// The id of a line is none.
+    /// A line has an invalid node ID.
     #[error("line {line}: {source}")]
     Id {
-        /// Where.
+        /// The line number.
         line: usize,
-        /// What is wrong with it.
+        /// The reason why the ID is invalid.
         source: InvalidNodeId,
     },
-    /// The address of a line is none.
+    /// A line has an invalid address.
     #[error("line {line}: {source}")]
     Address {
-        /// Where.
+        /// The line number.
         line: usize,
-        /// What is wrong with it.
+        /// The reason why the address is invalid.
         source: InvalidAddress,
     },
-    /// A node has two lines, and nothing says which of them holds.
-    #[error("line {line} names node {node} again; leave one line for each node")]
+    /// A node is listed twice, so its address is ambiguous.
+    #[error("line {line} names node {node} again; keep only one line per node")]
     Twice {
-        /// Where it stands again.
+        /// The line number of the second entry.
         line: usize,
-        /// The node.
+        /// The duplicated node ID.
         node: NodeId,
     },
-    /// No node is named. That is a file that was not written to its end, not a wish to lock out all.
-    #[error("it names no node; write a line ID HOST:PORT for each")]
+    /// The list is empty. That is more likely a partly written file than a request to lock out
+    /// every node.
+    #[error("it lists no nodes; write one ID HOST:PORT line per node")]
     Empty,
 }
 
-/// Reads the file of a list.
+/// Reads a node list from a file.
 ///
 /// # Errors
 ///
-/// [`NodeListError`]: a list is taken whole or not at all.
+/// Returns a [`NodeListError`] if any part of the file is invalid.
 pub fn read_nodes(path: &Path) -> Result<BTreeMap<NodeId, PeerAddress>, NodeListError> {
     parse(&read_text(path)?)
 }
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_no_entry_is_named() {
+    fn errors_name_the_invalid_line() {
         for (second, expected) in [
             ("2,127.0.0.1:7002", "line 2 is \"2,127.0.0.1:7002\""),
             ("2=127.0.0.1:7002", "line 2 is \"2=127.0.0.1:7002\""),
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_without_nodes_is_no_list() {
+    fn an_empty_list_is_rejected() {
         for text in ["", "\n", "# 1 127.0.0.1:7001\n"] {
             assert!(matches!(parse(text), Err(NodeListError::Empty)), "{text:?}");
         }

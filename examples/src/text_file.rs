@@ -1,18 +1,18 @@
-//! Small text files as people and their editors save them.
+//! Reads small text files in the encodings that common editors produce.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The largest file, in bytes: a configuration, or some ten thousand nodes.
+/// The maximum file size, in bytes. It is enough for a configuration or tens of thousands of nodes.
 const MAX_BYTES: u64 = 1024 * 1024;
 
-/// Reads a text in UTF-8, or in the UTF-16 of Windows, with or without a byte order mark.
+/// Reads a text file in UTF-8, with or without a byte order mark, or in UTF-16 with one.
 ///
 /// # Errors
 ///
-/// That of the operating system, and [`io::ErrorKind::InvalidData`] for a file that is no text or has
-/// more than 1 MiB.
+/// Returns the I/O error, or [`io::ErrorKind::InvalidData`] if the file is not text or is larger
+/// than 1 MiB.
 pub fn read_text(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)?
@@ -20,10 +20,10 @@ pub fn read_text(path: &Path) -> io::Result<String> {
         .read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_BYTES {
         return Err(invalid(
-            "it has more than 1 MiB; it is probably the wrong file",
+            "it is larger than 1 MiB, so it is probably the wrong file",
         ));
     }
-    decode(bytes).ok_or_else(|| invalid("it is no text in UTF-8; save it as UTF-8"))
+    decode(bytes).ok_or_else(|| invalid("it is not valid UTF-8 text; save it as UTF-8"))
 }
 
 fn invalid(why: &str) -> io::Error {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_ends_at_the_limit() {
+    fn a_file_over_the_size_limit_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("text");
         std::fs::write(&path, "#".repeat(1024 * 1024)).unwrap();

@@ -1,7 +1,7 @@
-//! The walk of README.md, as a new user types it: certificates from the command alone, three nodes by
-//! hand, a renewal, a revocation. Only the ports are others.
+//! Runs the README's walkthrough as a new user would type it: issuing certificates, starting three
+//! nodes, renewing and revoking. Only the ports are changed.
 #![cfg(unix)]
-#![expect(clippy::unwrap_used, reason = "a test ends where something fails")]
+#![expect(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ const README: &str = include_str!("../README.md");
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// The blocks of README.md that are marked like this, with ports that are free.
+/// A run of the README's shell blocks, with the ports replaced by free ones.
 struct Walk {
     folder: TempDir,
     readme: String,
@@ -33,7 +33,7 @@ struct Walk {
 impl Drop for Walk {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            // One that has ended by itself cannot be killed.
+            // Killing fails if the node has already exited.
             drop(node.kill());
             drop(node.wait());
         }
@@ -64,7 +64,7 @@ impl Walk {
             folder: tempfile::tempdir().unwrap(),
             readme,
             path: std::env::join_paths(path).unwrap(),
-            // The number of groups is the default.
+            // The README uses the default of 16 groups.
             clients: Clients::new(urls, 16, 1, Workload::new(0, 16, 0)).unwrap(),
             nodes: Vec::new(),
         }
@@ -88,7 +88,7 @@ impl Walk {
         shell
     }
 
-    /// Types the lines of a block, without those whose program is not here. Returns what they said.
+    /// Runs a block and returns its output, skipping lines whose program is not installed.
     fn type_in(&self, block: &str) -> String {
         let skipped = ["openssl", "curl"]
             .into_iter()
@@ -96,7 +96,9 @@ impl Walk {
         let skipped: Vec<&str> = skipped.collect();
         let is_here = |line: &&str| {
             let missing = skipped.iter().find(|program| line.starts_with(*program));
-            missing.inspect(|program| eprintln!("skipped, because {program} is not here: {line}"));
+            missing.inspect(|program| {
+                eprintln!("skipped, because {program} is not installed: {line}")
+            });
             missing.is_none()
         };
         let lines: Vec<&str> = block.lines().filter(is_here).collect();
@@ -112,7 +114,7 @@ impl Walk {
         looked.unwrap().status.success()
     }
 
-    /// Starts what a user would start in a terminal.
+    /// Starts a node in the background, as a user would in another terminal.
     fn start(&mut self, block: &str) {
         let log = self
             .folder
@@ -123,7 +125,7 @@ impl Walk {
         self.nodes.push(node.stderr(log).spawn().unwrap());
     }
 
-    /// Types in one block, of which there is one with this mark.
+    /// Runs the only block that has this mark.
     fn type_in_the(&self, mark: &str) {
         let blocks = self.blocks(mark);
         let [block] = blocks.as_slice() else {
@@ -132,7 +134,7 @@ impl Walk {
         self.type_in(block);
     }
 
-    /// Starts the three nodes, and waits until they are a cluster.
+    /// Starts the three nodes and waits until they form a cluster.
     async fn start_all(&mut self) {
         let nodes = self.blocks("sh node");
         assert_eq!(nodes.len(), 3);
@@ -142,7 +144,7 @@ impl Walk {
         self.until("a cluster", apart).await;
     }
 
-    /// Stops all nodes, as ctrl-c does.
+    /// Stops all nodes gracefully, as Ctrl-C would.
     async fn stop_all(&mut self) {
         for node in &self.nodes {
             terminate(node.id()).await.unwrap();
@@ -154,7 +156,7 @@ impl Walk {
         }
     }
 
-    /// Waits until nothing is lacking in what the nodes say.
+    /// Waits until `lacking` returns `None` for the nodes' statuses.
     async fn until(
         &self,
         what: &'static str,
@@ -169,7 +171,8 @@ impl Walk {
     }
 }
 
-/// The command of the other crate; built if it is not there, as when only this crate is tested.
+/// Returns the path of `quicraft-certs`. Builds it if it is missing, as when only this crate is
+/// tested.
 fn certs() -> PathBuf {
     let own = Path::new(env!("CARGO_BIN_EXE_kv"));
     let program = own.with_file_name("quicraft-certs");
@@ -184,12 +187,12 @@ fn certs() -> PathBuf {
     program
 }
 
-/// What keeps the nodes from being a cluster.
+/// Returns the reason why the nodes do not form a complete cluster yet, if any.
 fn apart(all: &[Status]) -> Option<String> {
     missing(all).or_else(|| not_one_link(all))
 }
 
-/// What node 3 and the others still have of each other.
+/// Returns the reason why node 3 is not fully evicted yet, if any.
 fn not_evicted(all: &[Status]) -> Option<String> {
     let mut ends = all.iter().flat_map(|status| {
         let links = status.links.iter();
@@ -202,7 +205,7 @@ fn not_evicted(all: &[Status]) -> Option<String> {
     });
     wrong
         .map(|link| format!("no link and REVOKED: {link:?}"))
-        .or_else(|| (!parked).then(|| "node 3 that has given up".to_owned()))
+        .or_else(|| (!parked).then(|| "node 3 backing off on all links".to_owned()))
 }
 
 #[tokio::test]
@@ -255,9 +258,9 @@ async fn a_new_user_brings_up_a_cluster_by_hand() {
     walk.until("a cluster with node 3 again", apart).await;
 }
 
-/// The others are down, elsewhere or behind a firewall: whoever looks at the log alone learns it.
+/// When the peers are down, have moved or are firewalled, the log alone must make that clear.
 #[tokio::test]
-async fn a_node_that_reaches_nobody_says_so_in_its_log() {
+async fn unreachable_peers_are_logged_as_warnings() {
     let mut walk = Walk::new();
     walk.type_in(&walk.blocks("sh")[0]);
     walk.start(&walk.blocks("sh node")[0]);
@@ -283,7 +286,7 @@ async fn a_node_that_reaches_nobody_says_so_in_its_log() {
 }
 
 #[tokio::test]
-async fn a_cluster_goes_back_to_its_backup_and_goes_on() {
+async fn a_cluster_restored_from_a_backup_keeps_working() {
     let mut walk = Walk::new();
     walk.type_in(&walk.blocks("sh")[0]);
     walk.start_all().await;

@@ -1,5 +1,5 @@
-//! The main job as a newcomer runs it, only smaller: real processes, a real SIGKILL.
-#![expect(clippy::unwrap_used, reason = "a test ends where something fails")]
+//! Runs the failover demo and the drills at a reduced size, with real processes and real signals.
+#![expect(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -17,7 +17,8 @@ use quicraft_examples::kv::store::limits;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// The main job with its folders in `place`, so that what it leaves behind is found.
+/// Builds a `kv-cluster` command that keeps its temporary files in `place`, so that leftovers can
+/// be found.
 fn kv_cluster(place: &TempDir, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv-cluster"));
     command
@@ -27,12 +28,12 @@ fn kv_cluster(place: &TempDir, arguments: &[&str]) -> Command {
     command
 }
 
-/// Processes with this folder on their command line.
+/// Lists the processes whose command line contains `place`.
 #[cfg(target_os = "linux")]
 fn processes_in(place: &Path) -> Vec<String> {
     let place = place.to_str().unwrap();
     let all = fs::read_dir("/proc").unwrap();
-    // A process may end while we look.
+    // A process may exit during the scan.
     all.filter_map(|entry| fs::read(entry.ok()?.path().join("cmdline")).ok())
         .map(|line| String::from_utf8_lossy(&line).replace('\0', " "))
         .filter(|line| line.contains(place))
@@ -50,9 +51,9 @@ fn assert_nothing_left(place: &TempDir) {
     assert!(files.is_empty(), "{files:?}");
 }
 
-/// The jobs look at the nodes from outside, and what they know of them is so.
+/// The drills treat nodes as black boxes, so their copies of `kv`'s constants must match.
 #[test]
-fn the_jobs_know_what_a_node_promises() {
+fn the_drills_constants_match_kv() {
     let address_in_use = i32::from(process::ADDRESS_IN_USE);
     assert_eq!(known::ADDRESS_IN_USE, address_in_use);
     assert_eq!(known::SHARDS, limits::SHARDS as u64);
@@ -64,7 +65,8 @@ fn the_jobs_know_what_a_node_promises() {
     }
 }
 
-/// The promise of the whole project, in small: nothing acknowledged is lost, one link per pair.
+/// The project's core guarantees at small scale: no acknowledged write is lost, and each pair of
+/// nodes has one link.
 #[test]
 fn a_killed_leader_loses_no_write() {
     let place = tempfile::tempdir().unwrap();
@@ -96,7 +98,7 @@ fn a_killed_leader_loses_no_write() {
     assert_eq!(report["digests_differ"], serde_json::json!([]));
     assert_eq!(number("links_per_pair"), 1.0);
     assert_eq!(number("leader_kills"), 1.0);
-    // Nobody leads on in an old term: each of the killed node's groups had an election.
+    // No leader resumes its old term, so each of the killed node's groups had an election.
     assert!(number("groups_led_by_killed") >= 2.0, "{report}");
     assert!(
         number("elections") >= number("groups_led_by_killed"),
@@ -120,10 +122,10 @@ fn a_killed_leader_loses_no_write() {
     assert_nothing_left(&place);
 }
 
-/// However the job ends, its nodes end with it.
+/// The nodes exit with `kv-cluster`, however it is terminated.
 #[cfg(unix)]
 #[tokio::test]
-async fn a_job_that_is_killed_leaves_no_node_behind() {
+async fn killing_kv_cluster_stops_its_nodes() {
     let place = tempfile::tempdir().unwrap();
     let arguments = ["--groups", "1", "--writes", "5", "--keep"];
     let mut job = kv_cluster(&place, &arguments)
@@ -131,7 +133,7 @@ async fn a_job_that_is_killed_leaves_no_node_behind() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    // It prints where the nodes are when they are to be kept running.
+    // With `--keep`, it prints the nodes' URLs.
     let mut line = String::new();
     BufReader::new(job.stdout.take().unwrap())
         .read_line(&mut line)
@@ -158,7 +160,7 @@ async fn a_job_that_is_killed_leaves_no_node_behind() {
 }
 
 #[test]
-fn two_nodes_cannot_lose_one() {
+fn kill_leader_requires_three_nodes() {
     let place = tempfile::tempdir().unwrap();
     let output = kv_cluster(&place, &["--nodes", "2", "--kill-leader"])
         .output()
@@ -169,7 +171,7 @@ fn two_nodes_cannot_lose_one() {
     assert_nothing_left(&place);
 }
 
-/// Runs a job that must succeed and returns its JSON.
+/// Runs `kv-cluster`, asserts that it succeeds, and returns its JSON report.
 fn succeeds(arguments: &[&str]) -> Value {
     let place = tempfile::tempdir().unwrap();
     let output = kv_cluster(&place, arguments).output().unwrap();
@@ -180,9 +182,9 @@ fn succeeds(arguments: &[&str]) -> Value {
     serde_json::from_str(stdout.lines().last().unwrap()).unwrap()
 }
 
-/// Nodes come, go and restart under load, a leader is killed besides, and no client notices. The load
-/// is smaller than what `kv-cluster` makes by default: unoptimized nodes share the machine with all
-/// other tests.
+/// Nodes are added, removed and restarted under load, and a leader is killed, without any client
+/// noticing. The load is below the default because debug builds share the machine with all other
+/// tests.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_cluster_grows_shrinks_and_restarts_under_load() {
@@ -208,11 +210,11 @@ fn a_cluster_grows_shrinks_and_restarts_under_load() {
     }
 }
 
-/// A node comes and goes, whoever is asked for it dies in the middle, and the same call elsewhere ends
-/// it.
+/// A node is added and removed. Each time the coordinating node crashes partway through, and the
+/// same request to another node completes the change.
 #[cfg(target_os = "linux")]
 #[test]
-fn changes_end_whoever_dies_in_them() {
+fn membership_changes_complete_after_the_coordinator_crashes() {
     let load = ["--groups", "2", "--clients", "4", "--rate", "40"];
     let report = succeeds(&[&["killed-changes", "--pairs", "2", "--json"][..], &load].concat());
     let number = |name: &str| report[name].as_u64().unwrap_or_else(|| panic!("{report}"));
@@ -230,12 +232,12 @@ fn changes_end_whoever_dies_in_them() {
     }
 }
 
-/// Nothing acknowledged is lost, and 10 s after the last event there is one link for each pair, no
-/// call in flight, and as many tasks and descriptors as before. The seed is one that kills, stops
-/// and pauses.
+/// No acknowledged write is lost. Within 10 s of the last fault, each pair has one link, no call is
+/// in flight, and the task and descriptor counts are back to their initial values. The seed
+/// produces kills, stops and pauses.
 #[cfg(target_os = "linux")]
 #[test]
-fn bad_days_leave_nothing_behind() {
+fn random_faults_leak_no_links_tasks_or_descriptors() {
     let report = succeeds(&["bad-days", "--events", "12", "--seed", "8", "--json"]);
     let number = |value: &Value| value.as_u64().unwrap_or_else(|| panic!("{report}"));
     let sum = |name: &str| -> u64 {
@@ -257,9 +259,9 @@ fn bad_days_leave_nothing_behind() {
     assert_eq!(number(&report["writes_lost"]), 0);
 }
 
-/// All certificates and then the CA are replaced under calls and writes, and nobody notices. What is
-/// smaller here than the promise of 1,000 calls a second, which `kv-cluster rotate` holds by default,
-/// is the load: unoptimized nodes share the machine with all other tests.
+/// All certificates and then the CA are replaced during calls and writes, without any failure. The
+/// load is below the 1,000 calls per second that `kv-cluster rotate` checks by default, because
+/// debug builds share the machine with all other tests.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_rotation_of_leaves_and_ca_fails_no_call() {
@@ -274,10 +276,11 @@ fn a_rotation_of_leaves_and_ca_fails_no_call() {
     assert_eq!(report["links_max"], 1);
 }
 
-/// Nine nodes at once: 36 links, one for each pair at any time. What takes time is looser here than
-/// the promise of 2 s and fewer than two handshakes for each pair, which `kv-cluster power-on` holds
-/// by default and an optimized build keeps: unoptimized signatures of nine nodes on two processors
-/// outlast the grace of 250 ms in which only the smaller id dials, so both ends may.
+/// Nine nodes that start together form 36 links, and no pair ever has two.
+///
+/// The limits are looser than the 2 s and fewer than two handshakes per pair that
+/// `kv-cluster power-on` checks by default, and that a release build meets. In a debug build on two
+/// cores, signing outlasts the 250 ms in which only the lower ID dials, so both ends may dial.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_power_on_of_nine_nodes_makes_one_link_for_each_pair() {
@@ -293,11 +296,12 @@ fn a_power_on_of_nine_nodes_makes_one_link_for_each_pair() {
     assert!((36..108).contains(&handshakes), "{report}");
 }
 
-/// A node whose disk is full, or fails, ends and says why; the others go on, and it comes back. Without
-/// root there is no disk of its own, and the drill says so.
+/// A node whose disk is full or fails exits with the cause, while the others keep serving, and it
+/// can then be restarted. Creating the disk needs root, without which the drill reports that it was
+/// skipped.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_node_whose_disk_fails_ends_and_says_why() {
+fn a_node_whose_disk_fails_exits_with_the_cause() {
     let load = ["--groups", "2", "--clients", "4", "--rate", "40"];
     let report = succeeds(&[&["fire", "--only", "disk", "--json"][..], &load].concat());
     let drills = report["drills"].as_array().unwrap();
@@ -314,10 +318,10 @@ fn a_node_whose_disk_fails_ends_and_says_why() {
     }
 }
 
-/// A soak in small: whatever it shows of memory in a quarter of a minute, all of it is looked at.
+/// A 15-second soak test. It is too short to say much about memory, but it exercises every check.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_soak_loses_nothing_and_draws_what_it_saw() {
+fn a_soak_loses_no_write_and_plots_its_samples() {
     let out = tempfile::tempdir().unwrap();
     let load = ["--groups", "2", "--clients", "4", "--rate", "40"];
     let looks = ["--sample-seconds", "1"];

@@ -1,6 +1,6 @@
-//! `kv` as an operator meets it: bad input ends with one line that says what to do and changes
-//! nothing on the disk; a node that runs stops in order.
-#![expect(clippy::unwrap_used, reason = "a test ends where something fails")]
+//! Tests of the `kv` process. Invalid input produces one line that says how to fix it and changes
+//! nothing on disk, and a running node stops gracefully.
+#![expect(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 const CLUSTER: &str = "kv.example";
 
-/// The settings of a node that would start, to be spoilt one at a time.
+/// A valid node configuration, which each test breaks in one way.
 struct Setup {
     folder: TempDir,
     authority: Authority,
@@ -55,7 +55,7 @@ impl Setup {
         self.folder.path().join("data")
     }
 
-    /// CA, certificate and key of a node.
+    /// Issues a certificate, and returns the paths of the CA, the certificate and the key.
     fn issue(&self, node: u64, options: &IssueOptions) -> [PathBuf; 3] {
         let id = NodeId::new(node).unwrap();
         let issued = self.authority.issue_with(id, options).unwrap();
@@ -81,7 +81,7 @@ impl Setup {
         command
     }
 
-    /// Runs the node, which must refuse to start, and returns its one line.
+    /// Runs the node, asserts that it refuses to start, and returns its error line.
     fn refused(&self) -> String {
         let before = tree(self.folder.path());
         let output = self.command().output().unwrap();
@@ -91,7 +91,7 @@ impl Setup {
     }
 }
 
-/// All files below a folder with what is in them.
+/// Recursively reads all files in a directory.
 fn tree(folder: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     let mut found = BTreeMap::new();
     let mut folders = vec![folder.to_owned()];
@@ -124,7 +124,7 @@ fn assert_says(line: &str, words: &[&str]) {
 }
 
 #[test]
-fn a_key_that_is_not_there_is_named() {
+fn a_missing_key_file_is_named_in_the_error() {
     let mut setup = Setup::new();
     let missing = setup.folder.path().join("no.key");
     setup.set("key", &missing);
@@ -141,11 +141,11 @@ fn a_key_that_others_can_read_is_refused() {
     assert_says(&setup.refused(), &["640", "chmod 600"]);
 }
 
-/// Its mode is that of a Kubernetes Secret with `fsGroup`. What is wrong with the key is found only once
-/// it is read.
+/// The mode matches a Kubernetes Secret with `fsGroup`. The key belongs to another certificate, so
+/// the second error proves that it was read.
 #[cfg(unix)]
 #[test]
-fn a_key_that_others_can_read_is_taken_where_that_is_allowed() {
+fn a_key_that_others_can_read_is_accepted_with_the_flag() {
     use std::os::unix::fs::PermissionsExt as _;
     let mut setup = Setup::new();
     let [_, _, other] = setup.issue(1, &IssueOptions::default());
@@ -238,7 +238,7 @@ fn a_file_with_an_unknown_setting_is_refused() {
 }
 
 #[test]
-fn the_data_folder_of_another_node_or_cluster_is_refused() {
+fn the_data_directory_of_another_node_or_cluster_is_refused() {
     for (cluster, node) in [(CLUSTER, 2), ("other.example", 1)] {
         let setup = Setup::new();
         drop(DataFolder::open(&setup.data(), cluster, node).unwrap());
@@ -248,19 +248,19 @@ fn the_data_folder_of_another_node_or_cluster_is_refused() {
 }
 
 #[test]
-fn a_folder_with_something_else_is_refused() {
+fn a_directory_with_unrelated_files_is_refused() {
     let setup = Setup::new();
     fs::create_dir(setup.data()).unwrap();
     fs::write(setup.data().join("letter.txt"), "dear").unwrap();
     assert_says(&setup.refused(), &["not empty", "--data"]);
 }
 
-/// A node that is killed when the test ends early.
+/// A node process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }
@@ -287,7 +287,7 @@ impl Running {
         running
     }
 
-    /// The Raft terms of all groups.
+    /// Returns the Raft terms of all groups.
     async fn terms(setup: &Setup) -> Vec<u64> {
         let url = format!("http://{}/status", setup.settings["http"]);
         let status: serde_json::Value = reqwest::get(url).await.unwrap().json().await.unwrap();
@@ -310,14 +310,14 @@ impl Running {
 
 #[cfg(unix)]
 #[tokio::test]
-async fn a_node_stops_in_order_and_has_its_data_when_it_is_back() {
+async fn a_node_stops_gracefully_and_keeps_its_data() {
     let setup = Setup::new();
     let url = format!("http://{}/kv/greeting", setup.settings["http"]);
     let mut node = Running::start(&setup).await;
     let http = reqwest::Client::new();
     let written = http.put(&url).body("hello").send().await.unwrap();
     assert!(written.status().is_success());
-    // Two processes on one folder would ruin it; the ports are refused first.
+    // A second process would corrupt the data directory. It fails even earlier, on the ports.
     assert!(!setup.command().output().unwrap().status.success());
     let before = Running::terms(&setup).await;
 
@@ -329,8 +329,8 @@ async fn a_node_stops_in_order_and_has_its_data_when_it_is_back() {
     let _node = Running::start(&setup).await;
     let read = reqwest::get(&url).await.unwrap();
     assert_eq!(read.text().await.unwrap(), "hello");
-    // It was the leader, but it must not lead on in its old term: a leader's own disk may lack
-    // entries that its followers have, and it would give their log ids to others.
+    // The node was the leader, but must not resume its old term. Its disk may lack entries that its
+    // followers have, and it would reuse their log IDs.
     let after = Running::terms(&setup).await;
     let newer = before
         .iter()
@@ -340,10 +340,10 @@ async fn a_node_stops_in_order_and_has_its_data_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn a_node_that_watches_its_input_stops_with_it() {
+async fn until_stdin_ends_stops_the_node_when_stdin_closes() {
     let setup = Setup::new();
     let mut command = setup.command();
-    // Its input has ended before it looks.
+    // Standard input is already closed when the node starts.
     let mut node = Running(
         command
             .arg("--until-stdin-ends")

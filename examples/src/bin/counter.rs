@@ -1,9 +1,11 @@
-//! A sharded counter: 100 Raft groups on three nodes, over one authenticated link per pair of nodes.
-//! Any node counts, and any node knows the sum. An argument asks for another number of groups: without
-//! `--release`, openraft checks itself so much that 100 are too many for two cores.
+//! A sharded counter: 100 Raft groups on three nodes, with one authenticated link per pair of
+//! nodes. Any node can increment a counter or read the total.
 //!
-//! All nodes live in this process to keep the example short; nothing else is different from three
-//! processes. `quicraft_examples::memory` stands for the storage that a real host has.
+//! An optional argument sets the number of groups. Without `--release`, openraft's debug checks
+//! make 100 groups too slow for two cores.
+//!
+//! All nodes run in one process to keep the example short, but separate processes would work the
+//! same way. `quicraft_examples::memory` takes the place of a real application's storage.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -25,7 +27,7 @@ use tokio::time::Instant;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-// A shard takes the name of a counter, adds one, and answers with what it is then.
+// A shard's command is the name of a counter to increment, and its response is the new value.
 openraft::declare_raft_types!(Shard: D = String, R = u64);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -44,7 +46,7 @@ impl State for Counters {
 
 type ShardMachine = Machine<Shard, Counters>;
 
-/// How a node opens its part of a shard, whenever the cluster gives it one.
+/// Opens this node's replica of a shard. The manager calls it for each shard assigned to the node.
 async fn open(manager: RaftManager, name: GroupName, id: GroupId) -> Result<(), FactoryError> {
     let (log, machine) = (Log::default(), ShardMachine::default());
     let raft_config = Arc::new(raft_config::lan());
@@ -64,7 +66,7 @@ fn start(authority: &Authority, id: u64) -> Result<(Transport, RaftManager), Box
     Ok((transport, manager))
 }
 
-/// Adds one to a counter, from whatever node this is.
+/// Increments a counter. Works on any node.
 async fn count(
     node: &RaftManager,
     shards: &ShardFamily,
@@ -75,7 +77,7 @@ async fn count(
     Ok(shard.propose(name, options).await?.response)
 }
 
-/// Everything that was counted before this call, by any node.
+/// Returns the sum of all counters, including every increment acknowledged before the call.
 async fn sum(node: &RaftManager, shards: &ShardFamily) -> Result<u64, Box<dyn Error>> {
     let mut sum = 0;
     for name in shards.groups() {
@@ -100,7 +102,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         nodes.push((transport, manager));
     }
 
-    // The same call on every node and after every restart. Each node leads a third of the shards.
+    // Every node makes the same call, on every start. Each node initially leads a third of the
+    // shards.
     let shards = std::env::args()
         .nth(1)
         .map_or(Ok(100), |shards| shards.parse())?;
@@ -120,7 +123,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         manager.wait_for_cluster_formation(LIMIT).await?;
     }
 
-    // 1,000 visits of 250 pages, counted by all nodes at once.
+    // Count 1,000 visits to 250 pages, concurrently on all nodes.
     let visits = stream::iter(0..1_000).map(|visit| {
         let (_, node) = &nodes[visit % 3];
         count(node, &shards, format!("page {}", visit % 250))
@@ -132,7 +135,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         counted.len(),
         shards.shards()
     );
-    println!("node 3 knows of {}", sum(manager, &shards).await?);
+    println!("node 3 reads a total of {}", sum(manager, &shards).await?);
     println!("and has {} links", transport.status().len());
 
     for (transport, manager) in nodes {

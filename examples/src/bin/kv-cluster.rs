@@ -1,5 +1,5 @@
-//! The main job: `kv-cluster --kill-leader`; and drills of their own, as subcommands. See
-//! `quicraft-drills` for what they do.
+//! The failover demo (`kv-cluster --kill-leader`), with further fault drills as subcommands. The
+//! `quicraft-drills` crate implements them.
 
 use std::process::ExitCode;
 
@@ -12,8 +12,8 @@ use quicraft_examples::kv::process::{self, NodeArgs};
 #[cfg(feature = "openraft-09")]
 use quicraft_examples::kv09;
 
-/// Starts a cluster of node processes on this machine, writes to it from many clients, kills the
-/// leader of the most groups if told to, and proves that no acknowledged write was lost
+/// Start a local cluster of node processes, write to it from many clients, optionally kill the node
+/// that leads the most groups, and verify that no acknowledged write was lost
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -25,24 +25,25 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Part {
-    /// Kill, stop, pause and restart nodes under load, and look whether all is as before
+    /// Kill, stop, pause and restart nodes under load, then check that the cluster fully recovers
     BadDays(BadDaysOptions),
-    /// Kill and stop a node, fill and break its disk, lose and cut its packets, under load
+    /// Kill and stop a node, fill and break its disk, and drop its packets, all under load
     Fire(FireOptions),
-    /// Add and remove nodes under load, kill whoever does it at a drawn step, and ask another one
+    /// Add and remove nodes under load, kill the coordinating node at a random step, and retry on
+    /// another
     KilledChanges(KilledChangesOptions),
-    /// Start all nodes at once, and measure the links between them
+    /// Start all nodes simultaneously and measure how their links come up
     PowerOn(PowerOnOptions),
-    /// Replace all certificates under load, and the CA too, without losing a call
+    /// Replace all certificates and the CA under load, without failing a call
     Rotate(RotateOptions),
-    /// Load nodes for a long time, disturb them mildly, and look whether anything grows
+    /// Run a long load test with mild faults, and check for resource leaks
     Soak(SoakOptions),
-    /// Restart the nodes of a former release one by one as this one, under load, and take one back
+    /// Upgrade nodes from an earlier release one by one under load, and roll one back
     Upgrade(UpgradeOptions),
-    /// Run one node; the jobs start this very program with this
+    /// Run one node; the drills use this to start their nodes
     #[command(hide = true, name = "node")]
     Node(Box<NodeArgs>),
-    /// The same on openraft 0.9
+    /// Run one node on openraft 0.9
     #[cfg(feature = "openraft-09")]
     #[command(hide = true, name = "node-09")]
     Node09(Box<NodeArgs>),

@@ -1,16 +1,18 @@
-//! A host that brings its own PKI and its own list of nodes, one process per node:
+//! An application with its own PKI and its own node list. Each process runs one node:
 //!
 //! ```text
 //! own_pki CERTIFICATES NODES
 //! ```
 //!
-//! `CERTIFICATES` is a folder with `bundle.pem`, `svid.pem` and `svid_key.pem`, as `spiffe-helper`
-//! writes them; `NODES` a file with a line `ID HOST:PORT` for each node. Both may change while this
-//! runs. Whoever leads says so in a log that all of them keep. A node whose host is a name listens on
-//! all IPv4 addresses of its machine: the name may be known only once the node is up.
+//! `CERTIFICATES` is a directory with `bundle.pem`, `svid.pem` and `svid_key.pem`, as written by
+//! `spiffe-helper`. `NODES` is a file with one `ID HOST:PORT` line per node. Both may change while
+//! the program runs. A node that becomes the leader announces it in the replicated log.
 //!
-//! `quicraft_examples::memory` stands for the storage that a real host has on its disk: with this one a
-//! node that ends forgets its votes and its log.
+//! A node that is listed under a DNS name listens on all IPv4 addresses, because the name may not
+//! resolve until the node is up.
+//!
+//! `quicraft_examples::memory` takes the place of a real application's durable storage, so a node
+//! forgets its votes and its log when it exits.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -48,7 +50,8 @@ impl State for Lines {
     }
 }
 
-/// Who is in the list may enter, and nobody else: a node that has left it loses its link.
+/// Makes the roster match `nodes`. Only listed nodes may connect, and a node that is no longer
+/// listed loses its link.
 fn follow(roster: &Roster, nodes: &BTreeMap<NodeId, PeerAddress>) -> Result<(), Box<dyn Error>> {
     for (&node, address) in nodes {
         roster.insert(RosterEntry::new(node, vec![address.clone()]))?;
@@ -70,13 +73,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: own_pki CERTIFICATES NODES".into());
     };
 
-    // Who this node is, and whom it believes, say the files. They are checked whole.
+    // The files determine this node's identity and the CAs that it trusts. Loading validates them.
     let file = |name| certificates.join(name);
     let files = CredentialFiles::new(file("bundle.pem"), file("svid.pem"), file("svid_key.pem"));
     let settings = CredentialSettings::default();
     let credentials = Credentials::load(&files, &settings)?;
     let me = credentials.identity().node();
-    // The host's own list of nodes. A real one may come from a service or a database.
+    // The application's own node list. A real one might come from a service or a database.
     let nodes = read_nodes(list).map_err(|error| format!("{}: {error}", list.display()))?;
     let address = nodes.get(&me).ok_or("this node is not in the list")?;
     let host: IpAddr = address
@@ -98,7 +101,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let raft: Raft<Types, _> =
         Raft::new(me.get(), config, network, Log::default(), machine).await?;
     let _serving = serve(&handle, GROUP, raft.clone(), MemorySnapshots::new())?;
-    // The first of them founds the group, once: a log on a disk remembers it.
+    // The node with the lowest ID bootstraps the group. With a durable log, this happens only once.
     if nodes.keys().next() == Some(&me) && !raft.is_initialized().await? {
         let members = nodes.iter().map(|(id, at)| (id.get(), BasicNode::new(at)));
         raft.initialize(members.collect::<BTreeMap<_, _>>()).await?;
@@ -116,7 +119,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         let followed = read_nodes(list).map_err(Into::into);
         if let Err(error) = followed.and_then(|nodes| follow(handle.roster(), &nodes)) {
-            tracing::warn!(%error, "the list of nodes is not taken");
+            tracing::warn!(%error, "the list of nodes is not taken; keeping the current one");
         }
     }
     raft.shutdown().await?;

@@ -1,10 +1,11 @@
-//! A replicated log on openraft 0.9, the stable line: three nodes, one group, and one authenticated link
-//! per pair of nodes.
+//! A replicated log on openraft 0.9: three nodes and one group, with one authenticated link per
+//! pair of nodes.
 //!
-//! All nodes live in this process to keep the example short; nothing else is different from three
-//! processes. The storage is openraft's in-memory one, which a real host replaces by its own.
+//! All nodes run in one process to keep the example short, but separate processes would work the
+//! same way. The storage is openraft's in-memory store, which a real application would replace.
 //!
-//! A host like this needs no openraft 0.10: `docs/from-0.9.md` says how it depends on the transport.
+//! An application like this one does not need openraft 0.10. `docs/from-0.9.md` shows how to
+//! declare its dependency on the transport.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -25,7 +26,7 @@ struct Node {
     raft: Raft<TypeConfig>,
     store: Arc<MemStore>,
     transport: Transport,
-    /// The group answers its peers as long as this lives.
+    /// The group serves its peers until this is dropped.
     _serving: Registration,
 }
 
@@ -37,14 +38,14 @@ async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
         ..Config::default()
     };
     let config = Arc::new(config.validate()?);
-    // Who this node is: a certificate made on the spot. A real host loads it from files.
+    // Issue this node's certificate in memory. A real application would load it from files.
     let credentials = authority.issue(NodeId::new(id)?)?.credentials(authority)?;
     let transport = Transport::builder(CredentialStore::new(credentials))
         .bind("127.0.0.1:0".parse()?)
         .config(TransportConfig::default().with_timing(timing(&config)))
         .start()?;
 
-    // The three lines that change for a host on another network.
+    // To switch to Quicraft, create the factory, pass it to openraft and serve the group.
     let store = MemStore::new_async().await;
     let (log, machine) = Adaptor::new(Arc::clone(&store));
     let network = RaftFactory::new(&transport, GROUP, MemorySnapshots::new());
@@ -58,7 +59,7 @@ async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
     })
 }
 
-/// The lines that a node has in its log.
+/// Returns the lines in a node's log.
 async fn lines(store: &Arc<MemStore>) -> Result<Vec<String>, Box<dyn Error>> {
     let entries = Arc::clone(store).try_get_log_entries(..).await?;
     let lines = entries.into_iter().filter_map(|entry| match entry.payload {
@@ -75,7 +76,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for id in 1..=3 {
         nodes.insert(id, start(&authority, id).await?);
     }
-    // Each node has to know where the others are. Knowing them is also what lets them in.
+    // Add each node to every roster, which both gives its address and allows it to connect.
     for here in nodes.values() {
         for there in nodes.values() {
             let address = there.transport.local_addr().ok_or("no address")?;

@@ -1,7 +1,7 @@
-//! The smallest host: two nodes, one group, one write replicated over one authenticated link.
+//! The smallest example: two nodes and one group replicate one write over an authenticated link.
 //!
-//! Both nodes live in this process to keep the example short; nothing else is different from two
-//! processes. The storage is openraft's in-memory one, which a real host replaces by its own.
+//! Both nodes run in one process to keep the example short, but separate processes would work the
+//! same way. The storage is openraft's in-memory store, which a real application would replace.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -23,7 +23,8 @@ struct Node {
     _serving: Registration,
 }
 
-/// A leader replicates before its own disk has the entries, so after a crash it must not lead on.
+/// Returns the Raft configuration. A leader replicates entries before they are on its own disk, so
+/// it must not resume leading after a crash.
 fn raft_config() -> Arc<Config> {
     Arc::new(Config {
         enable_leader_restore: Some(false),
@@ -33,15 +34,14 @@ fn raft_config() -> Arc<Config> {
 }
 
 async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
-    // Who this node is: a certificate made on the spot. A real host loads it from files.
+    // Issue this node's certificate in memory. A real application would load it from files.
     let credentials = authority.issue(NodeId::new(id)?)?.credentials(authority)?;
     let transport = Transport::builder(CredentialStore::new(credentials))
         .bind("127.0.0.1:0".parse()?)
         .roster(Roster::closed())
         .start()?;
 
-    // The three lines that change for a host on another network: make the factory, hand it to
-    // openraft, and serve the group.
+    // To switch to Quicraft, create the factory, pass it to openraft and serve the group.
     let (log, machine) = new_mem_store();
     let raft_config = raft_config();
     let network = RaftFactory::new(&transport.handle(), GROUP, MemorySnapshots::new());
@@ -64,7 +64,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let authority = Authority::new(ClusterName::new("two-nodes.example")?)?;
     let nodes = [start(&authority, 1).await?, start(&authority, 2).await?];
 
-    // Each node has to know where the other one is. Knowing it is also what lets it in.
+    // Add each node to the other's roster, which both gives its address and allows it to connect.
     for (here, there) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
         let address = there.transport.local_addr().ok_or("no address")?.into();
         let entry = RosterEntry::new(there.transport.node_id(), vec![address]);

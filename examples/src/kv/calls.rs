@@ -1,5 +1,5 @@
-//! Calls to every other node at a steady rate, for drills: what an application would send beside
-//! Raft on the same links. Each comes back as it was sent, or it has failed.
+//! Echo calls to every other node at a steady rate. Drills use them to simulate application traffic
+//! that shares the links with Raft. A call succeeds only if its body comes back unchanged.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,17 +18,19 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::lock::lock;
 use super::status::{CallStatus, millis};
 
-/// No Raft group has this id, those are numbered from 0; the two last of all are Quicraft's own.
+/// The group ID of the echo service. Raft groups are numbered from 0, and Quicraft reserves the two
+/// highest IDs.
 const ECHO: GroupId = GroupId::new(u64::MAX - 2);
 
-/// How long a call waits for its answer. Late is not lost: the slowest is in the status, and a call
-/// that a link takes with it fails at once, whatever its deadline.
+/// The timeout of a call. It is generous because a slow call is not a lost call: the status reports
+/// the highest latency, and a call on a link that closes fails immediately anyway.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Calls in flight at most, or a node that does not answer would take all memory. One more fails.
+/// The maximum number of calls in flight, so that an unresponsive node cannot exhaust memory.
+/// Further calls fail.
 const IN_FLIGHT: usize = 1024;
 
-/// What became of the calls.
+/// Counters for the outcomes of the calls.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     answered: AtomicU64,
@@ -61,7 +63,7 @@ impl Counters {
     }
 }
 
-/// The calls of this node. Dropping it ends them.
+/// This node's echo client and server. Dropping the value stops both.
 #[derive(Debug)]
 pub(super) struct Calls {
     counters: Arc<Counters>,
@@ -70,11 +72,12 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    /// Serves the calls of others, and makes `per_second` to `peers` in turn. Nothing at 0.
+    /// Serves echo calls, and makes `per_second` calls per second to `peers` in round-robin order.
+    /// Returns `None` and starts nothing if `per_second` is 0.
     ///
     /// # Errors
     ///
-    /// [`AlreadyRegistered`], if something else is served as their group.
+    /// Returns [`AlreadyRegistered`] if another service is registered under the echo group ID.
     pub(super) fn start(
         transport: &TransportHandle,
         per_second: u64,
@@ -101,7 +104,7 @@ impl Calls {
     }
 }
 
-/// Calls the peers in turn, on both lanes. A turn that comes late is made up for.
+/// Calls the peers in round-robin order on both lanes, catching up on missed ticks.
 async fn call_all(peers: Vec<Peer>, per_second: u64, counters: Arc<Counters>) {
     let mut ticks =
         interval(Duration::from_secs(1) / u32::try_from(per_second).unwrap_or(u32::MAX));
@@ -130,12 +133,15 @@ async fn call(peer: &Peer, lane: CallLane, number: u64) -> Result<Duration, Stri
     let answer = peer.call(lane, request, started + DEADLINE).await;
     match answer {
         Ok(answer) if answer == body => Ok(started.elapsed()),
-        Ok(answer) => Err(format!("{} other bytes came back", answer.len())),
+        Ok(answer) => Err(format!(
+            "the {}-byte response differs from the request",
+            answer.len()
+        )),
         Err(error) => Err(super::process::one_line(&error)),
     }
 }
 
-/// Answers with what was sent.
+/// A service that responds with the request's body.
 struct Echo;
 
 impl Service for Echo {

@@ -1,8 +1,8 @@
-//! The data folder of a node: whose it is, and that only one process has it.
+//! A node's data directory, with its ownership check and its process lock.
 //!
-//! A stamp, written at the first start, names cluster and node. Mounting another node's folder
-//! would make this node forget its votes and speak with another's log, so a folder with another
-//! stamp is refused before anything in it is changed. What lies in the database is not known here.
+//! On first start, the node writes a stamp file that names its cluster and node ID. A node that
+//! used another node's directory would forget its own votes and adopt the wrong log, so a directory
+//! with a different stamp is rejected before anything in it is changed.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
@@ -17,14 +17,14 @@ const SNAPSHOTS: &str = "snapshots";
 const LOGS: &str = "logs";
 const MOVE_LOGS: &str = "move-logs";
 
-/// Where a data folder has the logs of its groups. Its stamp says so, and a release that does not know the
-/// layout refuses the folder.
+/// The place where a data directory stores the Raft logs. The stamp records the layout, and a
+/// release that does not know it refuses to open the directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Layout {
-    /// Layout 1: in the database, beside the data. Every release reads it.
+    /// Layout 1: the logs are in the database with the data. Every release can read it.
     LogsInDatabase,
-    /// Layout 2: in files of their own, which take a write several times faster.
+    /// Layout 2: the logs are in separate files, which makes writes several times faster.
     LogsInFiles,
 }
 
@@ -45,73 +45,74 @@ impl Layout {
     }
 }
 
-/// Why a data folder was refused. Nothing in it was changed, except for [`FolderError::Io`].
+/// An error from opening a data directory. Except after [`FolderError::Io`], the directory is
+/// unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FolderError {
-    /// The folder belongs to another node or cluster.
+    /// The directory belongs to another node or cluster.
     #[error(
-        "data folder {} belongs to node {found_node} of cluster {found_cluster:?}, but this is \
-         node {node} of cluster {cluster:?}; give this node a folder of its own (--data)",
+        "data directory {} belongs to node {found_node} of cluster {found_cluster:?}, but this \
+         is node {node} of cluster {cluster:?}; give this node its own directory (--data)",
         path.display()
     )]
     Foreign {
-        /// The folder.
+        /// The directory's path.
         path: PathBuf,
-        /// The cluster that it was stamped for.
+        /// The cluster name in the stamp.
         found_cluster: String,
-        /// The node that it was stamped for.
+        /// The node ID in the stamp.
         found_node: u64,
-        /// The cluster that asked for it.
+        /// The expected cluster name.
         cluster: String,
-        /// The node that asked for it.
+        /// The expected node ID.
         node: u64,
     },
-    /// There is something in the folder, but no stamp that says whose it is.
+    /// The directory is not empty, but has no stamp that identifies its owner.
     #[error(
-        "data folder {} is not empty and has no {STAMP}; give an empty folder or a node's own \
-         (--data)",
+        "data directory {} is not empty and has no {STAMP}; use an empty directory or this \
+         node's own (--data)",
         path.display()
     )]
     Unstamped {
-        /// The folder.
+        /// The directory's path.
         path: PathBuf,
     },
-    /// The folder was written by a version with another layout.
+    /// The directory was written by a version that uses an unsupported layout.
     #[error(
-        "data folder {} has layout {found}, which this program does not know; use the version that \
-         wrote it",
+        "data directory {} has layout {found}, which this program does not know; use the version \
+         that wrote it",
         path.display()
     )]
     Format {
-        /// The folder.
+        /// The directory's path.
         path: PathBuf,
-        /// The layout that its stamp names.
+        /// The layout number in the stamp.
         found: u32,
     },
-    /// The stamp cannot be read as one.
-    #[error("{} is damaged; restore it, or give this node an empty folder", path.display())]
+    /// The stamp cannot be parsed.
+    #[error("{} is damaged; restore it, or give this node an empty directory", path.display())]
     Damaged {
-        /// The stamp's file.
+        /// The path of the stamp file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parser's error.
         #[source]
         source: Box<toml::de::Error>,
     },
-    /// Another process has the folder open.
-    #[error("data folder {} is in use by another process; stop it first", path.display())]
+    /// Another process has the directory open.
+    #[error("data directory {} is in use by another process; stop it first", path.display())]
     InUse {
-        /// The folder.
+        /// The directory's path.
         path: PathBuf,
     },
-    /// The file system refused something.
+    /// A file system operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
@@ -125,9 +126,9 @@ struct Stamp {
     node: u64,
 }
 
-/// A data folder that is this node's own and that no other process has open.
+/// A data directory that belongs to this node and is locked against other processes.
 ///
-/// Dropping it gives the lock back; keep it as long as anything in the folder is open.
+/// Dropping the value releases the lock, so keep it while any file in the directory is open.
 #[derive(Debug)]
 pub struct DataFolder {
     path: PathBuf,
@@ -136,24 +137,26 @@ pub struct DataFolder {
 }
 
 impl DataFolder {
-    /// Opens `path` for `node` of `cluster` with the logs in the database; creates and stamps it if it is
-    /// missing or empty.
+    /// Opens `path` for `node` of `cluster`, with the logs in the database. Creates and stamps the
+    /// directory if it is missing or empty.
     ///
     /// Blocks on the file system.
     ///
     /// # Errors
     ///
-    /// [`FolderError`]; a folder that is not this node's, or has its logs elsewhere, is left as it was.
+    /// Returns a [`FolderError`] if the directory cannot be used. A directory that belongs to
+    /// another node or has a different layout is left unchanged.
     pub fn open(path: &Path, cluster: &str, node: u64) -> Result<Self, FolderError> {
         let layout = Layout::LogsInDatabase;
         Self::open_up_to(path, cluster, node, layout)
     }
 
-    /// The same with any layout up to `newest`, which a new folder gets.
+    /// Like [`DataFolder::open`], but accepts any layout up to `newest`. A new directory gets the
+    /// layout `newest`.
     ///
     /// # Errors
     ///
-    /// As [`DataFolder::open`].
+    /// See [`DataFolder::open`].
     pub fn open_up_to(
         path: &Path,
         cluster: &str,
@@ -165,13 +168,13 @@ impl DataFolder {
             cluster: cluster.to_owned(),
             node,
         };
-        // Looked at before the lock file is touched: a foreign folder must not change at all.
+        // Check before creating the lock file, so that another node's directory is not modified.
         if check(path, &wanted)?.is_none() {
             refuse_unstamped(path)?;
             fs::create_dir_all(path).map_err(failed("create", path))?;
         }
         let lock = take_lock(path)?;
-        // Once more under the lock: another process may have stamped it in between.
+        // Check again under the lock, in case another process has stamped the directory since.
         let stamp = match check(path, &wanted)? {
             Some(found) => found,
             None => {
@@ -189,30 +192,31 @@ impl DataFolder {
         })
     }
 
-    /// Where the logs of the groups are.
+    /// Returns the directory's log layout.
     pub fn layout(&self) -> Layout {
-        // A stamp with another number was refused.
+        // Stamps with any other number were rejected when the directory was opened.
         Layout::of(self.stamp.format).unwrap_or(Layout::LogsInDatabase)
     }
 
-    /// Whether the logs are to be moved into files when the node starts the next time.
+    /// Returns whether the logs are scheduled to move into files on the next start.
     pub fn is_to_move_logs(&self) -> bool {
         self.layout() == Layout::LogsInDatabase && self.path.join(MOVE_LOGS).exists()
     }
 
-    /// Has the logs moved into files when the node starts the next time. Releases that do not know that layout
-    /// refuse the folder from then on.
+    /// Schedules the logs to move into files on the next start. After the move, releases that do
+    /// not know that layout refuse to open the directory.
     ///
     /// # Errors
     ///
-    /// [`FolderError::Io`].
+    /// Returns [`FolderError::Io`] if the marker file cannot be written.
     pub fn move_logs_at_next_start(&self) -> Result<(), FolderError> {
         let mark = self.path.join(MOVE_LOGS);
         File::create(&mark).map_err(failed("create", &mark))?;
         sync_folder(&self.path)
     }
 
-    /// Notes that the logs of all groups are in files now. What the database still has of them counts no more.
+    /// Records that all logs are now in files. Any copies left in the database are ignored from now
+    /// on.
     pub(super) fn note_moved_logs(&self) -> Result<(), FolderError> {
         let stamp = Stamp {
             format: Layout::LogsInFiles.number(),
@@ -221,33 +225,33 @@ impl DataFolder {
         write_stamp(&self.path, &stamp)
     }
 
-    /// Whether the database may still have logs that were moved.
+    /// Returns whether the database may still contain copies of the moved logs.
     pub(super) fn has_old_logs(&self) -> bool {
         self.layout() == Layout::LogsInFiles && self.path.join(MOVE_LOGS).exists()
     }
 
-    /// Notes that the database has no logs any more.
+    /// Records that the database no longer contains any logs.
     pub(super) fn note_no_old_logs(&self) -> Result<(), FolderError> {
         let mark = self.path.join(MOVE_LOGS);
         fs::remove_file(&mark).map_err(failed("remove", &mark))
     }
 
-    /// The folder itself; a host may keep files of its own in a folder below it.
+    /// Returns the directory's path. An application may keep its own files in a subdirectory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The database of all groups.
+    /// Returns the path of the database, which all groups share.
     pub fn database(&self) -> PathBuf {
         self.path.join(DATABASE)
     }
 
-    /// The folder of the logs of all groups, if they are in files.
+    /// Returns the directory that holds the log files of all groups in layout 2.
     pub fn logs(&self) -> PathBuf {
         self.path.join(LOGS)
     }
 
-    /// The folder of the snapshot files of all groups.
+    /// Returns the directory that holds the snapshot files of all groups.
     pub fn snapshots(&self) -> PathBuf {
         self.path.join(SNAPSHOTS)
     }
@@ -262,7 +266,7 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Folder
     }
 }
 
-/// The folder's stamp, if it has one; one of another owner, or of a later layout, is an error.
+/// Reads the directory's stamp, if any. Fails if it names another owner or a newer layout.
 fn check(folder: &Path, wanted: &Stamp) -> Result<Option<Stamp>, FolderError> {
     let path = folder.join(STAMP);
     let text = match fs::read_to_string(&path) {
@@ -292,7 +296,8 @@ fn check(folder: &Path, wanted: &Stamp) -> Result<Option<Stamp>, FolderError> {
     Ok(Some(found))
 }
 
-/// Without a stamp only a lock file may be there: a first start may have died right after it.
+/// Fails if an unstamped directory contains anything but the lock file and a temporary stamp, which
+/// a crash during the first start can leave behind.
 fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
@@ -331,7 +336,8 @@ fn temporary_stamp() -> String {
     format!("{STAMP}.new")
 }
 
-/// Written beside and renamed, so that a crash leaves either no stamp or a whole one.
+/// Writes the stamp to a temporary file and renames it, so that a crash never leaves a partial
+/// stamp.
 fn write_stamp(folder: &Path, stamp: &Stamp) -> Result<(), FolderError> {
     let path = folder.join(STAMP);
     let temporary = folder.join(temporary_stamp());
@@ -347,7 +353,7 @@ fn write_stamp(folder: &Path, stamp: &Stamp) -> Result<(), FolderError> {
     sync_folder(folder)
 }
 
-/// A renamed or new file survives a power failure only when its folder was synced as well.
+/// Syncs a directory, so that files created or renamed in it survive a power failure.
 pub(crate) fn sync_folder(path: &Path) -> Result<(), FolderError> {
     File::open(path)
         .and_then(|folder| folder.sync_all())

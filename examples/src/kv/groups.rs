@@ -1,6 +1,4 @@
-//! The groups of a node: which of them run here, and how one is opened on the node's store.
-//!
-//! It must not know how a group's members are chosen, nor what a request is.
+//! Tracks the groups that run on this node, and opens them on the node's store.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,51 +20,52 @@ use super::store::limits::SHARDS;
 use super::store::{GroupLog, GroupMachine, Growth, Store, StoreError};
 use super::types::TypeConfig;
 
-/// The family of the groups that hold keys: `kv/0`, `kv/1` and so on.
+/// The family name of the shard groups, which hold the keys: `kv/0`, `kv/1` and so on.
 pub const FAMILY: &str = "kv";
 
-/// The number of the group that holds the cluster: one more than the last that a shard can have.
+/// The ID of the `meta` group, which holds the cluster state. It follows the highest possible shard
+/// ID.
 pub const META: u64 = SHARDS as u64;
 
-/// What the manager needs to run a group of the store.
+/// The specification from which the manager starts a group of the store.
 pub type KvSpec = GroupSpec<GroupLog, GroupMachine, CheckedSnapshots>;
 
-/// A group of the store, as the manager runs it.
+/// A running group of the store.
 pub type KvGroup = Group<TypeConfig, GroupMachine>;
 
-/// Why a group does not open.
+/// An error from opening a group.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The store failed.
-    #[error("the store of group {group} does not open")]
+    #[error("cannot open the store of group {group}")]
     Store {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Why.
+        /// The store's error.
         #[source]
         source: StoreError,
     },
-    /// The task that reads the store has ended.
-    #[error("the store of group {group} cannot be read")]
+    /// The task that reads the store panicked or was cancelled.
+    #[error("cannot read the store of group {group}")]
     Task {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Why.
+        /// The task's error.
         #[source]
         source: io::Error,
     },
-    /// The manager does not start it.
+    /// The manager could not start the group.
     #[error(transparent)]
     Start(#[from] StartGroupError),
-    /// Its name cannot be.
+    /// The group's name is invalid.
     #[error(transparent)]
     Name(#[from] InvalidGroupName),
 }
 
-/// The groups with keys that run on this node, by their numbers. Cloning gives another handle on the same ones.
+/// The shard groups that run on this node, by group ID. Clones share the same set.
 ///
-/// A group has one number everywhere: in the store, on the wire, and, for a shard, in its name.
+/// A group uses the same ID in the store, on the wire and, for a shard, in its name.
 #[derive(Debug, Clone)]
 pub struct Groups {
     store: Store,
@@ -77,8 +76,9 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// With a configuration that leaves snapshots to whoever opens a group: here each makes one after
-    /// `snapshot_every` entries and as many bytes as the last one has.
+    /// Creates an empty set. `raft` must disable openraft's automatic snapshots, because each group
+    /// opened here triggers its own: after `snapshot_every` entries and at least as many bytes as
+    /// its last snapshot.
     pub(super) fn new(
         store: Store,
         raft: Arc<openraft::Config>,
@@ -94,10 +94,11 @@ impl Groups {
         }
     }
 
-    /// What the group that holds the cluster is started with, and the cluster as it is applied here.
+    /// Returns the specification of the `meta` group and the locally applied cluster state.
     pub(super) async fn meta(&self) -> Result<(KvSpec, Meta), OpenError> {
         let name = meta_name()?;
-        // It stays small, and the manager is who starts it.
+        // The `meta` group stays small and the manager starts it, so use openraft's own snapshot
+        // policy.
         let raft = openraft::Config {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             ..(*self.raft).clone()
@@ -111,7 +112,7 @@ impl Groups {
         Ok((spec, cluster))
     }
 
-    /// Starts a group on what the store has of it. One that runs goes on.
+    /// Starts a group from its stored state. Does nothing if the group is already running.
     async fn start(
         &self,
         manager: &RaftManager,
@@ -165,18 +166,18 @@ impl Groups {
         ))
     }
 
-    /// The group of this number, if it runs here.
+    /// Returns the group with this ID, if it runs on this node.
     pub fn get(&self, id: u64) -> Option<KvGroup> {
         lock(&self.open).get(&id).cloned()
     }
 
-    /// All groups that run here.
+    /// Returns all shard groups that run on this node.
     pub fn all(&self) -> BTreeMap<u64, KvGroup> {
         lock(&self.open).clone()
     }
 }
 
-/// Makes the snapshots of a group that are due, until its Raft ends.
+/// Triggers a snapshot whenever one is due, until the group's Raft instance stops.
 async fn make_snapshots(raft: Raft<TypeConfig, GroupMachine>, growth: Arc<Growth>, every: u64) {
     let mut made = raft.watch_snapshot_progress();
     loop {
@@ -186,7 +187,7 @@ async fn make_snapshots(raft: Raft<TypeConfig, GroupMachine>, growth: Arc<Growth
                     return;
                 }
             }
-            // It came from the leader, or an operator asked for it.
+            // A snapshot arrived from the leader, or an operator requested one.
             changed = made.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
@@ -224,26 +225,27 @@ impl GroupFactory for Groups {
     }
 }
 
-/// The name of the group that holds the cluster.
+/// Returns the name of the group that holds the cluster state.
 pub(crate) fn meta_name() -> Result<GroupName, InvalidGroupName> {
     GroupName::single("meta")
 }
 
-/// The family of `groups` groups that hold keys.
+/// Returns the family of `groups` shard groups.
 ///
-/// The group of a key is part of the stored data: another function, or another number of groups,
-/// would look for old keys in the wrong group.
+/// The mapping from keys to groups is part of the storage format. Changing the hash function or the
+/// number of groups would send lookups of existing keys to the wrong group.
 ///
 /// # Errors
 ///
-/// [`NewFamilyError`], for a number of groups that cannot be.
+/// Returns [`NewFamilyError`] if the number of groups is invalid.
 pub fn family(groups: u64) -> Result<ShardFamily, NewFamilyError> {
     ShardFamily::new(FAMILY, u32::try_from(groups).unwrap_or(u32::MAX))
 }
 
-/// The family that the cluster was founded with; `None` before its founding is known. All groups with
-/// keys come with the founding and stay, so their number never changes.
-pub(super) fn founded_family(cluster: &MetaState) -> Option<ShardFamily> {
+/// Returns the shard family that the cluster was bootstrapped with, or `None` if this node has not
+/// seen the bootstrap yet. All shards are created at bootstrap and never deleted, so their number
+/// never changes.
+pub(super) fn bootstrapped_family(cluster: &MetaState) -> Option<ShardFamily> {
     let names = cluster.groups.keys();
     let shards = names.filter(|name| name.family() == FAMILY).count();
     family(shards as u64).ok()
@@ -254,9 +256,9 @@ mod tests {
     use super::super::shard::group_of;
     use super::*;
 
-    /// Keys were stored by [`group_of`], before families were.
+    /// Existing data was placed by [`group_of`], which predates shard families.
     #[test]
-    fn a_family_finds_keys_where_they_are() {
+    fn a_family_maps_keys_to_the_same_groups_as_group_of() {
         for groups in [1, 3, 16, 64, 4096] {
             let family = family(groups).unwrap();
             for number in 0..1_000 {

@@ -1,5 +1,4 @@
-//! A running node of the key-value store: its store, and a manager that runs its groups on the
-//! transport.
+//! A running key-value node: its store, and the manager that runs its groups over the transport.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,51 +16,51 @@ use quicraft_transport::{NodeId, TransportHandle};
 
 use super::config::Config;
 use super::events::Events;
-use super::groups::{Groups, KvGroup, OpenError, family, founded_family};
+use super::groups::{Groups, KvGroup, OpenError, bootstrapped_family, family};
 use super::lock::lock;
 use super::status::millis;
 use super::store::{Store, StoreError};
 use super::types::TypeConfig;
 
-/// How long a snapshot may make no progress. openraft's default of 200 ms is shorter than one
-/// fsync of a busy disk.
+/// How long a snapshot transfer may go without progress. openraft's default of 200 ms is shorter
+/// than one fsync on a busy disk.
 const SNAPSHOT_PROGRESS: Duration = Duration::from_secs(10);
 
-/// How long a group may take to shut down; what is not down then is left to the end of the process,
-/// which loses nothing, because everything acknowledged is on the disk.
+/// How long a group may take to shut down. A group that takes longer ends with the process, which
+/// loses nothing because every acknowledged write is on disk.
 const SHUTDOWN: Duration = Duration::from_secs(10);
 
-/// How long one look at the forming cluster takes; another follows.
-const LOOK: Duration = Duration::from_secs(60);
+/// The timeout of each wait for cluster formation. The wait is repeated after a timeout.
+const FORMATION_WAIT: Duration = Duration::from_secs(60);
 
-/// Why a node does not start or stop.
+/// An error from starting or stopping a [`KvHost`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HostError {
-    /// The settings do not make a Raft configuration.
-    #[error("openraft refuses the settings")]
+    /// openraft rejected the Raft settings.
+    #[error("openraft rejected the Raft settings")]
     Config(#[source] Box<openraft::ConfigError>),
-    /// The settings do not make a manager.
-    #[error("the manager refuses the settings")]
+    /// The manager rejected its settings.
+    #[error("the manager rejected the settings")]
     Manager(#[from] InvalidConfig),
-    /// The number of groups cannot be.
-    #[error("the groups cannot be; correct --groups")]
+    /// The number of groups is invalid.
+    #[error("the number of groups is invalid; correct --groups")]
     Family(#[from] NewFamilyError),
     /// The store failed.
     #[error("the store failed")]
     Store(#[from] StoreError),
-    /// A group does not open.
-    #[error("a group does not open")]
+    /// A group could not be opened.
+    #[error("cannot open a group")]
     Open(#[from] OpenError),
-    /// The cluster does not take this node, or cannot be.
-    #[error("this node is in no cluster")]
+    /// The cluster refused this node, or the cluster specification is invalid.
+    #[error("this node cannot join the cluster")]
     Cluster(#[source] Box<ClusterError>),
-    /// Groups did not shut down.
-    #[error("{count} groups did not shut down, among them")]
+    /// Some groups failed to shut down.
+    #[error("{count} groups failed to shut down; the first error was")]
     Shutdown {
-        /// How many.
+        /// The number of groups that failed.
         count: usize,
-        /// The first.
+        /// The first error.
         #[source]
         first: Box<OperationError>,
     },
@@ -75,39 +74,41 @@ impl From<ClusterError> for HostError {
 
 /// A running node.
 ///
-/// Dropping it leaves the groups running until their last handle is gone; call
-/// [`KvHost::shutdown`].
+/// Dropping it leaves the groups running until their last handle is dropped. Call
+/// [`KvHost::shutdown`] to stop them.
 #[derive(Debug)]
 pub struct KvHost {
     config: Config,
     store: Store,
-    /// Known with the cluster.
+    /// The shard family, set once this node knows the cluster state.
     family: OnceLock<ShardFamily>,
     manager: RaftManager,
     groups: Groups,
     cluster: Meta,
     events: Events,
-    /// Groups that this node was asked for and did not host.
+    /// Cached handles to groups that clients asked for but that do not run on this node.
     elsewhere: Mutex<BTreeMap<u64, RemoteGroup<TypeConfig>>>,
     stopping: AtomicBool,
 }
 
 impl KvHost {
-    /// Starts the node on `store`; peers are reached over `transport`. Returns when it has begun to
-    /// take part in the cluster; the groups open as the cluster gives them to this node.
+    /// Starts the node on `store`, reaching its peers over `transport`. Returns once the node has
+    /// begun to take part in the cluster. Groups open later, as the cluster assigns them to this
+    /// node.
     ///
-    /// When none of the nodes of the configuration has data, they found the cluster together, and
-    /// each group has all of them as its members. The groups take turns in who founds them, in the
-    /// order of the node ids, so that leaders are spread from the start. A node that the cluster
-    /// does not have waits to be added.
+    /// If none of the configured nodes has data, they bootstrap the cluster together, and every
+    /// node is a member of every group. The groups' bootstrap nodes rotate in node ID order, so
+    /// leaders are balanced from the start. A node that is not a member of the cluster waits to be
+    /// added.
     ///
     /// # Errors
     ///
-    /// [`HostError`]; nothing runs then.
+    /// Returns a [`HostError`] if the node cannot start. Nothing is left running.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, some groups may run; drop the transport and the store as well.
+    /// If the future is dropped, some groups may keep running. Drop the transport and the store as
+    /// well.
     pub async fn start(
         config: Config,
         store: Store,
@@ -140,75 +141,78 @@ impl KvHost {
             Ok(()) => Ok(host),
             Err(error) => {
                 if let Err(down) = host.shutdown().await {
-                    tracing::warn!(target: "quicraft::kv", error = %down, "a failed start");
+                    tracing::warn!(target: "quicraft::kv", error = %down, "cannot shut down cleanly after a failed start");
                 }
                 Err(error.into())
             }
         }
     }
 
-    /// The cluster as the configuration wants it, with the groups of `wanted` for the keys.
+    /// Builds the cluster specification from the configuration, with `wanted` as the shard groups.
     fn cluster_spec(&self, wanted: &ShardFamily) -> ClusterSpec {
         let nodes = &self.config.nodes;
         let records = nodes.iter().map(|(&id, node)| node.record(id));
-        let founders = nodes.keys().cycle();
-        let groups = (0..).zip(wanted.groups()).zip(founders);
-        let groups = groups.map(|((id, name), &founder)| {
+        let bootstrap_nodes = nodes.keys().cycle();
+        let groups = (0..).zip(wanted.groups()).zip(bootstrap_nodes);
+        let groups = groups.map(|((id, name), &bootstrap_node)| {
             let group = NewGroup::new(name, nodes.keys().copied());
-            group.numbered(id).founded_by(founder)
+            group.numbered(id).founded_by(bootstrap_node)
         });
         ClusterSpec::new(self.config.node, records).with_groups(groups)
     }
 
-    /// What the node was started with.
+    /// Returns the node's configuration.
     pub const fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The node's store.
+    /// Returns the node's store.
     pub const fn store(&self) -> &Store {
         &self.store
     }
 
-    /// What runs the groups.
+    /// Returns the manager that runs the groups.
     pub const fn manager(&self) -> &RaftManager {
         &self.manager
     }
 
-    /// The cluster as it is applied here.
+    /// Returns the locally applied cluster state.
     pub const fn cluster(&self) -> &Meta {
         &self.cluster
     }
 
-    /// What has happened here lately.
+    /// Returns the node's recent events.
     pub const fn events(&self) -> &Events {
         &self.events
     }
 
-    /// The groups that the keys are spread over: those that the cluster was founded with, whatever
-    /// this node is configured with. `None` until it knows the cluster.
+    /// Returns the shard family that the cluster was bootstrapped with, regardless of this node's
+    /// configuration. Returns `None` until the node knows the cluster state.
     pub fn family(&self) -> Option<&ShardFamily> {
         if self.family.get().is_none()
-            && let Some(founded) = founded_family(&self.cluster.state())
+            && let Some(family) = bootstrapped_family(&self.cluster.state())
         {
-            // Whoever was faster has found the same.
-            drop(self.family.set(founded));
+            // If another thread set it first, it set the same value.
+            drop(self.family.set(family));
         }
         self.family.get()
     }
 
-    /// The groups with keys that run here, by their numbers.
+    /// Returns the shard groups that run on this node, by group ID.
     pub fn groups(&self) -> BTreeMap<u64, KvGroup> {
         self.groups.all()
     }
 
-    /// The group with keys of this number, if it runs here.
+    /// Returns the shard group with this ID, if it runs on this node.
     pub fn group(&self, id: u64) -> Option<KvGroup> {
         self.groups.get(id)
     }
 
-    /// The group with keys of this number for proposals, wherever it is; `None` if the cluster has none, or this
-    /// node leaves the cluster: its peers cut and refuse what it forwards, so clients had better ask another at once.
+    /// Returns a handle that forwards proposals to the shard group with this ID, wherever it runs.
+    ///
+    /// Returns `None` if there is no such group, or if this node is leaving the cluster. In that
+    /// case its peers would abort or refuse forwarded requests, so clients should try another node
+    /// immediately.
     pub fn group_elsewhere(&self, id: u64) -> Option<RemoteGroup<TypeConfig>> {
         if self.is_leaving() {
             return None;
@@ -222,8 +226,8 @@ impl KvHost {
         Some(group)
     }
 
-    /// Where clients reach another node that votes in the group of this number, one with a link to this node if there
-    /// is any; `None` if this node is to vote in it, too.
+    /// Returns the HTTP address of a voter of the group with this ID, preferring a node that this
+    /// node has a link to. Returns `None` if this node is itself a desired voter of the group.
     pub fn node_with(&self, id: u64) -> Option<String> {
         let (name, state) = (self.name_of(id)?, self.cluster.state());
         let voters = &state.groups.get(&name)?.voters;
@@ -238,7 +242,8 @@ impl KvHost {
         Some(state.nodes.get(node)?.record.data.clone())
     }
 
-    /// Whether this node is being taken out of the cluster, or is out. One that was away meanwhile hears it from peers.
+    /// Returns whether this node is being removed or has been removed from the cluster. A node that
+    /// was offline during its removal learns of it from its peers.
     fn is_leaving(&self) -> bool {
         let standing = self.cluster.state().standing(self.config.node);
         matches!(
@@ -251,22 +256,27 @@ impl KvHost {
         self.family()?.group(u32::try_from(id).ok()?).ok()
     }
 
-    /// The number of the group of `key`; `None` until this node knows the cluster.
+    /// Returns the ID of the group that holds `key`, or `None` until this node knows the cluster
+    /// state.
     pub fn group_of(&self, key: &[u8]) -> Option<u64> {
         let family = self.family()?;
         Some(u64::from(family.shard_of(key)))
     }
 
-    /// Waits until it is certain that this node cannot be in the cluster, and says why. It never
-    /// ends for one that can.
+    /// Waits until it is certain that this node cannot join the cluster, and returns the reason.
+    /// Never completes for a node that can join.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn refused(&self) -> ClusterError {
         loop {
-            match self.manager.wait_for_cluster_formation(LOOK).await {
-                // One that was in it once may be removed, and then tells so.
+            match self
+                .manager
+                .wait_for_cluster_formation(FORMATION_WAIT)
+                .await
+            {
+                // A node that has joined may be removed later, but that is reported separately.
                 Ok(_) | Err(ClusterError::NotStarted | ClusterError::ShuttingDown) => {
                     std::future::pending::<()>().await;
                 }
@@ -276,26 +286,26 @@ impl KvHost {
         }
     }
 
-    /// Whether the node is going away and takes no requests any more.
+    /// Returns whether the node is shutting down and refuses client requests.
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    /// Takes no more requests from clients; replication goes on. The first step of stopping.
+    /// Starts refusing client requests, as the first step of shutdown. Replication continues.
     pub fn refuse_requests(&self) {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Stops the node: refuses requests, takes every group from the reach of peers, shuts the groups
-    /// down, and closes the store. Stop serving HTTP before, and the transport after.
+    /// Stops the node: refuses requests, stops serving the groups to peers, shuts the groups down
+    /// and closes the store. Stop the HTTP server before this call, and the transport after it.
     ///
     /// # Errors
     ///
-    /// [`HostError::Shutdown`] or [`HostError::Store`]; the store is closed in any case.
+    /// Returns [`HostError::Shutdown`] or [`HostError::Store`]. The store is closed in either case.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the node is partly down; call it again.
+    /// If the future is dropped, the node is partly stopped. Call this method again.
     pub async fn shutdown(&self) -> Result<(), HostError> {
         self.refuse_requests();
         let down = self.manager.shut_down().await;
@@ -307,7 +317,7 @@ impl KvHost {
     }
 }
 
-/// The manager's settings that follow from the node's.
+/// Derives the manager's configuration from the node's.
 fn manager_config(config: &Config) -> RaftManagerConfig {
     let mut manager = RaftManagerConfig::default();
     manager.requests_max = config.max_requests;
@@ -315,8 +325,8 @@ fn manager_config(config: &Config) -> RaftManagerConfig {
     manager
 }
 
-/// openraft's configuration. Times are given in milliseconds; a longer one than there is room for
-/// was refused by [`Config::new`].
+/// Builds openraft's configuration. [`Config::new`] has already rejected any duration that would
+/// overflow openraft's millisecond fields.
 pub(super) fn raft_config(config: &Config) -> Result<openraft::Config, HostError> {
     let raft = &config.raft;
     openraft::Config {
@@ -325,12 +335,13 @@ pub(super) fn raft_config(config: &Config) -> Result<openraft::Config, HostError
         election_timeout_min: millis(raft.election_min),
         election_timeout_max: millis(raft.election_max),
         enable_pre_vote: Some(raft.pre_vote),
-        // A leader sends entries before its own disk has them. After a crash it may have lost some
-        // that its followers hold; leading on in the same term, it would give their log ids to
-        // other entries, and the followers, who compare log ids only, would keep the old ones.
+        // A leader replicates entries before they are on its own disk, so after a crash it may lack
+        // entries that its followers have. If it resumed leading in the same term, it would reuse
+        // their log IDs for different entries. Followers compare only log IDs, so they would keep
+        // the old entries.
         enable_leader_restore: Some(false),
         install_snapshot_timeout: millis(SNAPSHOT_PROGRESS),
-        // openraft counts entries alone; see `Groups`.
+        // openraft's policy counts only entries, not bytes, so `Groups` triggers snapshots instead.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: raft.keep_entries,
         ..openraft::Config::default()

@@ -1,4 +1,4 @@
-//! The transport as the HTTP front sees it, and what an operator may do with it there.
+//! Adapts the transport to the HTTP API's `Network` trait.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl Links {
 impl Network for Links {
     fn status(&self) -> NetworkStatus {
         let own = self.transport.node_id().get();
-        // Whoever was removed is no other node any more, although it was met.
+        // The transport remembers removed nodes, but they are no longer peers.
         let links = self.transport.status().into_iter();
         let links = links.filter(|link| self.transport.roster().get(link.peer).is_some());
         let handshakes = self.transport.handshakes();
@@ -60,7 +60,7 @@ impl Network for Links {
         let known = known.filter(|&peer| self.transport.roster().get(peer).is_some());
         if let Some(peer) = known {
             self.transport.forget_peer(peer);
-            // It may have been told for good that it is not wanted, and would not come by itself.
+            // The peer may be backing off after a fatal refusal, and would not reconnect by itself.
             self.transport.unpark(peer);
         }
         known.is_some()

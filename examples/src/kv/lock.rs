@@ -1,4 +1,5 @@
-//! Locks of this store: no code panics while it holds one, so what a poisoned one guards is still whole.
+//! Locking that ignores poisoning. No code here panics while it holds a lock, so the guarded data
+//! is always consistent.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

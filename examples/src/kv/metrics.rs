@@ -1,28 +1,29 @@
-//! Everything that is counted and measured in this process, as Prometheus reads it.
+//! The process-wide Prometheus metrics recorder.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
-/// There is one recorder in a process, whoever put it there first.
+/// The handle of our recorder, or `None` if another global recorder was installed first.
 static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
-/// How often samples are folded into their summaries.
+/// The interval at which samples are folded into their summaries.
 const UPKEEP: Duration = Duration::from_secs(1);
 
-/// Counts from now on. Does nothing if the process counts already.
+/// Installs the recorder. Does nothing if the process already has one.
 pub fn start() {
     RECORDER.get_or_init(|| PrometheusBuilder::new().install_recorder().ok());
 }
 
-/// What was counted since [`start`]; nothing if somebody else counts.
+/// Renders the metrics recorded since [`start`], or returns `None` if our recorder is not
+/// installed.
 pub fn text() -> Option<String> {
     Some(recorder()?.render())
 }
 
-/// Folds samples for as long as it is polled. The recorder keeps one for each request until then, so a node that
-/// nobody scrapes would grow without a bound.
+/// Periodically folds samples into their summaries. The recorder buffers one sample per request
+/// until then, so a node that is never scraped would otherwise grow without bound.
 pub(super) async fn upkeep() {
     while let Some(recorder) = recorder() {
         tokio::time::sleep(UPKEEP).await;

@@ -1,9 +1,9 @@
-//! The real host: a key-value store sharded over many Raft groups, on durable storage.
+//! A complete application: a durable key-value store, sharded over many Raft groups.
 //!
-//! One process is one node; it holds a replica of every group. The room [`store`] keeps logs, votes
-//! and state machines of all groups; [`groups`] and [`host`] run them on the manager;
-//! [`http`] is the front, on which any node answers any request. [`node`] puts everything together on
-//! the transport, and [`process`] makes a process of it.
+//! Each process is one node and holds a replica of every group. [`store`] persists the logs, votes
+//! and state machines of all groups. [`groups`] and [`host`] run the groups on the manager.
+//! [`http`] is the client API, through which any node serves any request. [`node`] connects these
+//! parts to the transport, and [`process`] wraps the node in a command-line program.
 
 mod calls;
 pub mod config;

@@ -1,8 +1,5 @@
-//! A node of the key-value store as one process runs it: the checked configuration, the sockets,
-//! the data folder, the transport, the groups and the HTTP front, started and stopped in order.
-//!
-//! Of the store only this room, `links` and `calls` know the transport. What an exit code or a line of
-//! output looks like is not known here.
+//! Starts and stops the parts of a key-value node in the right order: the sockets, the data
+//! directory, the transport, the groups and the HTTP server.
 
 use std::future::Future;
 use std::io;
@@ -35,53 +32,53 @@ use super::process::one_line;
 use super::store::{Store, StoreError, StoreOptions};
 use super::types::RELEASE;
 
-/// Below the data folder: what the transport keeps of this node's runs.
+/// The subdirectory of the data directory where the transport stores this node's incarnation.
 pub(crate) const RUNS: &str = "runs";
 
-/// Below the data folder: snapshots that are being received.
+/// The subdirectory of the data directory that holds incoming snapshots.
 const RECEIVED: &str = "received";
 
-/// How long the transport may take to end what is in flight and to say goodbye. Nobody calls any
-/// more by then, so this is time for packets only.
+/// How long the transport may take to finish in-flight work and close its links. No new calls are
+/// made by then, so this only has to cover network delay.
 pub(crate) const GOODBYE: Duration = Duration::from_secs(2);
 
-/// How long a node whose store has failed may take to say so to everybody.
+/// How long a node whose store has failed may take to shut down and notify its peers.
 const LAST_STEPS: Duration = Duration::from_secs(5);
 
-/// Why a node did not start, or ended by itself.
+/// The reason why a node failed to start or stopped by itself.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The cluster's name cannot stand in a certificate.
-    #[error("cluster = {name:?} is no name of a cluster; choose DNS labels in lower case")]
+    /// The cluster name is not valid in a certificate.
+    #[error("cluster = {name:?} is not a valid cluster name; use lowercase DNS labels")]
     ClusterName {
-        /// The name.
+        /// The rejected name.
         name: String,
-        /// What is wrong with it.
+        /// The reason why the name is invalid.
         #[source]
         source: InvalidClusterName,
     },
-    /// A node id that nobody can have.
-    #[error("a node id is wrong; number the nodes from 1")]
+    /// A node ID is invalid.
+    #[error("a node id is invalid; number the nodes from 1")]
     NodeId(#[from] InvalidNodeId),
-    /// A peer cannot be dialled where the configuration says.
+    /// A peer's configured address cannot be dialled.
     #[error("the peer {peer} has no usable address; correct its --peer")]
     PeerAddress {
-        /// The peer.
+        /// The peer's node ID.
         peer: u64,
-        /// What is wrong with it.
+        /// The reason why the address is invalid.
         #[source]
         source: InvalidAddress,
     },
-    /// The transport does not take a peer.
-    #[error("the peers do not fit; list fewer with --peer")]
+    /// A peer could not be added to the roster.
+    #[error("the roster cannot hold all peers; list fewer with --peer")]
     Roster(#[from] RosterError),
-    /// Certificate, key or authority cannot be used.
+    /// The certificate, the key or the CA certificate cannot be used.
     #[error("the certificate files cannot be used (--ca, --cert, --key)")]
     Credentials(#[from] CredentialError),
     /// A socket cannot be bound.
     #[error(
-        "cannot take {address} ({protocol}); {}give another --{setting}",
+        "cannot bind {address} ({protocol}); {}choose another --{setting}",
         first_remedy(source)
     )]
     Bind {
@@ -89,32 +86,32 @@ pub enum NodeError {
         address: SocketAddr,
         /// `TCP` or `UDP`.
         protocol: &'static str,
-        /// The setting that it came from.
+        /// The setting that contains the address.
         setting: &'static str,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The data folder cannot be used.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The count of this node's runs cannot be read or kept.
-    #[error("the count of this node's runs cannot be kept")]
+    /// The node's incarnation cannot be read or stored.
+    #[error("cannot read or store this node's incarnation")]
     Incarnation(#[from] IncarnationError),
-    /// The folder for snapshots that come in cannot be prepared.
-    #[error("the folder {} cannot be prepared; check its permissions", path.display())]
+    /// The directory for incoming snapshots cannot be prepared.
+    #[error("cannot prepare the directory {}; check its permissions", path.display())]
     Received {
-        /// The folder.
+        /// The directory's path.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The store does not open.
-    #[error("the store does not open")]
+    /// The store could not be opened.
+    #[error("cannot open the store")]
     Store(#[from] StoreError),
     /// The transport did not start.
-    #[error("the transport does not start")]
+    #[error("cannot start the transport")]
     Transport(#[from] StartError),
     /// The groups did not start or stop.
     #[error("the groups failed")]
@@ -122,56 +119,58 @@ pub enum NodeError {
     /// The store on openraft 0.9 did not start.
     #[error("a node on openraft 0.9 cannot {what}")]
     OpenRaft09 {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// What went wrong.
+        /// The underlying error.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A group is served already: two groups have one number.
-    #[error("a group is served twice")]
+    /// Two services were registered under the same group ID.
+    #[error("two services have the same group ID")]
     Registered(#[from] AlreadyRegistered),
     /// The store failed while the node was running.
     #[error(
-        "the store failed and the node has ended; make {} writable, with room, and start it again",
+        "the store failed and the node has stopped; make sure that {} is writable and has free \
+         space, then restart the node",
         data.display()
     )]
     StoreFailed {
-        /// The data folder.
+        /// The data directory.
         data: PathBuf,
-        /// What failed.
+        /// The store's error.
         #[source]
         source: StoreError,
     },
-    /// The HTTP server ended by itself.
+    /// The HTTP server failed.
     #[error("the HTTP server failed")]
     Http(#[source] io::Error),
-    /// A part of the start panicked.
-    #[error("a part of the node panicked")]
+    /// A startup task panicked.
+    #[error("a startup task panicked")]
     Panicked(#[from] JoinError),
 }
 
 fn first_remedy(refused: &io::Error) -> &'static str {
     match refused.kind() {
-        io::ErrorKind::AddrInUse => "stop what uses it, or ",
+        io::ErrorKind::AddrInUse => "stop the program that uses it, or ",
         _ => "",
     }
 }
 
 impl NodeError {
-    /// Whether another process has an address that this node wants, so that other ports may help.
+    /// Returns whether one of the node's addresses is already in use, in which case other ports may
+    /// work.
     pub fn is_address_in_use(&self) -> bool {
         matches!(self, Self::Bind { source, .. } if source.kind() == io::ErrorKind::AddrInUse)
     }
 }
 
-/// The sockets of a node. They are bound before anything on the disk is changed.
+/// A node's sockets. They are bound before anything on disk is changed.
 struct Sockets {
     udp: UdpSocket,
     http: TcpListener,
 }
 
-/// What a node needs of the world before it looks at its data.
+/// The credentials, roster and sockets that a node prepares before it opens its data directory.
 pub(crate) struct Entrance {
     files: CredentialFiles,
     settings: CredentialSettings,
@@ -182,8 +181,8 @@ pub(crate) struct Entrance {
 }
 
 impl Entrance {
-    /// Finds everything that can be wrong without a look at the data: certificates, peers and the two
-    /// sockets.
+    /// Loads the certificates, builds the roster and binds both sockets, without touching the data
+    /// directory.
     pub(crate) async fn prepare(config: &Config) -> Result<Self, NodeError> {
         let (files, settings) = credentials(config)?;
         let credentials = CredentialStore::new(Credentials::load(&files, &settings)?);
@@ -197,7 +196,7 @@ impl Entrance {
         })
     }
 
-    /// Starts the transport, and hands over the socket for clients.
+    /// Starts the transport and returns it with the HTTP listener.
     pub(crate) fn open(
         self,
         incarnation: Incarnation,
@@ -209,22 +208,23 @@ impl Entrance {
             .udp_socket(self.sockets.udp)
             .release(RELEASE)
             .start()?;
-        // A rotation, and a revocation, is a matter of writing files.
+        // To rotate or revoke a certificate, an operator only has to replace the files.
         transport.follow_credentials(self.files, self.settings);
         Ok((transport, self.sockets.http))
     }
 }
 
-/// What runs of a node, beside its HTTP front.
+/// The running parts of a node, other than its HTTP server.
 struct Running {
     host: Arc<KvHost>,
     transport: Transport,
     calls: Option<Calls>,
 }
 
-/// A started node. [`Node::run`] serves until it is told to stop.
+/// A started node. Call [`Node::run`] to serve clients.
 ///
-/// Dropping it stops the transport and closes the sockets; the Rafts end with their last handle.
+/// Dropping it stops the transport and closes the sockets. Each Raft instance stops when its last
+/// handle is dropped.
 pub struct Node {
     running: Running,
     http: TcpListener,
@@ -241,18 +241,17 @@ impl std::fmt::Debug for Node {
 impl Node {
     /// Starts a node.
     ///
-    /// Everything that can be wrong without a look at the data is found first: certificates, peers
-    /// and the two sockets. Only then is the data folder opened, which refuses a folder of another
-    /// node or cluster untouched.
+    /// The certificates, the peers and both sockets are checked before the data directory is
+    /// opened. A directory that belongs to another node or cluster is rejected and left unchanged.
     ///
     /// # Errors
     ///
-    /// [`NodeError`] says what to do; nothing runs then. The disk is unchanged unless the error is
-    /// of the store, the transport or the groups.
+    /// Returns a [`NodeError`] that says how to fix the problem. Nothing is left running. The disk
+    /// is unchanged unless the error comes from the store, the transport or the groups.
     ///
     /// # Cancel safety
     ///
-    /// Dropping it stops what was started.
+    /// Dropping the future stops everything that it has started.
     pub async fn start(config: Config) -> Result<Self, NodeError> {
         let entrance = Entrance::prepare(&config).await?;
         let disk = config.clone();
@@ -262,7 +261,7 @@ impl Node {
             let groups = store.move_logs().await?;
             store.close().await?;
             drop(store);
-            tracing::info!(target: "quicraft::kv", groups, "the logs are in files now");
+            tracing::info!(target: "quicraft::kv", groups, "moved the logs into files");
             let disk = config.clone();
             store = tokio::task::spawn_blocking(move || open_store(&disk)).await??;
         }
@@ -271,22 +270,25 @@ impl Node {
         Ok(Self { running, http })
     }
 
-    /// Serves until `stop`, then stops in order: no new requests, open requests end (5 s), the
-    /// groups leave the peers' reach and shut down (10 s), the store closes, the links say goodbye
-    /// (2 s). A node whose store has failed stops by itself, at once and for at most 5 s.
+    /// Serves clients until `stop` completes, then shuts down gracefully.
+    ///
+    /// Shutdown refuses new requests, waits for in-flight requests (up to 5 s), stops the groups
+    /// (10 s), closes the store and closes the links (2 s). If the store fails, the node shuts down
+    /// by itself within 5 s.
     ///
     /// # Errors
     ///
-    /// [`NodeError`], when the store or the HTTP server fails or something does not end in time.
+    /// Returns a [`NodeError`] if the store or the HTTP server fails, or if shutdown times out.
     ///
     /// # Cancel safety
     ///
-    /// Dropping it stops the transport and the HTTP server at once. Nothing acknowledged is lost.
+    /// Dropping the future stops the transport and the HTTP server immediately. No acknowledged
+    /// write is lost.
     pub async fn run(
         self,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), NodeError> {
-        self.running.tell_where();
+        self.running.log_started();
         let calls = self.running.calls.as_ref().map(Calls::counters);
         let links = Links::new(self.running.transport.handle(), calls);
         let host = Arc::clone(&self.running.host);
@@ -295,7 +297,7 @@ impl Node {
         let refuse = async move {
             tokio::select! {
                 () = stop => {}
-                // Whoever waits for it takes it before this node is gone.
+                // The receiver is read below, before `run` returns.
                 error = host.refused() => drop(refused.send(error)),
             }
             host.refuse_requests();
@@ -315,7 +317,7 @@ impl Node {
 }
 
 impl Running {
-    /// Starts the groups: each is reachable by peers before it may campaign.
+    /// Starts the groups. Each group is reachable by peers before it can start an election.
     async fn start(
         config: Config,
         store: Store,
@@ -333,8 +335,8 @@ impl Running {
         })
     }
 
-    /// The first line of the log of a start that went well.
-    fn tell_where(&self) {
+    /// Logs that the node has started, with its addresses.
+    fn log_started(&self) {
         let config = self.host.config();
         let (node, listen, http) = (config.node, config.listen, config.http);
         let peers = config.nodes.len() - 1;
@@ -344,16 +346,16 @@ impl Running {
         );
     }
 
-    /// Ends a node that can keep nothing any more. Nothing on the disk gets better by waiting, and a
-    /// peer that hears goodbye elects another leader at once.
+    /// Shuts down a node whose store has failed. Waiting would not repair the disk, and peers that
+    /// see the links close elect new leaders immediately.
     async fn fail(self, source: StoreError) -> NodeError {
         let data = self.host.config().data.clone();
         tracing::error!(
             target: "quicraft::kv", error = %one_line(&source), data = %data.display(),
-            "the store failed; the node ends"
+            "the store failed; stopping the node"
         );
         self.host.refuse_requests();
-        // What went wrong in it went wrong because of this.
+        // Any shutdown error is only a consequence of the store's failure.
         drop(timeout(LAST_STEPS, self.stop()).await);
         NodeError::StoreFailed { data, source }
     }
@@ -362,12 +364,18 @@ impl Running {
         drop(self.calls);
         let stopped = self.host.shutdown().await;
         let report = self.transport.shutdown(GOODBYE).await;
-        tracing::info!(target: "quicraft::kv", ?report, "the node has stopped");
+        tracing::info!(
+            target: "quicraft::kv",
+            calls_aborted = report.calls_cut,
+            links_closed = report.links_closed,
+            tasks_ended = report.tasks_ended,
+            "the node has stopped"
+        );
         Ok(stopped?)
     }
 }
 
-/// Where the credentials are, and whose they must be.
+/// Returns the credential paths and the identity that the certificate must have.
 fn credentials(config: &Config) -> Result<(CredentialFiles, CredentialSettings), NodeError> {
     let cluster = ClusterName::new(&config.cluster).map_err(|source| NodeError::ClusterName {
         name: config.cluster.clone(),
@@ -385,7 +393,7 @@ fn credentials(config: &Config) -> Result<(CredentialFiles, CredentialSettings),
     Ok((files, settings))
 }
 
-/// Who may enter: exactly the nodes of the configuration.
+/// Builds a closed roster that admits only the configured nodes.
 fn roster(config: &Config) -> Result<Roster, NodeError> {
     let roster = Roster::closed();
     for (&peer, node) in config.nodes.iter().filter(|&(&id, _)| id != config.node) {
@@ -398,8 +406,8 @@ fn roster(config: &Config) -> Result<Roster, NodeError> {
     Ok(roster)
 }
 
-/// The links follow Raft's times: a peer is given up after it was elected around, and is back
-/// before the next election.
+/// Derives the link timeouts from Raft's. A link to a silent peer closes only after the groups have
+/// replaced that peer as leader, and is re-established before the next election.
 fn transport_config(config: &Config) -> Result<TransportConfig, NodeError> {
     let timing = RaftTiming::derive(&raft_config(config)?);
     Ok(TransportConfig::default().with_timing(timing))
@@ -422,7 +430,7 @@ async fn bind(config: &Config) -> Result<Sockets, NodeError> {
     })
 }
 
-/// Opens what lies on the disk; blocks.
+/// Opens the store, the incarnation and the directory for incoming snapshots. Blocks on the disk.
 fn open_disk(config: &Config) -> Result<(Store, Incarnation, FileSnapshots), NodeError> {
     let store = open_store(config)?;
     let folder = store.folder().path();

@@ -1,14 +1,14 @@
-//! No panic is lost: whatever panics in this process, on whichever thread, is one line of the log.
+//! Logs every panic in this process, on any thread, as a single line.
 //!
-//! A panic inside openraft stops one group and nothing else, and what openraft reports of it later
-//! is only that it happened. Only the hook hears the message and the place.
+//! A panic inside openraft stops only one group, and openraft later reports only that it happened.
+//! The panic hook is the only place where the message and the location are available.
 
 use std::any::Any;
 use std::panic::{self, PanicHookInfo};
 use std::thread;
 
-/// Logs every panic of this process from now on as an error of node `node`, with thread, message
-/// and place. What was told of panics before is told as well: a filter may drop the log's line.
+/// Installs a hook that logs each panic as an error, with the node ID, thread, message and
+/// location. The previous hook still runs, because a log filter may drop the line.
 pub(super) fn log_panics(node: u64) {
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -29,14 +29,14 @@ fn log(node: u64, info: &PanicHookInfo<'_>) {
     );
 }
 
-/// The text that a panic was raised with. `panic!` gives a `&str` or a `String`; another payload is
-/// somebody's `panic_any`.
+/// Returns a panic's message. `panic!` produces a `&str` or a `String`, and any other payload comes
+/// from `panic_any`.
 fn message(payload: &dyn Any) -> &str {
     payload
         .downcast_ref::<&str>()
         .copied()
         .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("not a text")
+        .unwrap_or("non-string payload")
 }
 
 #[cfg(test)]
@@ -60,7 +60,7 @@ mod tests {
         }
     }
 
-    /// What the log has after `panics` on this thread, under the hook of node 7.
+    /// Runs `panics` on this thread with the hook installed for node 7, and returns the log output.
     fn logged(panics: impl FnOnce() + panic::UnwindSafe) -> String {
         let log = Log::default();
         let writer = log.clone();
@@ -78,7 +78,7 @@ mod tests {
         String::from_utf8(bytes).unwrap()
     }
 
-    /// One test, because a process has one hook.
+    /// All cases are in one test because the panic hook is global.
     #[test]
     fn a_panic_is_logged_with_node_thread_place_and_message() {
         let thread = thread::current();
@@ -96,6 +96,6 @@ mod tests {
         let line = logged(|| panic!("a plain one"));
         assert!(line.contains("\"a plain one\""), "{line}");
         let line = logged(|| panic::panic_any(3_u8));
-        assert!(line.contains("\"not a text\""), "{line}");
+        assert!(line.contains("\"non-string payload\""), "{line}");
     }
 }

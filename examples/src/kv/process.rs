@@ -1,8 +1,8 @@
-//! A node as an operating-system process: settings from a file and from flags, the log, one line
-//! on standard error when something is wrong, and an exit code.
+//! Runs a node as a process: reads settings from flags and a file, sets up logging, prints errors
+//! to standard error as a single line, and returns an exit code.
 //!
-//! `kv` is nothing but this. `kv-cluster` starts itself as a node with it, so that the main job
-//! needs no other binary.
+//! The `kv` binary only calls this module. `kv-cluster` also uses it to run copies of itself as
+//! nodes, so the failover demo needs no second binary.
 
 use std::error::Error;
 use std::io::Read as _;
@@ -23,49 +23,50 @@ use super::node::{Node, NodeError};
 use super::panics::log_panics;
 use super::stop::StopSignal;
 
-/// The exit code when another process has one of the node's addresses; all other failures are 1.
+/// The exit code when one of the node's addresses is already in use. All other failures exit with
+/// 1.
 pub const ADDRESS_IN_USE: u8 = 3;
 
-/// How long a node may take to stop, all steps together. Their own limits are within it.
+/// The timeout of the whole shutdown. It exceeds the sum of the timeouts of the individual steps.
 const STOP: Duration = Duration::from_secs(25);
 
-/// How long work that blocks may go on after everything has stopped.
+/// How long to wait for blocking tasks after everything else has stopped.
 const REST: Duration = Duration::from_secs(2);
 
-/// What the command line of a node says.
+/// The command-line arguments of a node.
 #[derive(Debug, Clone, clap::Args)]
 #[non_exhaustive]
 pub struct NodeArgs {
-    /// A TOML file with the same names as the flags below; a flag wins over the file
+    /// TOML file with the same setting names as the flags; flags override the file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Stop when standard input ends: whoever started the node is gone then
+    /// Stop when standard input closes, which means that the parent process has exited
     #[arg(long, hide = true)]
     pub until_stdin_ends: bool,
-    /// All settings.
+    /// The node's settings.
     #[command(flatten)]
     pub settings: Settings,
 }
 
-/// Why a node's process ends with a failure.
+/// The reason why the process exits with a failure.
 #[derive(Debug, thiserror::Error)]
 enum ProcessError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
     Node(#[from] NodeError),
-    #[error("the operating system gives no threads or no signals; raise its limits")]
+    #[error("cannot create threads or signal handlers; raise the operating system's limits")]
     System(#[source] std::io::Error),
-    #[error("the node did not stop within {} s and was cut off; no data is lost", STOP.as_secs())]
+    #[error("the node did not stop within {} s and was aborted; no data is lost", STOP.as_secs())]
     StopTimeout,
 }
 
-/// A node that a process can be.
+/// A node implementation that a process can run.
 pub trait Runs: Sized {
-    /// Starts it.
+    /// Starts the node.
     fn start(config: Config) -> impl Future<Output = Result<Self, NodeError>>;
 
-    /// Serves until `stop`, and stops in order.
+    /// Serves until `stop` completes, then shuts down gracefully.
     fn run(
         self,
         stop: impl Future<Output = ()> + Send + 'static,
@@ -85,13 +86,13 @@ impl Runs for Node {
     }
 }
 
-/// Runs a node until SIGTERM or ctrl-c. When something is wrong it prints one line that says what
-/// to do, and the exit code is not 0.
+/// Runs a node until SIGTERM or Ctrl-C. On failure, prints one line that says how to fix the
+/// problem and returns a non-zero exit code.
 pub fn run(args: NodeArgs) -> ExitCode {
     run_as::<Node>(args)
 }
 
-/// The same with another kind of node.
+/// Like [`run`], but runs the node implementation `N`.
 pub fn run_as<N: Runs>(args: NodeArgs) -> ExitCode {
     start_log();
     metrics::start();
@@ -109,8 +110,8 @@ pub fn run_as<N: Runs>(args: NodeArgs) -> ExitCode {
     }
 }
 
-/// The log goes to standard error; `RUST_LOG` chooses what of it. A start that fails logs nothing
-/// by default: its one line stands alone.
+/// Sets up logging to standard error, filtered by `RUST_LOG`. With the default filter a failed
+/// start logs nothing, so its error line is the only output.
 fn start_log() {
     let chosen = std::env::var("RUST_LOG")
         .ok()
@@ -124,7 +125,7 @@ fn start_log() {
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(false);
-    // Another subscriber is there already only in tests, and serves as well.
+    // This fails only in tests, whose own subscriber works just as well.
     let subscriber = tracing_subscriber::registry().with(lines).with(filter);
     drop(subscriber.try_init());
 }
@@ -140,7 +141,7 @@ fn serve<N: Runs>(args: NodeArgs) -> Result<(), ProcessError> {
         .enable_all()
         .build()
         .map_err(ProcessError::System)?;
-    // It ends with the runtime.
+    // The task stops with the runtime.
     drop(runtime.spawn(metrics::upkeep()));
     let result = runtime.block_on(until_stopped::<N>(config, args.until_stdin_ends));
     runtime.shutdown_timeout(REST);
@@ -184,7 +185,8 @@ async fn until_stopped<N: Runs>(
     }
 }
 
-/// Tells when standard input ends. The thread that reads it ends with the process.
+/// Returns a receiver that completes when standard input closes. The reader thread runs until then,
+/// or until the process exits.
 fn stdin_ends() -> std::io::Result<oneshot::Receiver<()>> {
     let (ended, ends) = oneshot::channel();
     std::thread::Builder::new()
@@ -198,8 +200,8 @@ fn stdin_ends() -> std::io::Result<oneshot::Receiver<()>> {
     Ok(ends)
 }
 
-/// An error with all its reasons, without line breaks. A reason that the text before it has quoted
-/// already is not said twice.
+/// Formats an error and its chain of sources on one line, skipping any source whose text is already
+/// included.
 pub fn one_line(error: &dyn Error) -> String {
     let mut line = error.to_string();
     let mut reason = error.source();

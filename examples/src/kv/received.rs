@@ -1,8 +1,8 @@
-//! Snapshots that other nodes send, read to their last byte before openraft hears of them.
+//! Validates each incoming snapshot in full before passing it to openraft.
 //!
-//! openraft ends a group that cannot install what it is given, so a leader whose disk has damaged a
-//! snapshot would end its followers, whose disks are fine. Refused, it tries again, a second apart at
-//! most, until its next snapshot takes the place of that one. What a snapshot looks like is not known here.
+//! openraft stops a group that fails to install a snapshot, so a corrupt snapshot on the leader's
+//! disk would stop its healthy followers. If the follower refuses the snapshot instead, the leader
+//! retries at least once per second until a newer snapshot replaces the corrupt one.
 
 use std::io;
 
@@ -17,12 +17,12 @@ use tokio::fs::File;
 
 use super::store::check_snapshot;
 
-/// [`FileSnapshots`] that receives nothing but whole snapshots of the store.
+/// A wrapper around [`FileSnapshots`] that accepts only intact snapshots of the store.
 #[derive(Debug, Clone)]
 pub struct CheckedSnapshots(FileSnapshots);
 
 impl CheckedSnapshots {
-    /// Sends and receives as `files` does.
+    /// Wraps `files`, which does the sending and receiving.
     pub const fn new(files: FileSnapshots) -> Self {
         Self(files)
     }
@@ -72,7 +72,7 @@ impl SnapshotIo for CheckedSnapshots {
     }
 }
 
-/// Receives one snapshot, and looks through it at its end.
+/// A sink that receives one snapshot and validates it when the transfer finishes.
 #[derive(Debug)]
 pub struct CheckedSink(FileSnapshotSink);
 

@@ -1,10 +1,10 @@
-//! Which group a key belongs to.
+//! The mapping from keys to groups.
 
-/// The group of `key` among `groups` groups, numbered from 0: the first 8 bytes of the key's blake3
-/// hash as a little-endian number, modulo `groups`.
+/// Returns the group ID of `key`: the first 8 bytes of its BLAKE3 hash as a little-endian integer,
+/// modulo `groups`. Returns 0 if `groups` is 0.
 ///
-/// It is part of the stored data: another function, or another number of groups, would look for
-/// old keys in the wrong group. With no group at all the answer is 0.
+/// This mapping is part of the storage format. Changing the function or the number of groups would
+/// send lookups of existing keys to the wrong group.
 pub fn group_of(key: &[u8], groups: u64) -> u64 {
     let hash = blake3::hash(key);
     let first = hash.as_bytes().first_chunk().copied().unwrap_or_default();
@@ -15,10 +15,10 @@ pub fn group_of(key: &[u8], groups: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// These must never change; see [`group_of`].
+    /// These values must never change. See [`group_of`].
     #[test]
-    fn keys_stay_where_they_are() {
-        // blake3("") begins with af1349b9f5f9a1a6, see the test vectors of BLAKE3.
+    fn the_mapping_from_keys_to_groups_is_stable() {
+        // The BLAKE3 test vectors give a hash starting with af1349b9f5f9a1a6 for the empty input.
         assert_eq!(group_of(b"", u64::MAX), 0xa6a1_f9f5_b949_13af);
         assert_eq!(group_of(b"", 16), 15);
         assert_eq!(group_of(b"anything", 1), 0);

@@ -1,4 +1,4 @@
-//! What a node says of itself, as `GET /status` answers it.
+//! The node status that `GET /status` returns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,79 +11,81 @@ use super::groups::KvGroup;
 use super::host::KvHost;
 use super::store::StoreError;
 
-/// A time as it is told: in milliseconds.
+/// Converts a duration to milliseconds, saturating at `u64::MAX`.
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// One link to a peer, as the transport sees it; whoever runs the transport fills it in.
+/// The status of the link to one peer. The code that owns the transport fills it in.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct LinkStatus {
-    /// The peer's node id.
+    /// The peer's node ID.
     pub peer: u64,
-    /// Whether there is a link now.
+    /// Whether the link is currently up.
     pub connected: bool,
-    /// `up`, `dialling`, `down` or `parked` (the peer refused for good).
+    /// `up`, `dialling`, `down`, or `parked` (backing off after a fatal refusal).
     pub state: &'static str,
-    /// Milliseconds that it has been so.
+    /// The time spent in the current state, in milliseconds.
     pub since_ms: u64,
     /// The measured round-trip time, in microseconds.
     pub rtt_us: Option<u64>,
-    /// The peer's boot, as 32 hexadecimal digits: a number so large that JSON readers round it.
+    /// The peer's boot ID as 32 hexadecimal digits, because JSON parsers would round a number this
+    /// large.
     pub boot: Option<String>,
-    /// The peer's count of starts.
+    /// The number of times that the peer has started.
     pub epoch: Option<u64>,
-    /// The release of `kv` that the peer has, or had when it was last heard of.
+    /// The `kv` release that the peer runs, or ran when it was last seen.
     pub release: Option<u64>,
-    /// Bytes that were sent on this link.
+    /// The number of bytes sent on this link.
     pub bytes_sent: u64,
-    /// Bytes that were received on this link.
+    /// The number of bytes received on this link.
     pub bytes_received: u64,
-    /// The id of the node that dialled.
+    /// The ID of the node that dialled.
     pub dialled_by: Option<u64>,
-    /// The same 32 hexadecimal digits at both ends of one link.
+    /// The link's ID as 32 hexadecimal digits. Both ends report the same value.
     pub link_id: Option<String>,
-    /// Live connections with this proven peer now; those that drain are not counted.
+    /// The number of live, authenticated connections to this peer, excluding draining ones.
     pub links: u32,
-    /// Connections that finish their calls because a newer one is the link.
+    /// The number of superseded connections that are still finishing their calls.
     pub draining: usize,
-    /// The most live connections with this proven peer at any time.
+    /// The peak number of live, authenticated connections to this peer.
     pub links_max: u32,
-    /// Calls, requests and transfers to this peer that are in flight.
+    /// The number of calls, requests and transfers in flight to this peer.
     pub in_flight: usize,
-    /// Streams of the peer that are open, those that wait for the next call among them.
+    /// The number of streams that the peer has open, including idle ones kept for the next call.
     pub peer_streams: usize,
-    /// Those of them that carry the appends of a group.
+    /// The number of the peer's open streams that carry a group's appends.
     pub peer_sessions: usize,
-    /// Links with this peer since the node started.
+    /// The number of links established with this peer since the node started.
     pub links_total: u64,
-    /// Milliseconds from this node's start, or from the loss of the link before, to this link.
+    /// The time taken to establish this link after the node started or lost the previous link, in
+    /// milliseconds.
     pub established_in_ms: Option<u64>,
-    /// Milliseconds from the first packet of this link's handshake to admission.
+    /// The time from the first handshake packet to admission, in milliseconds.
     pub handshake_ms: Option<u64>,
-    /// How often the peer has asked whether this node is there, because another process came to it
-    /// under this node's name.
+    /// The number of liveness probes from the peer. It sends one when another process connects to
+    /// it with this node's ID.
     pub probes: u64,
-    /// The serial number of the certificate that the peer has shown on this link.
+    /// The serial number of the certificate that the peer presented on this link.
     pub certificate: Option<String>,
-    /// The CA that has issued it.
+    /// The CA that issued the peer's certificate.
     pub issuer: Option<String>,
-    /// When it ends, in seconds since 1970.
+    /// The expiry time of the peer's certificate, in Unix seconds.
     pub certificate_ends: Option<u64>,
-    /// Why the last link ended or the last dial failed.
+    /// The reason why the last link closed or the last dial failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_problem: Option<String>,
-    /// The log entry that one of the two ends cannot read, because it is of an older release.
+    /// A description of a log entry that one end cannot decode because it runs an older release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undecodable: Option<String>,
-    /// The code with which the last connection was closed, where one of its ends gave one.
+    /// The close code of the last connection, if either end sent one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_code: Option<&'static str>,
 }
 
 impl LinkStatus {
-    /// The link to `peer`, of which nothing else is known yet.
+    /// Creates a status for `peer` with all other fields at their defaults.
     pub fn new(peer: u64) -> Self {
         Self {
             peer,
@@ -92,73 +94,73 @@ impl LinkStatus {
     }
 }
 
-/// QUIC handshakes since the node started, whatever became of them.
+/// The number of QUIC handshakes since the node started, including failed ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct HandshakeStatus {
-    /// Those that this node dialled.
+    /// Outgoing handshakes.
     pub dialled: u64,
-    /// Those that others dialled.
+    /// Incoming handshakes.
     pub accepted: u64,
 }
 
-/// What this node shows to others.
+/// The credentials that this node presents to its peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct CredentialStatus {
-    /// How often credentials were taken: at the start, when their files are first followed, and
-    /// whenever one has changed.
+    /// The number of times that credentials were loaded: at startup, when the node starts watching
+    /// the files, and after each change.
     pub generation: u64,
-    /// The serial number of its certificate.
+    /// The serial number of the node's certificate.
     pub certificate: String,
-    /// When it ends, in seconds since 1970.
+    /// The expiry time of the node's certificate, in Unix seconds.
     pub ends: u64,
 }
 
-/// How far an upgrade is.
+/// The progress of an upgrade.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ReleaseStatus {
     /// The release of this node.
     pub own: u64,
-    /// The lowest of all nodes; none while one of them was not heard of. An upgrade is complete when it
-    /// is the new one.
+    /// The lowest release that any node runs, or `None` until all nodes have been seen. An upgrade
+    /// is complete when this is the new release.
     pub lowest: Option<u64>,
 }
 
-/// The calls beside Raft that a drill has asked for, since the node started.
+/// The outcomes of a drill's echo calls since the node started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct CallStatus {
-    /// Calls that were answered with what was sent.
+    /// The number of calls whose body came back unchanged.
     pub answered: u64,
-    /// All others.
+    /// The number of calls that failed.
     pub failed: u64,
-    /// The slowest answer, in milliseconds.
+    /// The highest latency of a successful call, in milliseconds.
     pub slowest_ms: u64,
-    /// Why the last of those that failed did.
+    /// The error of the most recent failed call.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<String>,
 }
 
-/// What the transport says of itself; whoever runs it fills it in.
+/// The status of the transport. The code that owns the transport fills it in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NetworkStatus {
-    /// Every peer's link.
+    /// The status of the link to each peer.
     pub links: Vec<LinkStatus>,
-    /// Handshakes with all peers together.
+    /// The handshake counts, summed over all peers.
     pub handshakes: HandshakeStatus,
-    /// What this node shows to others.
+    /// The credentials that this node presents.
     pub credentials: CredentialStatus,
-    /// The releases of the nodes.
+    /// This node's release and the lowest release in the cluster.
     pub release: ReleaseStatus,
-    /// Calls of a drill.
+    /// The outcomes of a drill's echo calls.
     pub calls: CallStatus,
 }
 
 impl NetworkStatus {
-    /// These links, and no handshakes yet.
+    /// Creates a status with the given links and all other fields at their defaults.
     pub fn new(links: Vec<LinkStatus>) -> Self {
         Self {
             links,
@@ -167,30 +169,30 @@ impl NetworkStatus {
     }
 }
 
-/// A node.
+/// The status of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct NodeStatus {
     /// The cluster's name.
     pub cluster: String,
-    /// The node's id.
+    /// The node's ID.
     pub node: u64,
-    /// Every group, in the order of their numbers.
+    /// The status of each shard group, ordered by group ID.
     pub groups: Vec<GroupStatus>,
-    /// Every peer's link.
+    /// The status of the link to each peer.
     pub links: Vec<LinkStatus>,
-    /// Handshakes with all peers together.
+    /// The handshake counts, summed over all peers.
     pub handshakes: HandshakeStatus,
-    /// What this node shows to others.
+    /// The credentials that this node presents.
     pub credentials: CredentialStatus,
-    /// The releases of the nodes.
+    /// This node's release and the lowest release in the cluster.
     pub release: ReleaseStatus,
-    /// Calls of a drill.
+    /// The outcomes of a drill's echo calls.
     pub calls: CallStatus,
-    /// Tasks of the process that are alive, but for those of the peers' open streams and of the
-    /// heartbeats to followers; what serves this answer is among them.
+    /// The number of live tasks in the process, including the one serving this request. It excludes
+    /// the tasks for peers' open streams and for heartbeats to followers.
     pub tasks: usize,
-    /// What the store has written.
+    /// The store's write counters.
     pub store: StoreStatus,
 }
 
@@ -198,32 +200,32 @@ pub struct NodeStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct StoreStatus {
-    /// Commits with an fsync.
+    /// The number of commits with an fsync.
     pub synced_commits: u64,
-    /// Commits without one.
+    /// The number of commits without an fsync.
     pub unsynced_commits: u64,
-    /// Appends, over all groups.
+    /// The number of appends, summed over all groups.
     pub appends: u64,
 }
 
-/// A group on this node.
+/// The status of a group on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct GroupStatus {
-    /// Its number.
+    /// The group ID.
     pub group: u64,
-    /// What this node is in it: `leader`, `follower`, `candidate`, `learner`, `shutdown`, or `absent`
-    /// if it does not run here.
+    /// This node's role: `leader`, `follower`, `candidate`, `learner`, `shutdown`, or `absent` if
+    /// the group does not run here.
     pub state: &'static str,
     /// The Raft term.
     pub term: u64,
-    /// The leader's node id, if one is known.
+    /// The leader's node ID, if known.
     pub leader: Option<u64>,
     /// The index of the last entry in the log.
     pub last_log: Option<u64>,
     /// The index up to which this node knows entries to be committed.
     pub committed: Option<u64>,
-    /// The last applied index; `digest` is of exactly this one.
+    /// The last applied index. `digest` corresponds to exactly this index.
     pub applied: Option<u64>,
     /// The digest over everything up to `applied`, in hexadecimal.
     pub digest: String,
@@ -231,7 +233,7 @@ pub struct GroupStatus {
     pub snapshot: Option<u64>,
     /// The index up to which the log was purged.
     pub purged: Option<u64>,
-    /// Why the group has stopped; absent while it runs.
+    /// The reason why the group stopped. Omitted while the group is running.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
 }
@@ -254,7 +256,7 @@ impl GroupStatus {
     }
 
     fn of(host: &KvHost, group: u64, open: &KvGroup) -> Result<Self, StoreError> {
-        // Copied at once: whoever holds the watched value blocks the group.
+        // Clone immediately, because holding the borrowed value blocks the group.
         let metrics = open.raft().metrics().borrow_watched().clone();
         let state = host.store().state(group)?;
         Ok(Self {
@@ -280,15 +282,15 @@ impl GroupStatus {
 }
 
 impl NodeStatus {
-    /// The node as it is now; `network` is what the transport says of itself. Outside of a tokio
-    /// runtime there are no tasks to count.
+    /// Collects the node's current status, with `network` as the status of the transport. The task
+    /// count is 0 outside a tokio runtime.
     ///
     /// # Errors
     ///
-    /// [`StoreError`], when a group cannot be read.
+    /// Returns a [`StoreError`] if a group's state cannot be read.
     pub fn of(host: &KvHost, network: NetworkStatus) -> Result<Self, StoreError> {
         let open = host.groups();
-        // Until the cluster is known, those that this node would found are shown, as absent.
+        // Until the cluster state is known, show the configured groups as absent.
         let wanted = host.config().groups;
         let count = host.family().map_or(wanted, |all| u64::from(all.shards()));
         let groups = (0..count).map(|group| match open.get(&group) {
@@ -297,11 +299,11 @@ impl NodeStatus {
         });
         let stats = host.store().stats();
         let runtime = tokio::runtime::Handle::try_current();
-        // Each has a task. How many a peer keeps depends on what it once called at the same time, and on
-        // which groups it wrote to lately.
+        // Each stream has a task. Exclude them, because their number varies with the peer's past
+        // concurrency and the groups that it wrote to recently.
         let streams = network.links.iter().map(|link| link.peer_streams);
         let streams: usize = streams.sum();
-        // So has each peer that gets heartbeats, however many of the groups are led here.
+        // Each follower also has one heartbeat task, however many groups this node leads.
         Ok(Self {
             cluster: host.config().cluster.clone(),
             node: host.config().node,
@@ -323,7 +325,8 @@ impl NodeStatus {
     }
 }
 
-/// The peers that get heartbeats of this node: those that follow it in a group at least.
+/// Returns the peers that get heartbeats from this node because they follow it in at least one
+/// group.
 fn followers(host: &KvHost) -> BTreeSet<u64> {
     let own = host.config().node;
     let groups = host.manager().group_status().into_iter();

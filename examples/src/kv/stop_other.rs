@@ -1,29 +1,29 @@
-//! When the operator asks the process to stop: ctrl-c, where there is no SIGTERM.
+//! The shutdown signal on platforms without SIGTERM: Ctrl-C.
 
 use std::io;
 
-/// Listens to ctrl-c. Before, it ends the process.
+/// A listener for Ctrl-C. Until it is listening, Ctrl-C terminates the process.
 #[derive(Debug)]
 pub struct StopSignal;
 
 impl StopSignal {
-    /// Starts to listen; must be called in a tokio runtime.
+    /// Creates the listener. Must be called within a tokio runtime.
     ///
     /// # Errors
     ///
-    /// None here.
+    /// Never fails on this platform.
     pub fn listen() -> io::Result<Self> {
         Ok(Self)
     }
 
-    /// Waits for the next one.
+    /// Waits for the next Ctrl-C.
     ///
     /// # Cancel safety
     ///
-    /// Nothing is lost when it is dropped.
+    /// This method is cancel safe.
     pub async fn next(&mut self) {
         if tokio::signal::ctrl_c().await.is_err() {
-            // Nobody can ask us to stop; whoever wants to has to end the process.
+            // Without a signal handler, the process can only be stopped by killing it.
             std::future::pending::<()>().await;
         }
     }

@@ -1,10 +1,10 @@
-//! When the operator asks the process to stop: SIGTERM, or ctrl-c.
+//! The shutdown signals on Unix: SIGTERM and SIGINT (Ctrl-C).
 
 use std::io;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The two signals, listened to from the moment that this is made. Before, each ends the process.
+/// A listener for SIGTERM and SIGINT. Until it is created, either signal terminates the process.
 #[derive(Debug)]
 pub struct StopSignal {
     terminate: tokio::signal::unix::Signal,
@@ -12,11 +12,11 @@ pub struct StopSignal {
 }
 
 impl StopSignal {
-    /// Starts to listen; must be called in a tokio runtime.
+    /// Starts listening. Must be called within a tokio runtime.
     ///
     /// # Errors
     ///
-    /// What the system says when it does not let us listen.
+    /// Returns the I/O error if a signal handler cannot be installed.
     pub fn listen() -> io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -24,11 +24,11 @@ impl StopSignal {
         })
     }
 
-    /// Waits for the next one.
+    /// Waits for the next signal.
     ///
     /// # Cancel safety
     ///
-    /// Nothing is lost when it is dropped.
+    /// This method is cancel safe.
     pub async fn next(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}

@@ -1,6 +1,4 @@
-//! What the key-value store puts into Raft: commands, their answers, and what is known of a node.
-//!
-//! Only names and shapes; nothing here touches a disk or a network.
+//! The key-value store's Raft types: commands, responses and node addresses.
 
 use std::fmt;
 
@@ -8,12 +6,12 @@ use bytes::Bytes;
 use quicraft_manager::{ClusterNode, MetaCommand, MetaReply, NodeRecord};
 use serde::{Deserialize, Serialize};
 
-/// The release of `kv` that this is. The next one takes the next number; what only it can read is written
-/// once every node has it. 0 is that of the first release, which has none.
+/// The release number of this version of `kv`. Each release increments it, and writes a new format
+/// only once every node runs that release. `25a1ee9` has no number and counts as 0.
 pub const RELEASE: u64 = 1;
 
 openraft::declare_raft_types!(
-    /// The types that every group of the key-value store runs with.
+    /// The openraft type configuration that all groups of the store use.
     pub TypeConfig:
         D = Command,
         R = Applied,
@@ -21,34 +19,34 @@ openraft::declare_raft_types!(
         Node = KvNode,
 );
 
-/// A log id of this store's groups: the leader that proposed an entry, and its index.
+/// A log ID: the leader that proposed an entry, and the entry's index.
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
-/// A log entry of this store's groups.
+/// A Raft log entry.
 pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
-/// A vote of this store's groups.
+/// A Raft vote.
 pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-/// A membership and the log id of the entry that carries it.
+/// A membership and the log ID of the entry that contains it.
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
-/// What openraft knows of a snapshot beside its bytes.
+/// The metadata of a snapshot.
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
-/// One change of the store, as a client proposes it and the log carries it.
+/// A change to the store, as proposed by a client and stored in the log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Command {
-    /// Sets `key` to `value`, whatever it was.
+    /// Sets `key` to `value`, replacing any previous value.
     Put {
         /// The key, at least one byte.
         key: Bytes,
         /// The value; may be empty.
         value: Bytes,
     },
-    /// Removes `key`; removing what is not there changes nothing.
+    /// Removes `key`. Does nothing if the key does not exist.
     Delete {
         /// The key, at least one byte.
         key: Bytes,
     },
-    /// Changes what the cluster is: its nodes and groups. Only the `meta` group gets it.
+    /// Changes the cluster's nodes or groups. Only the `meta` group receives this command.
     Meta(Box<MetaCommand>),
 }
 
@@ -59,7 +57,7 @@ impl From<MetaCommand> for Command {
 }
 
 impl Command {
-    /// A command that sets `key` to `value`.
+    /// Creates a command that sets `key` to `value`.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self::Put {
             key: key.into(),
@@ -67,13 +65,13 @@ impl Command {
         }
     }
 
-    /// A command that removes `key`.
+    /// Creates a command that removes `key`.
     pub fn delete(key: impl Into<Bytes>) -> Self {
         Self::Delete { key: key.into() }
     }
 }
 
-/// Shows lengths, not contents: a log line must neither leak a value nor hold a megabyte.
+/// Shows lengths rather than contents, so that log lines stay short and do not leak values.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -97,19 +95,19 @@ impl fmt::Debug for Command {
     }
 }
 
-/// The answer to an applied entry.
+/// The response to an applied entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Applied {
-    /// Whether the key had a value before; `false` for entries that are about no key.
+    /// Whether the key had a value before. `false` for entries without a key.
     pub existed: bool,
-    /// What came of a change of the cluster; only of [`Command::Meta`].
+    /// The result of a cluster change. Set only for [`Command::Meta`].
     pub meta: Option<MetaReply>,
 }
 
-/// An answer that is not about the cluster.
+/// The error from converting a response that is not the result of a cluster change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the answer is not one to a change of the cluster")]
+#[error("the response is not the result of a cluster change")]
 pub struct NotMeta;
 
 impl TryFrom<Applied> for MetaReply {
@@ -121,7 +119,7 @@ impl TryFrom<Applied> for MetaReply {
 }
 
 impl Applied {
-    /// The answer of a command whose key did (`true`) or did not have a value before.
+    /// Creates the response to a put or delete. `existed` is whether the key had a value before.
     pub const fn new(existed: bool) -> Self {
         Self {
             existed,
@@ -129,7 +127,7 @@ impl Applied {
         }
     }
 
-    /// The answer to a change of the cluster.
+    /// Creates the response to a cluster change.
     pub const fn of_meta(reply: MetaReply) -> Self {
         Self {
             existed: false,
@@ -138,21 +136,20 @@ impl Applied {
     }
 }
 
-/// What the membership of a group says of a node: where it is.
+/// A node's addresses, as stored in a group's membership.
 ///
-/// Both addresses are in the membership, so that every node knows where every other one serves
-/// clients without asking anybody.
+/// The membership includes the HTTP address, so every node can redirect clients without a lookup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct KvNode {
-    /// Where the node takes Quicraft's QUIC packets: `host:port`.
+    /// The node's QUIC address, as `host:port`.
     pub raft: String,
-    /// Where the node serves HTTP: `host:port`.
+    /// The node's HTTP address, as `host:port`.
     pub http: String,
 }
 
 impl KvNode {
-    /// A node that is reached at `raft` by its peers and at `http` by clients.
+    /// Creates a node that peers reach at `raft` and clients reach at `http`.
     pub fn new(raft: impl Into<String>, http: impl Into<String>) -> Self {
         Self {
             raft: raft.into(),
@@ -162,7 +159,8 @@ impl KvNode {
 }
 
 impl KvNode {
-    /// The same as the cluster keeps it: the HTTP address is what the store itself knows of a node.
+    /// Converts the addresses to the cluster's record for `node`, with the HTTP address as its
+    /// application data.
     pub fn record(&self, node: u64) -> NodeRecord {
         NodeRecord::new(node, [self.raft.clone()]).with_data(self.http.clone())
     }
@@ -186,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_the_same_in_the_cluster_and_in_a_membership() {
+    fn a_node_round_trips_through_its_cluster_record() {
         let node = KvNode::new("h:1", "h:2");
         let record = node.record(3);
         record.validate().unwrap();
@@ -194,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_answer_about_the_cluster_is_one() {
+    fn only_a_meta_response_converts_to_a_meta_reply() {
         let done = MetaReply::Done;
         assert_eq!(Applied::of_meta(done.clone()).try_into(), Ok(done));
         assert_eq!(MetaReply::try_from(Applied::new(true)), Err(NotMeta));

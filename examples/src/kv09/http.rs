@@ -1,9 +1,9 @@
-//! The HTTP front: `GET` and `PUT` of a key, and the status.
+//! The HTTP API: `GET` and `PUT` for keys, and the node's status.
 //!
-//! A write and a linearizable read are answered by the node that leads the key's group; any other
-//! refuses them with 503 and names the leader. Once a write was proposed, everything but 200 leaves
-//! its fate unknown (504): openraft 0.9 says the same of a write that it did not take and of one that
-//! a change of the leader has left in the log.
+//! Only the leader of the key's group serves writes and linearizable reads. Other nodes respond
+//! with 503 and name the leader. Once a write has been proposed, any failure is reported as an
+//! unknown outcome (504), because openraft 0.9 returns the same error for a rejected write and for
+//! one that a leader change left in the log.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ struct Front {
 
 type Shared = State<Arc<Front>>;
 
-/// All paths of the store.
+/// Returns a router that serves the whole HTTP API.
 pub(super) fn router(host: Arc<Host>, network: Box<dyn Network>) -> Router {
     Router::new()
         .route("/kv/{key}", get(read).put(write))
@@ -39,11 +39,11 @@ pub(super) fn router(host: Arc<Host>, network: Box<dyn Network>) -> Router {
         .with_state(Arc::new(Front { host, network }))
 }
 
-/// The group of a key, and its number.
+/// Validates `key` and returns its group and the group's number.
 fn locate<'a>(host: &'a Host, key: &str) -> Result<(&'a Group, u64), Refusal> {
     if key.is_empty() || key.len() > KEY_BYTES {
         let error = format!(
-            "a key has 1 to {KEY_BYTES} bytes, this one has {}",
+            "a key must have 1 to {KEY_BYTES} bytes, but this one has {}",
             key.len()
         );
         return Err(Refusal::new(StatusCode::BAD_REQUEST, error));
@@ -56,7 +56,7 @@ fn locate<'a>(host: &'a Host, key: &str) -> Result<(&'a Group, u64), Refusal> {
     Ok((group.ok_or_else(missing)?, number))
 }
 
-/// Refuses what only the leader can answer.
+/// Fails with 503 unless this node leads the group.
 fn check_leads(host: &Host, group: &Group, number: u64) -> Result<(), Refusal> {
     let leader = group.raft.metrics().borrow().current_leader;
     if leader == Some(host.config.node) {
@@ -64,7 +64,7 @@ fn check_leads(host: &Host, group: &Group, number: u64) -> Result<(), Refusal> {
     }
     let error = match leader {
         Some(leader) => format!("node {leader} leads the group"),
-        None => "nobody is known to lead the group".to_owned(),
+        None => "the group has no known leader".to_owned(),
     };
     Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error).of(number))
 }
@@ -83,7 +83,7 @@ async fn read(
         match timeout(limit, group.raft.ensure_linearizable()).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => return Err(unavailable(error.to_string())),
-            Err(_) => return Err(unavailable("no majority has answered in time".to_owned())),
+            Err(_) => return Err(unavailable("no majority responded in time".to_owned())),
         }
     }
     match group.machine.get(key.as_bytes()) {

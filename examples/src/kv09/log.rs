@@ -1,4 +1,4 @@
-//! The log and the vote of a group, as openraft 0.9 wants them.
+//! A group's log and vote storage for openraft 0.9.
 
 use std::fmt::Debug;
 use std::io;
@@ -16,12 +16,12 @@ use super::store::{LOG, RECORDS, Store, decode, encode};
 const VOTE: u8 = 1;
 const PURGED: u8 = 2;
 
-/// The log of one group. Clones are the same log.
+/// The log of one group. Clones share the same log.
 #[derive(Clone)]
 pub(super) struct GroupLog {
     store: Store,
     group: u64,
-    /// This node.
+    /// This node's ID.
     node: u64,
 }
 
@@ -30,7 +30,8 @@ impl GroupLog {
         Self { store, group, node }
     }
 
-    /// Reads are short and nearly always from memory, so they need no thread of their own.
+    /// Reads a range of entries. Reads are short and almost always cached, so they need no blocking
+    /// thread.
     fn entries(&self, range: impl RangeBounds<u64>) -> io::Result<Vec<Entry<TypeConfig>>> {
         let first = match range.start_bound() {
             Bound::Included(&first) => first,
@@ -117,11 +118,12 @@ impl GroupLog {
         self.keep(VOTE, vote).await.map_err(unwritable)
     }
 
-    /// The vote as a node that starts may use it: a leader has to be elected again.
+    /// Reads the stored vote at startup, marking it uncommitted if this node was the leader so that
+    /// it must win a new election.
     ///
-    /// openraft 0.9 would let it lead on, and answer reads from before the last writes that it has
-    /// acknowledged: it learns only from its followers how far the log is committed. It could also give the
-    /// log ids of entries that its disk has lost to others.
+    /// Otherwise openraft 0.9 would resume leading and could serve reads that miss acknowledged
+    /// writes, because it learns the commit index only from its followers. It could also reuse the
+    /// log IDs of entries that its disk has lost.
     pub(super) fn read_vote(&self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
         let mut vote: Option<Vote<u64>> = self.record(VOTE).map_err(unreadable)?;
         if let Some(vote) = &mut vote {

@@ -1,4 +1,4 @@
-//! The state machine of a group: keys, values, and a digest over everything that was applied.
+//! A group's state machine: its keys and values, and a digest of all applied entries.
 
 use std::io::{self, Cursor};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +16,7 @@ use super::{Put, TypeConfig};
 const MACHINE: u8 = 3;
 const SNAPSHOT: u8 = 4;
 
-/// What is known of a group beside its keys. Replicas that have applied the same have the same digest.
+/// A state machine's metadata. Replicas that have applied the same entries have the same digest.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Applied {
     pub(super) last: Option<LogId<u64>>,
@@ -24,14 +24,14 @@ pub(super) struct Applied {
     pub(super) digest: [u8; 32],
 }
 
-/// A snapshot as it is kept and sent: what was applied, and all keys with their values.
+/// The contents of a snapshot, as stored and sent: the metadata and all keys and values.
 #[derive(Default, Serialize, Deserialize)]
 struct Content {
     applied: Applied,
     rows: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// The state machine of one group. Clones are the same machine.
+/// The state machine of one group. Clones share the same state.
 #[derive(Clone)]
 pub(super) struct GroupMachine {
     store: Store,
@@ -40,7 +40,7 @@ pub(super) struct GroupMachine {
 }
 
 impl GroupMachine {
-    /// The machine as the database has it.
+    /// Loads the state machine from the database.
     pub(super) fn open(store: Store, group: u64) -> io::Result<Self> {
         let applied = record(&store, group, MACHINE)?.map(|row| decode(&row));
         Ok(Self {
@@ -50,12 +50,12 @@ impl GroupMachine {
         })
     }
 
-    /// What was applied last.
+    /// Returns the metadata as of the last applied entry.
     pub(super) fn applied(&self) -> Applied {
         self.shared().clone()
     }
 
-    /// The value of a key, as it is here and now.
+    /// Returns the current local value of `key`.
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let read = || {
             let table = self.store.read()?.open_table(DATA)?;
@@ -69,7 +69,7 @@ impl GroupMachine {
         self.applied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The state and its rows, of the same moment: both are of one commit.
+    /// Reads the metadata and all rows in one transaction, so that they are consistent.
     fn content(&self) -> io::Result<Content> {
         let read = || {
             let read = self.store.read()?;
@@ -112,7 +112,7 @@ impl GroupMachine {
         snapshot(&bytes)
     }
 
-    /// Puts a snapshot in the place of everything.
+    /// Replaces the whole state with a snapshot.
     async fn install(&self, bytes: Vec<u8>) -> io::Result<()> {
         let Content { applied, rows } = decode(&bytes)?;
         let (group, state) = (self.group, encode(&applied)?);
@@ -133,12 +133,12 @@ impl GroupMachine {
     }
 }
 
-/// All keys of a group.
+/// Returns the range that covers all keys of a group.
 const fn all(group: u64) -> std::ops::Range<(u64, &'static [u8])> {
     (group, &[])..(group + 1, &[])
 }
 
-/// A record of a group, if there is one.
+/// Reads a metadata record of a group, if it exists.
 fn record(store: &Store, group: u64, field: u8) -> io::Result<Option<Vec<u8>>> {
     let read = || {
         let table = store.read()?.open_table(RECORDS)?;
@@ -148,7 +148,7 @@ fn record(store: &Store, group: u64, field: u8) -> io::Result<Option<Vec<u8>>> {
     read().map_err(io::Error::other)
 }
 
-/// A snapshot from its bytes, which say what it is of.
+/// Builds a snapshot from its encoded contents, which include its metadata.
 fn snapshot(bytes: &[u8]) -> io::Result<Snapshot<TypeConfig>> {
     let Content { applied, .. } = decode(bytes)?;
     Ok(Snapshot {
@@ -161,7 +161,7 @@ fn snapshot(bytes: &[u8]) -> io::Result<Snapshot<TypeConfig>> {
     })
 }
 
-/// Applies one entry to the state; returns what it puts.
+/// Updates the metadata for one entry, and returns the entry's put, if any.
 fn apply(applied: &mut Applied, entry: Entry<TypeConfig>) -> io::Result<Option<Put>> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&applied.digest);
@@ -215,7 +215,7 @@ impl GroupMachine {
             puts.extend(apply(&mut applied, entry).map_err(failed)?);
         }
         let (group, state) = (self.group, encode(&applied).map_err(failed)?);
-        // Not synced: after a crash the entries are in the log, and are applied again.
+        // No sync is needed: after a crash, the entries are applied again from the log.
         let write = self
             .store
             .write(false, move |tables| write(tables, group, &state, &puts));

@@ -1,13 +1,15 @@
-//! The same key-value store on openraft 0.9: as small as an honest host of the stable line can be.
+//! A minimal but durable version of the key-value store, on openraft 0.9.
 //!
-//! It takes configuration, certificates, data folder and HTTP server of [`kv`](crate::kv), and has its
-//! own storage, because the traits of the two lines differ. It runs on the transport alone: the manager
-//! is for openraft 0.10. So nodes do not come and go, a node that does not lead a key's group refuses
-//! a write instead of asking the leader, and groups are founded here ([`node`]).
+//! It reuses the configuration, certificates, data directory and HTTP server of [`kv`](crate::kv),
+//! but has its own storage, because the storage traits of 0.9 and 0.10 differ.
+//!
+//! It uses only the transport, since the manager requires openraft 0.10. Membership is therefore
+//! fixed, a follower refuses writes instead of forwarding them, and [`node`] bootstraps the groups
+//! itself.
 
 #![expect(
     clippy::result_large_err,
-    reason = "the traits of openraft 0.9 want its error, which is large"
+    reason = "openraft 0.9's traits require its large error type"
 )]
 
 mod http;
@@ -30,7 +32,7 @@ use self::machine::GroupMachine;
 use crate::kv::process::{NodeArgs, run_as};
 
 openraft09::declare_raft_types!(
-    /// The types that every group runs with. An entry answers with its own index.
+    /// The openraft type configuration that all groups use. The response to an entry is its index.
     pub TypeConfig:
         D = Put,
         R = u64,
@@ -38,7 +40,7 @@ openraft09::declare_raft_types!(
         SnapshotData = std::io::Cursor<Vec<u8>>,
 );
 
-/// The one change of this store: sets `key` to `value`.
+/// The store's only command, which sets `key` to `value`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Put {
@@ -48,7 +50,7 @@ pub struct Put {
     pub value: Bytes,
 }
 
-/// Runs a node, as [`kv::process::run`](crate::kv::process::run) does.
+/// Runs a node, like [`kv::process::run`](crate::kv::process::run).
 pub fn run(args: NodeArgs) -> ExitCode {
     run_as::<Node>(args)
 }

@@ -1,4 +1,4 @@
-//! A node of the store on openraft 0.9: its groups on the transport, started and stopped in order.
+//! Starts and stops a key-value node on openraft 0.9, with its groups on the transport.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -23,7 +23,7 @@ use crate::kv::node::{Entrance, GOODBYE, RUNS};
 use crate::kv::process::Runs;
 use crate::kv::{Config, DataFolder, NodeError, http};
 
-/// The database, below the data folder.
+/// The name of the database file in the data directory.
 const DATABASE: &str = "kv09.redb";
 
 /// One group of the node.
@@ -32,11 +32,11 @@ pub(super) struct Group {
     pub(super) machine: GroupMachine,
 }
 
-/// What the HTTP front asks.
+/// The node state that the HTTP API uses.
 pub(super) struct Host {
     pub(super) config: Config,
     pub(super) store: Store,
-    /// By their numbers, from 0.
+    /// The groups, indexed by their number.
     pub(super) groups: Vec<Group>,
     stopping: AtomicBool,
 }
@@ -52,9 +52,9 @@ pub struct Node {
     host: Arc<Host>,
     transport: Transport,
     http: TcpListener,
-    /// Peers reach the groups as long as these live.
+    /// The groups serve their peers until these are dropped.
     serving: Vec<Registration>,
-    /// Nobody else may open it while the node runs.
+    /// Keeps the data directory locked while the node runs.
     _folder: DataFolder,
 }
 
@@ -105,7 +105,8 @@ impl Runs for Node {
             host.stopping.store(true, Ordering::Release);
         };
         let served = http::serve(self.http, router, refuse).await;
-        // First out of the peers' reach, so that nobody is answered by a Raft that stops.
+        // Stop serving first, so that no peer gets a response from a Raft instance that is shutting
+        // down.
         drop(self.serving);
         for group in &self.host.groups {
             group.raft.shutdown().await?;
@@ -115,7 +116,7 @@ impl Runs for Node {
     }
 }
 
-/// Opens what lies on the disk; blocks.
+/// Opens the data directory, the store and the incarnation. Blocks on the disk.
 fn open_disk(config: &Config) -> Result<(DataFolder, Store, Incarnation), NodeError> {
     let folder = DataFolder::open(&config.data, &config.cluster, config.node)?;
     let path = folder.path().join(DATABASE);
@@ -124,7 +125,7 @@ fn open_disk(config: &Config) -> Result<(DataFolder, Store, Incarnation), NodeEr
     Ok((folder, store, incarnation))
 }
 
-/// Starts one group, and founds it if that is this node's to do.
+/// Starts one group, and bootstraps it if this node is its bootstrap node.
 async fn start(
     transport: &TransportHandle,
     store: &Store,
@@ -144,16 +145,16 @@ async fn start(
     let raft = Raft::new(config.node, settings, network, log, applying).await;
     let raft = raft.map_err(failed("start a group"))?;
     let serving = serve(transport, group, raft.clone(), MemorySnapshots::new())?;
-    // Each node founds its share of the groups, and leads them at first. A log that has entries was
-    // founded before. A disk that was lost is not noticed: the manager of 0.10 does that.
-    let founder = usize::try_from(number).unwrap_or(0) % config.nodes.len();
-    if config.nodes.keys().nth(founder) == Some(&config.node) {
-        let founded = raft.is_initialized().await;
-        if !founded.map_err(failed("look at a group"))? {
+    // Each node bootstraps its share of the groups and initially leads them. A group whose log has
+    // entries is already bootstrapped. Unlike the manager, this does not detect a lost disk.
+    let bootstrap_node = usize::try_from(number).unwrap_or(0) % config.nodes.len();
+    if config.nodes.keys().nth(bootstrap_node) == Some(&config.node) {
+        let initialized = raft.is_initialized().await;
+        if !initialized.map_err(failed("read a group's state"))? {
             let members: BTreeMap<u64, EmptyNode> =
                 config.nodes.keys().map(|&id| (id, EmptyNode {})).collect();
-            let found = raft.initialize(members).await;
-            found.map_err(failed("found a group"))?;
+            let bootstrapped = raft.initialize(members).await;
+            bootstrapped.map_err(failed("bootstrap a group"))?;
         }
     }
     Ok((Group { raft, machine }, serving))
@@ -172,7 +173,7 @@ fn raft_config(config: &Config) -> Result<openraft09::Config, NodeError> {
         ..openraft09::Config::default()
     }
     .validate()
-    .map_err(failed("take the settings"))
+    .map_err(failed("use these Raft settings"))
 }
 
 fn failed<E: std::error::Error + Send + Sync + 'static>(

@@ -1,4 +1,4 @@
-//! What a node says of itself, in the shape that `kv` has, so that the same eyes can read it.
+//! The node's status, in the same format as `kv` so that the same tools can read it.
 
 use openraft09::ServerState;
 
@@ -6,7 +6,7 @@ use super::node::{Group, Host};
 use crate::kv::NetworkStatus;
 use crate::kv::status::{GroupStatus, NodeStatus};
 
-/// The node as it is now; `network` is what the transport says of itself.
+/// Collects the node's current status, with `network` as the status of the transport.
 pub(super) fn status(host: &Host, network: NetworkStatus) -> NodeStatus {
     let groups = host.groups.iter().enumerate();
     let runtime = tokio::runtime::Handle::try_current();
@@ -27,9 +27,9 @@ pub(super) fn status(host: &Host, network: NetworkStatus) -> NodeStatus {
 }
 
 fn group_status(number: u64, group: &Group) -> GroupStatus {
-    // Copied at once: whoever holds the watched value blocks the group.
+    // Clone immediately, because holding the borrowed value blocks the group.
     let metrics = group.raft.metrics().borrow().clone();
-    // Index and digest are of the same moment.
+    // Read the index and the digest together, so that they match.
     let applied = group.machine.applied();
     let index = applied.last.map(|id| id.index);
     GroupStatus {
@@ -44,7 +44,7 @@ fn group_status(number: u64, group: &Group) -> GroupStatus {
         term: metrics.current_term,
         leader: metrics.current_leader,
         last_log: metrics.last_log_index,
-        // 0.9 does not tell more, and what is applied is committed.
+        // openraft 0.9 does not expose the commit index, but everything applied is committed.
         committed: index,
         applied: index,
         digest: blake3::Hash::from_bytes(applied.digest)

@@ -1,4 +1,4 @@
-//! A group as openraft 0.9 wants its storage: log, vote and state machine behind one trait.
+//! openraft 0.9's `RaftStorage` for one group, which combines the log, vote and state machine.
 
 use std::fmt::Debug;
 use std::io::Cursor;
@@ -12,7 +12,7 @@ use openraft09::{
 
 use super::{GroupLog, GroupMachine, TypeConfig};
 
-/// Log, vote and state machine of one group on one node. Clones are the same.
+/// The log, vote and state machine of one group on one node. Clones share the same state.
 #[derive(Clone)]
 pub(super) struct GroupStorage {
     /// The log and the vote.
@@ -86,7 +86,7 @@ impl RaftStorage<TypeConfig> for GroupStorage {
         self.machine.clone()
     }
 
-    /// Never called: the transport receives snapshots into what its `SnapshotIo` makes.
+    /// Never called, because the transport receives snapshots through its `SnapshotIo`.
     async fn begin_receiving_snapshot(
         &mut self,
     ) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {

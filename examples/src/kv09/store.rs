@@ -1,8 +1,8 @@
-//! One redb database for all groups of a node, and the one thread that writes to it.
+//! The redb database that all groups of a node share, and its writer thread.
 //!
-//! Whatever waits is written together, so that any number of groups share one fsync. What the state
-//! machines apply is committed first and without one: its entries are durable in the logs. This room
-//! must not know openraft.
+//! Queued writes are committed together, so any number of groups share one fsync. State machine
+//! updates are committed first and without an fsync, because their entries are already durable in
+//! the logs.
 
 use std::io;
 use std::path::Path;
@@ -19,20 +19,21 @@ use crate::kv::status::StoreStatus;
 
 /// The logs of all groups: group, index -> entry.
 pub(super) const LOG: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("log");
-/// Single records of all groups: group, field -> record.
+/// The metadata records of all groups: group, field -> record.
 pub(super) const RECORDS: TableDefinition<'static, (u64, u8), &[u8]> =
     TableDefinition::new("records");
 /// The keys and values of all groups: group, key -> value.
 pub(super) const DATA: TableDefinition<'static, (u64, &[u8]), &[u8]> = TableDefinition::new("data");
 
-/// Writes that wait for the thread; one more waits for room. A group has a few at a time.
-const WAITING: usize = 4_096;
+/// The maximum number of queued writes. Further writes wait for space. Each group has only a few in
+/// flight.
+const QUEUE_WRITES: usize = 4_096;
 
-/// Writes in one commit. Enough for all groups of a node, and bounded so that the first need not wait
-/// for ever.
-const TOGETHER: usize = 1_024;
+/// The maximum number of writes in one commit. It is enough for all groups of a node, and bounds
+/// the latency of the first write.
+const BATCH_WRITES: usize = 1_024;
 
-/// What one write does to the tables.
+/// A function that performs one write on the tables.
 type Work = Box<dyn FnOnce(&WriteTransaction) -> Result<(), redb::Error> + Send>;
 
 struct Write {
@@ -48,7 +49,7 @@ struct Counters {
     appends: AtomicU64,
 }
 
-/// The database; clones are the same one. The thread ends with the last of them.
+/// A handle to the database. The writer thread exits when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Store {
     db: Arc<Database>,
@@ -57,7 +58,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Opens the database at `path`, or makes one. Blocks.
+    /// Opens or creates the database at `path`. Blocks on the disk.
     pub(super) fn open(path: &Path, cache_bytes: usize) -> Result<Self, redb::Error> {
         let db = Database::builder()
             .set_cache_size(cache_bytes)
@@ -68,7 +69,7 @@ impl Store {
         tables.open_table(DATA)?;
         tables.commit()?;
         let db = Arc::new(db);
-        let (writes, waiting) = mpsc::channel(WAITING);
+        let (writes, waiting) = mpsc::channel(QUEUE_WRITES);
         let counters = Arc::new(Counters::default());
         let writer = (Arc::clone(&db), Arc::clone(&counters));
         std::thread::Builder::new()
@@ -81,11 +82,11 @@ impl Store {
         })
     }
 
-    /// Does one write and waits until it is committed, with `synced` also on the disk.
+    /// Runs `work` and waits until it is committed, and also synced to disk if `synced` is set.
     ///
     /// # Errors
     ///
-    /// When the database has failed, now or before. The reason is in the log.
+    /// Fails if this or an earlier commit failed. The cause is logged.
     pub(super) async fn write(
         &self,
         synced: bool,
@@ -94,22 +95,23 @@ impl Store {
         let (done, committed) = oneshot::channel();
         let work = Box::new(work);
         let sent = self.writes.send(Write { work, synced, done }).await;
-        let failed = || io::Error::other("the database has failed; the log of the node says why");
+        let failed =
+            || io::Error::other("the database has failed; see the node's log for the cause");
         sent.map_err(|_| failed())?;
         committed.await.map_err(|_| failed())
     }
 
-    /// The database as it is now.
+    /// Opens a read transaction on the current state.
     pub(super) fn read(&self) -> Result<ReadTransaction, redb::Error> {
         Ok(self.db.begin_read()?)
     }
 
-    /// Counts an append that is on the disk.
+    /// Counts a durable append.
     pub(super) fn appended(&self) {
         self.counters.appends.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What was written since the start.
+    /// Returns the write counters since the node started.
     pub(super) fn status(&self) -> StoreStatus {
         StoreStatus {
             synced_commits: self.counters.synced.load(Ordering::Relaxed),
@@ -119,11 +121,11 @@ impl Store {
     }
 }
 
-/// Writes until nobody can ask any more, or a commit fails. Whoever waits then learns it, because the
-/// ends of all channels are dropped.
+/// Commits queued writes until all senders are dropped or a commit fails. Returning closes all
+/// channels, which notifies any waiting callers.
 fn write_all(db: &Database, counters: &Counters, mut waiting: mpsc::Receiver<Write>) {
     let mut batch = Vec::new();
-    while waiting.blocking_recv_many(&mut batch, TOGETHER) > 0 {
+    while waiting.blocking_recv_many(&mut batch, BATCH_WRITES) > 0 {
         let (synced, unsynced): (Vec<_>, Vec<_>) = batch.drain(..).partition(|one| one.synced);
         let parts = [
             (unsynced, Durability::None, &counters.unsynced),
@@ -152,18 +154,18 @@ fn commit(db: &Database, writes: Vec<Write>, durability: Durability) -> Result<(
     }
     transaction.commit()?;
     for done in waiting {
-        // Whoever asked may be gone.
+        // The caller may have stopped waiting.
         done.send(()).unwrap_or_default();
     }
     Ok(())
 }
 
-/// The bytes of a record.
+/// Encodes a record.
 pub(super) fn encode<T: Serialize>(record: &T) -> io::Result<Vec<u8>> {
     bincode::serde::encode_to_vec(record, bincode::config::standard()).map_err(io::Error::other)
 }
 
-/// The record in `bytes`, which this program has written.
+/// Decodes a record that this program wrote.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     let decoded = bincode::serde::decode_from_slice(bytes, bincode::config::standard());
     decoded.map(|(record, _)| record).map_err(io::Error::other)

@@ -1,4 +1,4 @@
-//! The small hosts, as a user starts them.
+//! Runs the small example programs as a user would.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -11,7 +11,7 @@ use quicraft_certs::{Authority, ClusterName, NodeId};
 use quicraft_drills::ports::Ports;
 use tempfile::TempDir;
 
-/// With fewer groups than it has by itself, because it is not optimised here.
+/// Uses fewer groups than the default, because this is a debug build.
 #[test]
 fn the_counter_counts_in_many_groups() {
     let output = Command::new(env!("CARGO_BIN_EXE_counter"))
@@ -22,7 +22,7 @@ fn the_counter_counts_in_many_groups() {
     assert!(output.status.success(), "{errors}");
     assert_eq!(
         String::from_utf8_lossy(&output.stdout),
-        "1000 visits were counted in 12 groups\nnode 3 knows of 1000\nand has 2 links\n"
+        "1000 visits were counted in 12 groups\nnode 3 reads a total of 1000\nand has 2 links\n"
     );
 }
 
@@ -40,8 +40,8 @@ fn a_log_is_replicated_by_openraft_0_9() {
     );
 }
 
-/// Makes certificates as docs/spiffe.md does it; where openssl is not to be had, the authority of
-/// this project plays the PKI.
+/// Creates certificates with the commands in docs/spiffe.md, or with this project's CA if openssl
+/// is not installed.
 fn certificates(folder: &Path) {
     let page = include_str!("../../../docs/spiffe.md");
     let block = page.split("```sh\n").nth(1).unwrap();
@@ -57,7 +57,7 @@ fn certificates(folder: &Path) {
         );
         return;
     }
-    eprintln!("openssl is not here: the block of docs/spiffe.md was not typed");
+    eprintln!("openssl is not installed: skipping the commands in docs/spiffe.md");
     let authority = Authority::new(ClusterName::new("prod.example").unwrap()).unwrap();
     for id in [1, 2] {
         let issued = authority.issue(NodeId::new(id).unwrap()).unwrap();
@@ -73,12 +73,12 @@ fn certificates(folder: &Path) {
     }
 }
 
-/// A node that is killed when the test ends early.
+/// A node process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }
@@ -96,7 +96,7 @@ fn start(folder: &TempDir, id: u64) -> Running {
 }
 
 #[test]
-fn a_host_brings_its_own_pki_and_its_own_list_of_nodes() {
+fn own_pki_runs_with_external_certificates_and_a_node_list() {
     let folder = tempfile::tempdir().unwrap();
     certificates(folder.path());
     let mut ports = Ports::default();
@@ -107,7 +107,7 @@ fn a_host_brings_its_own_pki_and_its_own_list_of_nodes() {
     let said = nodes.each_mut().map(|node| {
         let (say, said) = mpsc::channel();
         let output = BufReader::new(node.0.stdout.take().unwrap());
-        // It ends with the node, or with its first line.
+        // The thread exits after the first line, or when the node exits.
         thread::spawn(move || output.lines().next().map(|line| say.send(line.unwrap())));
         said
     });
@@ -120,7 +120,7 @@ fn a_host_brings_its_own_pki_and_its_own_list_of_nodes() {
     assert_eq!(first, second);
 }
 
-/// What the documents say after `PROGRAM --`, for one program.
+/// Collects the arguments that follow `--bin PROGRAM --` anywhere in the documentation.
 fn documented(program: &str) -> Vec<String> {
     let start = format!("--bin {program} -- ");
     let mut documents = super::files("docs", "md");
@@ -136,9 +136,9 @@ fn documented(program: &str) -> Vec<String> {
     options.collect()
 }
 
-/// Help comes only where everything before it is understood.
+/// `--help` succeeds only if all arguments before it are valid.
 #[test]
-fn the_documented_jobs_are_understood() {
+fn documented_kv_cluster_commands_parse() {
     let jobs = documented("kv-cluster");
     assert!(jobs.len() > 5, "{jobs:?}");
     for job in jobs {

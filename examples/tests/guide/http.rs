@@ -1,4 +1,4 @@
-//! A network such as many hosts have: openraft's messages as JSON over HTTP, a route for each.
+//! A typical existing network layer: openraft's messages as JSON over HTTP, with one route per RPC.
 
 use std::collections::BTreeMap;
 use std::io::Cursor;
@@ -122,7 +122,7 @@ async fn snapshot(
     installed.await.map(Json).map_err(stopped)
 }
 
-/// What answers for a Raft.
+/// Returns the routes that serve the RPCs of `raft`.
 pub(super) fn routes(raft: AppRaft) -> Router {
     Router::new()
         .route("/raft/append", post(append))

@@ -1,4 +1,4 @@
-//! Groups whose nodes have other ids than their certificates.
+//! Groups whose Raft node IDs differ from the IDs in their certificates.
 
 use std::collections::BTreeMap;
 use std::io::Cursor;
@@ -57,7 +57,7 @@ fn transports() -> Vec<Transport> {
     transports
 }
 
-/// Three nodes elect, write, hand leadership over, and write again.
+/// Has three nodes elect a leader, write, transfer leadership and write again.
 async fn a_group_works<C>(ids: NodeIds<C::NodeId>, names: [C::NodeId; 3])
 where
     C: RaftTypeConfig<
@@ -110,7 +110,7 @@ where
             .unwrap();
         let mut metrics = raft.metrics();
         let written = loop {
-            // A new leader takes writes as soon as it has heard of a majority.
+            // A new leader accepts writes once it has heard from a majority.
             match raft.client_write(2).await {
                 Ok(written) => break written,
                 Err(_) => drop(metrics.changed().await),

@@ -1,7 +1,7 @@
-//! The guides are true: what they start from and what they lead to runs, and their code is no other.
-#![expect(clippy::unwrap_used, reason = "a test ends where something fails")]
+//! Checks the guides: the code of every stage runs, and the guides show only that code.
+#![expect(clippy::unwrap_used, reason = "tests may panic on failure")]
 
-#[expect(unreachable_pub, reason = "it is written as a host's library")]
+#[expect(unreachable_pub, reason = "it is written as an application's library")]
 #[path = "../../guide/mod.rs"]
 mod guide;
 mod hosts;
@@ -18,23 +18,23 @@ use std::path::{Path, PathBuf};
 use crate::guide::{on_manager, on_transport, own_network};
 
 #[tokio::test]
-async fn stop_one_runs_on_its_own_network() {
+async fn stage_one_runs_on_its_own_network() {
     own_network::run().await.unwrap();
 }
 
 #[tokio::test]
-async fn stop_two_runs_on_the_transport() {
+async fn stage_two_runs_on_the_transport() {
     let data = tempfile::tempdir().unwrap();
     on_transport::run(data.path()).await.unwrap();
 }
 
 #[tokio::test]
-async fn stop_three_runs_on_the_manager_and_grows() {
+async fn stage_three_runs_on_the_manager_and_grows() {
     let data = tempfile::tempdir().unwrap();
     on_manager::run(data.path()).await.unwrap();
 }
 
-/// Code as it is whatever breaks its lines: without spaces, and without a comma before what ends.
+/// Normalises code for comparison by removing whitespace and trailing commas.
 fn squeezed(text: &str) -> String {
     let mut text: String = text.split_whitespace().collect();
     for (comma, end) in [(",)", ")"), (",}", "}"), (",]", "]")] {
@@ -43,7 +43,7 @@ fn squeezed(text: &str) -> String {
     text
 }
 
-/// The blocks of Rust in a text, with the line that each begins at.
+/// Returns the Rust code blocks of a Markdown text, each with its starting line number.
 fn blocks(text: &str) -> Vec<(usize, String)> {
     let mut blocks = Vec::new();
     let mut open: Option<(usize, String)> = None;
@@ -58,16 +58,16 @@ fn blocks(text: &str) -> Vec<(usize, String)> {
             None => {}
         }
     }
-    assert!(open.is_none(), "a block does not end");
+    assert!(open.is_none(), "a code block is not closed");
     blocks
 }
 
-/// A file or folder from the top of the tree.
+/// Resolves a path relative to the repository root.
 fn top(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
-/// The files below a folder with this ending.
+/// Recursively lists the files in a directory that have the given extension.
 fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
     let (mut found, mut folders) = (Vec::new(), vec![top(folder)]);
     while let Some(folder) = folders.pop() {
@@ -83,7 +83,7 @@ fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Code without the comments that fill a line.
+/// Removes whole-line comments from code.
 fn uncommented(code: &str) -> String {
     let lines = code
         .lines()
@@ -91,17 +91,19 @@ fn uncommented(code: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Every block of Rust in the README and the guides stands in code that a test of the gate runs. A
-/// line `// ...` leaves something out.
+/// Every Rust block in the README and the guides must appear in code that CI runs. A `// ...` line
+/// marks an omission.
 #[test]
 fn the_guides_show_nothing_but_code_that_runs() {
-    let rooms = [
+    let directories = [
         "examples/src",
         "examples/guide",
         "examples/tests/guide",
         "tests/bench/src/cluster",
     ];
-    let sources = rooms.into_iter().flat_map(|room| files(room, "rs"));
+    let sources = directories
+        .into_iter()
+        .flat_map(|directory| files(directory, "rs"));
     let sources: Vec<String> = sources
         .map(|file| squeezed(&uncommented(&fs::read_to_string(file).unwrap())))
         .collect();
@@ -113,12 +115,13 @@ fn the_guides_show_nothing_but_code_that_runs() {
             shown += 1;
             for part in block.split("// ...\n") {
                 let part = squeezed(&uncommented(part));
-                // The comma after the last of some parts goes in the source, before what ends.
+                // A part's trailing comma was removed from the source if a closing bracket follows
+                // it there.
                 let part = part.trim_end_matches(',');
                 let found = sources.iter().any(|source| source.contains(part));
                 assert!(
                     found,
-                    "{}:{line}: this is no code of the examples: {part}",
+                    "{}:{line}: this code is not in the examples: {part}",
                     guide.display()
                 );
             }
@@ -127,7 +130,7 @@ fn the_guides_show_nothing_but_code_that_runs() {
     assert!(shown > 20, "{shown} blocks");
 }
 
-/// The variants of an enum in a source file.
+/// Lists the variants of an enum in a source file.
 fn variants(file: &str, name: &str) -> Vec<String> {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
     let head = format!("pub enum {name} {{\n");
@@ -144,7 +147,7 @@ fn variants(file: &str, name: &str) -> Vec<String> {
         .collect()
 }
 
-/// Whoever meets an error at night finds it in the guide.
+/// An operator who hits an error must be able to look it up in the guide.
 #[test]
 fn the_guide_says_what_to_do_about_every_error() {
     let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guide.md");
@@ -161,7 +164,7 @@ fn the_guide_says_what_to_do_about_every_error() {
         assert!(variants.len() >= 7, "{name}: {variants:?}");
         for variant in variants {
             let told = tables.contains(&format!("`{variant}`"));
-            assert!(told, "{name}::{variant} stands in no table of the guide");
+            assert!(told, "{name}::{variant} is missing from the guide's tables");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A running cluster moves from a network of its own to Quicraft, node by node, while a client writes.
+//! Migrates a running cluster from its own network layer to Quicraft, node by node, while a client
+//! writes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,10 +28,10 @@ use super::http::{AppRaft, HttpNetwork, routes};
 pub(crate) const GROUP: GroupId = GroupId::new(1);
 const NODES: std::ops::RangeInclusive<u64> = 1..=3;
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
-/// A write that takes longer has failed.
+/// The timeout of a write.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 
-/// What outlives a run of a node.
+/// The state of a node that survives restarts.
 pub(crate) struct Home {
     http: SocketAddr,
     pub(crate) quicraft: SocketAddr,
@@ -40,7 +41,7 @@ pub(crate) struct Home {
     pub(crate) machine: Machine,
 }
 
-/// The network of a release of the application.
+/// The network layer that a release of the application uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
     Http,
@@ -59,7 +60,7 @@ impl Running {
         self.raft.shutdown().await.unwrap();
         if let Some(answering) = self.answering {
             answering.abort();
-            // Its port is free when it has ended.
+            // Wait for the task to end, which frees its port.
             drop(answering.await);
         }
         if let Some((transport, _)) = self.transport {
@@ -124,10 +125,10 @@ pub(crate) async fn start(homes: &BTreeMap<u64, Home>, id: u64, release: Release
     }
 }
 
-/// The Rafts that run, for the client.
+/// The running Raft instances that the client can use.
 pub(crate) type Rafts = Arc<Mutex<BTreeMap<u64, AppRaft>>>;
 
-/// Writes a word until it is acknowledged.
+/// Retries a write until it is acknowledged.
 async fn write(rafts: &Rafts, number: u64) {
     let written = async {
         loop {
@@ -146,7 +147,7 @@ async fn write(rafts: &Rafts, number: u64) {
     assert!(written.is_ok(), "write {number} failed");
 }
 
-/// Writes one word after the other.
+/// A client that writes keys sequentially.
 pub(crate) struct Client {
     ended: Arc<AtomicBool>,
     written: watch::Receiver<u64>,
@@ -172,14 +173,14 @@ impl Client {
         }
     }
 
-    /// Waits for some more writes.
+    /// Waits for five more writes.
     pub(crate) async fn goes_on(&mut self) {
         let wanted = *self.written.borrow() + 5;
         let more = self.written.wait_for(|written| *written >= wanted);
         drop(more.await.unwrap());
     }
 
-    /// How many words it has written.
+    /// Stops the client and returns the number of keys written.
     pub(crate) async fn end(self) -> u64 {
         self.ended.store(true, Ordering::Relaxed);
         self.writing.await.unwrap();
@@ -233,13 +234,13 @@ async fn a_running_cluster_moves_node_by_node() {
             let last = others.filter_map(|raft| raft.metrics().borrow_watched().last_log_index);
             let caught_up = node.raft.wait(Some(LIMIT));
             caught_up
-                .applied_index_at_least(last.max(), "all that there was")
+                .applied_index_at_least(last.max(), "to catch up")
                 .await
                 .unwrap();
             running.insert(id, node);
             client.goes_on().await;
         }
-        // The next step needs no other network.
+        // Wait for all links, because the next step drops the old network.
         let since = Instant::now();
         let linked = |node: &Running| {
             let (transport, _) = node.transport.as_ref().unwrap();
@@ -253,7 +254,8 @@ async fn a_running_cluster_moves_node_by_node() {
     }
     let written = client.end().await;
     let last = running[&1].raft.metrics().borrow_watched().last_log_index;
-    // All of them before the first one stops: what only the leader and one more have needs both.
+    // Check all nodes before stopping any: an entry that only the leader and one follower have
+    // needs both.
     for (id, node) in &running {
         let applied = node.raft.wait(Some(LIMIT));
         applied

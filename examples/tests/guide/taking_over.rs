@@ -1,4 +1,4 @@
-//! A group that runs on the transport alone gets a cluster around it, node by node, while a client writes.
+//! Migrates a group from the bare transport to the manager, node by node, while a client writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ fn record(homes: &BTreeMap<u64, Home>, id: u64) -> NodeRecord {
     NodeRecord::new(id, [homes[&id].quicraft.to_string()])
 }
 
-/// Starts a node as a release that has the manager.
+/// Starts a node with a release that uses the manager.
 async fn managed(homes: &BTreeMap<u64, Home>, id: u64, members: &[u64]) -> Managed {
     let settings = Arc::new(raft_config::lan());
     let transport = transport(homes, id, &settings);
@@ -74,7 +74,7 @@ async fn managed(homes: &BTreeMap<u64, Home>, id: u64, members: &[u64]) -> Manag
     Managed { transport, manager }
 }
 
-/// This node's part of the group, as soon as it runs.
+/// Waits for this node's replica of the group to start, and returns it.
 async fn part(node: &Managed) -> Words {
     let mut events = node.manager.events();
     loop {
@@ -85,7 +85,7 @@ async fn part(node: &Managed) -> Words {
     }
 }
 
-/// Every node votes in the group and has every write.
+/// Asserts that every node votes in the group and has every write.
 async fn all_have(cluster: &BTreeMap<u64, Managed>, written: u64) {
     let last = part(&cluster[&1])
         .await
@@ -113,7 +113,7 @@ async fn all_have(cluster: &BTreeMap<u64, Managed>, written: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_group_gets_a_cluster_around_it() {
+async fn the_manager_takes_over_a_running_group() {
     let homes = homes(1..=5).await;
     let mut alone: BTreeMap<u64, Running> = BTreeMap::new();
     for id in 1..=3 {
@@ -134,13 +134,13 @@ async fn a_running_group_gets_a_cluster_around_it() {
         let last = before.raft.metrics().borrow_watched().last_log_index;
         before.stop().await;
         let node = managed(&homes, id, &[1, 2, 3]).await;
-        // Before there is a cluster.
+        // The group runs even before the cluster has formed.
         let raft = part(&node).await.raft().clone();
         let back = raft.wait(Some(LIMIT));
-        back.applied_index_at_least(last, "all that it had")
+        back.applied_index_at_least(last, "to reapply its log")
             .await
             .unwrap();
-        back.metrics(|it| it.current_leader.is_some(), "it is followed")
+        back.metrics(|it| it.current_leader.is_some(), "a leader")
             .await
             .unwrap();
         rafts.lock().unwrap().insert(id, raft);

@@ -1,4 +1,5 @@
-//! What docs/from-0.9.md says of the disk: what openraft 0.9 wrote with serde, 0.10 reads, and writes the same.
+//! Checks the claim in docs/from-0.9.md that openraft 0.10 reads and writes the same serde encoding
+//! as 0.9.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -11,11 +12,12 @@ use serde::de::DeserializeOwned;
 use super::guide::app::Types;
 
 openraft09::declare_raft_types!(
-    /// The same types in the words of 0.9.
+    /// The application's types, declared for openraft 0.9.
     Old: D = super::guide::app::Command, R = (), SnapshotData = std::io::Cursor<Vec<u8>>
 );
 
-/// Writes with 0.9, reads with 0.10, and writes again: with names and without.
+/// Encodes a value with 0.9, decodes it with 0.10 and checks that it re-encodes identically, in
+/// JSON and bincode.
 fn reread<New: Serialize + DeserializeOwned + Debug>(old: &impl Serialize) {
     let text = serde_json::to_string(old).unwrap();
     let new: New = serde_json::from_str(&text).unwrap();
@@ -29,7 +31,7 @@ fn reread<New: Serialize + DeserializeOwned + Debug>(old: &impl Serialize) {
 }
 
 #[test]
-fn what_0_9_wrote_0_10_reads() {
+fn openraft_0_10_reads_data_written_by_0_9() {
     let leader = openraft09::CommittedLeaderId::new(3, 2);
     let id = openraft09::LogId::new(leader, 17);
     reread::<LogIdOf<Types>>(&id);
@@ -62,7 +64,7 @@ fn what_0_9_wrote_0_10_reads() {
         snapshot_id: snapshot_id.to_owned(),
     };
     reread::<SnapshotMetaOf<Types>>(&meta(""));
-    // The id of a snapshot is read and forgotten.
+    // 0.10 reads the snapshot ID and discards it.
     let config = bincode::config::standard();
     let bytes = bincode::serde::encode_to_vec(meta("3-2-17"), config).unwrap();
     let new = bincode::serde::decode_from_slice(&bytes, config).unwrap();

@@ -1,4 +1,4 @@
-//! The times in docs/guide.md are those that the presets give.
+//! Checks that the timings in docs/guide.md match the presets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,8 @@ fn row(round_trip: &str, preset: &str, config: &Config) -> String {
     format!(
         "| {round_trip} | `{preset}` | {} ms | {min} to {max} ms | {} to {} s | {} s |",
         config.heartbeat_interval,
-        // openraft waits for the leader's lease first, and then for a time of the voter's own.
+        // openraft waits for the leader's lease to expire, and then for the voter's own random
+        // timeout.
         seconds(max + min),
         seconds(max + max),
         RaftTiming::derive(config).idle_timeout.as_secs_f64(),
@@ -21,7 +22,7 @@ fn row(round_trip: &str, preset: &str, config: &Config) -> String {
 }
 
 #[test]
-fn the_table_of_times_is_that_of_the_presets() {
+fn the_timing_table_matches_the_presets() {
     let wan = |milliseconds| raft_config::wan(Duration::from_millis(milliseconds));
     let expected = [
         row("up to 35 ms", "datacenter()", &raft_config::datacenter()),

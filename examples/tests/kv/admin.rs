@@ -1,4 +1,4 @@
-//! What an operator does over HTTP, asked by a real client.
+//! Tests of the admin API with a real HTTP client.
 
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
@@ -13,7 +13,7 @@ async fn an_operator_sees_and_moves_leaders() {
     let seen = json(one.get("/admin/status").await).await;
     assert_eq!(seen["uid"].as_str().map(str::len), Some(32));
     assert_eq!(seen["nodes"].as_array().map(Vec::len), Some(2));
-    // Those of the keys, and the one that holds the cluster.
+    // The shard groups plus the `meta` group.
     assert_eq!(
         seen["groups"].as_array().map(|all| all.len() as u64),
         Some(GROUPS + 1)
@@ -69,7 +69,7 @@ async fn an_operator_sees_and_moves_leaders() {
     let unknown = one.ask(Method::DELETE, "/admin/nodes/9", "").await;
     assert_eq!(unknown.status(), StatusCode::CONFLICT);
     check_error(unknown, None, None).await;
-    // Nobody makes a node die that was not started for it.
+    // A node refuses `die-at` unless it was started with `--drill-changes`.
     let dying = one.client.delete(format!("{}/admin/nodes/2", one.url));
     let dying = dying.header("die-at", "before,note-leaving").send();
     let refused = dying.await.unwrap();
@@ -81,8 +81,8 @@ async fn an_operator_sees_and_moves_leaders() {
     Front::stop_both(one, two).await;
 }
 
-/// Any node takes any request: node 2 hands writes on, and sends readers to node 1.
-async fn serves_what_it_does_not_have(one: &Front, two: &Front) {
+/// Checks that node 2, which has no shards, forwards writes and redirects reads to node 1.
+async fn assert_forwards_and_redirects(one: &Front, two: &Front) {
     let path = "/kv/%C3%A4%2Fb?consistency=linearizable";
     let written = json(two.ask(Method::PUT, path, "value").await).await;
     assert_eq!(written["leader"], 1, "{written}");
@@ -95,9 +95,10 @@ async fn serves_what_it_does_not_have(one: &Front, two: &Front) {
     assert_eq!(deleted["existed"], true, "{deleted}");
 }
 
-/// No peer takes what it forwards, so it does not look for a leader until the client's deadline.
+/// No peer accepts its forwarded requests, so it must not look for a leader until the client's
+/// deadline.
 #[tokio::test]
-async fn a_removed_node_refuses_writes_at_once() {
+async fn a_removed_node_refuses_writes_immediately() {
     let wires = Wires::new(2);
     let (one, two) = Front::two(&wires, 3_000, 30_000).await;
     let removed = one.ask(Method::DELETE, "/admin/nodes/2", "").await;
@@ -124,7 +125,7 @@ async fn a_node_leaves_all_groups_and_comes_back() {
         let changed = json(placed).await["changed"].as_u64();
         assert_eq!(changed, Some(GROUPS), "{role}");
         if role == "none" {
-            serves_what_it_does_not_have(&one, &two).await;
+            assert_forwards_and_redirects(&one, &two).await;
         }
     }
     let refused = place("leader").await;

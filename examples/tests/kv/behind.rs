@@ -1,4 +1,4 @@
-//! Entries are applied in memory first and reach the database later; no reader can tell.
+//! Entries are applied in memory and written to the database later, invisibly to readers.
 
 use std::path::Path;
 
@@ -12,9 +12,9 @@ use crate::entries::{CLUSTER, apply, log_id, put};
 
 const VALUE: usize = 1_000;
 const KEYS: u64 = 10;
-/// As many as are written behind three times.
+/// Enough writes to trigger three write-behind rounds.
 const WRITES: u64 = 50;
-/// Keys that are written behind in several turns.
+/// Enough keys to need several write-behind rounds.
 const MANY: u64 = 20_000;
 
 fn open(path: &Path) -> Store {
@@ -24,7 +24,7 @@ fn open(path: &Path) -> Store {
     Store::open(folder, options).unwrap()
 }
 
-/// The same with the database on a disk of its own.
+/// Opens a store whose database is on a simulated disk.
 fn open_on(disk: &Disk) -> (TempDir, Store) {
     open_with(disk, StoreOptions::default().memtable_bytes)
 }
@@ -43,7 +43,7 @@ fn value(index: u64) -> Vec<u8> {
     vec![u8::try_from(index).unwrap(); VALUE]
 }
 
-/// What is read of each key after the write `last`.
+/// Asserts that each key has its latest value after write number `last`.
 async fn assert_read(store: &Store, last: u64) {
     for index in last.saturating_sub(KEYS - 1)..=last {
         let key = format!("key-{}", index % KEYS);
@@ -53,7 +53,7 @@ async fn assert_read(store: &Store, last: u64) {
 }
 
 #[tokio::test]
-async fn every_read_sees_the_newest_value_wherever_it_is() {
+async fn reads_see_the_newest_value_in_memory_or_in_the_database() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     let store = open(&path);
@@ -77,7 +77,7 @@ async fn every_read_sees_the_newest_value_wherever_it_is() {
 }
 
 #[tokio::test]
-async fn a_snapshot_has_all_that_was_applied_before() {
+async fn a_snapshot_includes_all_applied_entries() {
     let parent = tempfile::tempdir().unwrap();
     let store = open(&parent.path().join("data"));
     let (_, mut machine) = store.group(1).unwrap();
@@ -100,11 +100,11 @@ async fn a_snapshot_has_all_that_was_applied_before() {
     store.close().await.unwrap();
 }
 
-/// Entries are written in several parts, and a power failure leaves all of them or none.
+/// Entries are written in several parts, and a power failure keeps all of them or none.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crash_leaves_no_part_of_what_is_written() {
+async fn a_crash_leaves_no_partial_write_behind() {
     let disk = Disk::new();
-    // Full again and again, each time with more than one part holds.
+    // The memtable fills repeatedly, each time with more than one part's worth of rows.
     let (_parent, store) = open_with(&disk, 500_000);
     let (_, mut machine) = store.group(1).unwrap();
     let entries = (1..=MANY).map(|i| put(i, format!("{i}"), "value"));
@@ -120,7 +120,8 @@ async fn a_crash_leaves_no_part_of_what_is_written() {
     assert_eq!(applied_in(disk.crash(0)).await, MANY);
 }
 
-/// Up to where a database has applied entries of which each has a key of its own. It has all of those, and no other.
+/// Returns the applied index of a database whose entries each wrote a distinct key. Asserts that it
+/// has exactly the keys up to that index.
 async fn applied_in(disk: Disk) -> u64 {
     let (_parent, store) = open_on(&disk);
     let applied = store.state(1).unwrap().applied;
@@ -134,7 +135,7 @@ async fn applied_in(disk: Disk) -> u64 {
     applied
 }
 
-/// What is only to be seen in the database waits for no disk; what lets the log be cut does.
+/// The flush before the snapshot needs no sync. The flush that allows the log to be purged does.
 #[tokio::test]
 async fn a_snapshot_syncs_the_database_once() {
     let disk = Disk::new();
@@ -150,10 +151,11 @@ async fn a_snapshot_syncs_the_database_once() {
     store.close().await.unwrap();
 }
 
-/// Counted behind the snapshot that has it, an entry would make the next one due. With a small `--snapshot-every` that
-/// one is no newer, and the group would wait for it for ever.
+/// If an entry were counted after the snapshot that contains it, it would make another snapshot
+/// due. With a small `--snapshot-every`, that snapshot would be no newer, and the group would wait
+/// for it forever.
 #[tokio::test]
-async fn an_entry_is_counted_before_a_snapshot_can_have_it() {
+async fn an_entry_is_counted_before_a_snapshot_can_include_it() {
     let disk = Disk::new();
     let (_parent, store) = open_on(&disk);
     let (_, mut machine) = store.group(1).unwrap();
@@ -161,7 +163,8 @@ async fn an_entry_is_counted_before_a_snapshot_can_have_it() {
     let is_due = || growth.snapshot_due(1).now_or_never().is_some();
     let mut builder = machine.get_snapshot_builder().await;
 
-    // The writer is busy with another group, so whoever applies is not told before the snapshot is made.
+    // Keep the writer busy with another group, so that `apply` does not return before the snapshot
+    // is built.
     disk.hold_syncs();
     let mut erased = Box::pin(store.erase(2));
     assert!(poll!(&mut erased).is_pending());

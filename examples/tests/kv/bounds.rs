@@ -1,4 +1,4 @@
-//! The bounds of the store: at the limit, and one past it.
+//! Tests of the store's limits, at each limit and one past it.
 
 use futures_util::poll;
 use quicraft_examples::kv::store::limits::{APPLY_ENTRIES, QUEUE_BYTES, UNSYNCED_COMMITS};
@@ -8,7 +8,7 @@ use crate::entries::{append, apply, entry, put, store_on};
 
 #[tokio::test]
 async fn a_full_queue_makes_the_next_append_wait() {
-    /// Just under 1 MiB with what stands around the value, so that 32 make the queue's 32 MiB.
+    /// Just under 1 MiB including overhead, so that 32 entries fill the 32 MiB queue.
     const VALUE: usize = 1024 * 1024 - 200;
     let fitting = QUEUE_BYTES as u64 / (1024 * 1024);
     let disk = Disk::new();
@@ -20,12 +20,12 @@ async fn a_full_queue_makes_the_next_append_wait() {
     for index in 1..=fitting {
         let mut one = Box::pin(append(&mut log, vec![put(index, "k", vec![7; VALUE])]));
         let std::task::Poll::Ready(flushed) = poll!(&mut one) else {
-            panic!("append {index} of {fitting} has room");
+            panic!("append {index} of {fitting} should fit in the queue");
         };
         drop(one);
         waiting.push(flushed);
     }
-    // Not even the smallest one of another group has room; it waits, and is not lost.
+    // Even a tiny append from another group does not fit. It waits, and is not lost.
     let mut past = Box::pin(append(&mut other, vec![entry(2, 1)]));
     assert!(poll!(&mut past).is_pending());
     disk.release_syncs();
@@ -37,7 +37,7 @@ async fn a_full_queue_makes_the_next_append_wait() {
 }
 
 #[tokio::test]
-async fn a_long_row_of_unsynced_commits_ends_with_a_sync() {
+async fn a_long_run_of_unsynced_commits_forces_a_sync() {
     let disk = Disk::new();
     let (_folder, store) = store_on(disk.clone());
     let (_, mut machine) = store.group(1).unwrap();
@@ -78,7 +78,7 @@ async fn many_entries_are_applied_in_several_commits() {
 }
 
 #[tokio::test]
-async fn an_orderly_end_leaves_nothing_to_apply_again() {
+async fn a_graceful_close_leaves_nothing_to_reapply() {
     let disk = Disk::new();
     let (_folder, store) = store_on(disk.clone());
     let (_, mut machine) = store.group(1).unwrap();

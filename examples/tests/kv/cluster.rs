@@ -1,4 +1,4 @@
-//! Whole nodes with real Rafts on the store, connected inside one process.
+//! Tests of complete nodes, with real Raft groups on the store, within one process.
 
 use std::fs::File;
 use std::path::Path;
@@ -51,8 +51,8 @@ fn config(node: u64, nodes: u64, folder: &TempDir, wires: &Wires) -> Config {
     Config::new(settings.unwrap()).unwrap()
 }
 
-/// Waits until nobody has the node's folder: openraft joins neither its state machine's task nor the
-/// one that builds a snapshot, so they let go of the store a moment after their Raft is down.
+/// Waits until the node's data directory is unlocked. openraft joins neither its state machine task
+/// nor its snapshot task, so they release the store shortly after the Raft instance stops.
 async fn is_free(data: &Path) {
     let Ok(lock) = File::open(data.join("lock")) else {
         return;
@@ -93,7 +93,7 @@ async fn formed(hosts: &[&KvHost]) {
     }
 }
 
-/// The group at whoever leads it now and has heard from a majority.
+/// Waits for a leader that has heard from a majority, and returns its handle to the group.
 async fn leader(hosts: &[&KvHost], group: u64) -> KvGroup {
     let leads = hosts.iter().map(|host| {
         let open = host.groups()[&group].clone();
@@ -106,8 +106,8 @@ async fn leader(hosts: &[&KvHost], group: u64) -> KvGroup {
     select_ok(leads).await.unwrap().0
 }
 
-/// Waits until group 0 is the same everywhere. Who was away may lead it now, with an entry of its own
-/// that the others apply in a moment.
+/// Waits until group 0 has the same state on all nodes. The returning node may have become the
+/// leader, in which case the others still have to apply its first entry.
 async fn agree(hosts: &[&KvHost]) {
     let agreed = async {
         loop {
@@ -122,7 +122,8 @@ async fn agree(hosts: &[&KvHost]) {
     tokio::time::timeout(LONG, agreed).await.unwrap();
 }
 
-/// All at once: who stops last waits in vain for somebody to hand its groups to.
+/// Stops the nodes concurrently. Otherwise the last one would wait in vain to transfer its
+/// leaderships.
 async fn stop_all(hosts: [&KvHost; 3]) {
     try_join_all(hosts.map(KvHost::shutdown)).await.unwrap();
 }
@@ -138,22 +139,22 @@ async fn write(group: &KvGroup, from: u64, to: u64) -> u64 {
     last
 }
 
-/// Waits for the event of a snapshot, which comes a moment after the state that it brought.
+/// Waits for the snapshot event, which is emitted shortly after the snapshot's state is visible.
 async fn snapshot_received(events: &mut Receiver<Event>) {
     let received = async {
         loop {
             match events.recv().await {
                 Ok(Event::SnapshotReceived { .. }) => return,
                 Ok(_) | Err(RecvError::Lagged(_)) => {}
-                Err(RecvError::Closed) => panic!("the node has ended"),
+                Err(RecvError::Closed) => panic!("the node has stopped"),
             }
         }
     };
     let received = tokio::time::timeout(LONG, received).await;
-    assert!(received.is_ok(), "the log alone was not enough");
+    assert!(received.is_ok(), "the node should have needed a snapshot");
 }
 
-/// Snapshots among the events that have come.
+/// Counts the snapshot events received so far.
 fn snapshots(events: &mut Receiver<Event>) -> usize {
     let mut count = 0;
     loop {
@@ -188,7 +189,7 @@ async fn a_node_that_was_away_catches_up_from_a_snapshot() {
     let purged = |m: &Metrics| m.purged.is_some_and(|id| id.index > 30);
     raft.wait(WAIT).metrics(purged, "purged").await.unwrap();
     assert_eq!(snapshots(&mut events), 0);
-    wires.mend(away.config().node);
+    wires.reconnect(away.config().node);
     for host in [&one, &two, &three] {
         let group = host.groups()[&0].clone();
         let raft = group.raft();
@@ -201,7 +202,7 @@ async fn a_node_that_was_away_catches_up_from_a_snapshot() {
     assert!(last * 40_000 > INSTALL_BYTES as u64, "in several batches");
     agree(&[&one, &two, &three]).await;
 
-    // What each has at its end is on its disk.
+    // Each node's final state must be on its disk.
     stop_all([&one, &two, &three]).await;
     let kept = [&one, &two, &three].map(|host| host.store().state(0).unwrap());
     drop((one, two, three, led));
@@ -222,7 +223,7 @@ async fn a_node_that_was_away_catches_up_from_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_nodes_take_turns_in_founding_groups() {
+async fn bootstrap_nodes_rotate_across_groups() {
     let folder = tempfile::tempdir().unwrap();
     let wires = Wires::new(2);
     let one = start(1, 2, &folder, &wires).await;
@@ -243,20 +244,20 @@ async fn the_nodes_take_turns_in_founding_groups() {
     two.shutdown().await.unwrap();
 }
 
-/// What a node is started with later moves no key to another group.
+/// Restarting a node with a different `--groups` moves no key to another group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_stay_in_the_groups_of_the_founding() {
+async fn the_number_of_groups_is_fixed_at_bootstrap() {
     let folder = tempfile::tempdir().unwrap();
     let mut wires = Wires::new(1);
-    let founded = config(1, 1, &folder, &wires).groups;
-    for groups in [founded, 16] {
+    let initial = config(1, 1, &folder, &wires).groups;
+    for groups in [initial, 16] {
         let mut config = config(1, 1, &folder, &wires);
         config.groups = groups;
         let host = start_as(config, &folder, &wires).await;
         formed(&[&host]).await;
         for number in 0..100 {
             let key = format!("key-{number}");
-            let group = Some(group_of(key.as_bytes(), founded));
+            let group = Some(group_of(key.as_bytes(), initial));
             assert_eq!(host.group_of(key.as_bytes()), group, "{key} with {groups}");
         }
         host.shutdown().await.unwrap();

@@ -1,5 +1,5 @@
-//! A crash at any moment loses nothing that was acknowledged, and what is applied again ends in
-//! the same state.
+//! A crash at any moment loses nothing that was acknowledged, and reapplying the log restores the
+//! same state.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +21,7 @@ use crate::disk::Disk;
 use crate::entries::{CLUSTER, append, apply, entry, key, log_id, store_on};
 
 const GROUPS: u64 = 4;
-/// The power fails when this many appends were acknowledged.
+/// The number of acknowledged appends after which the power fails.
 const APPENDS: u64 = 120;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -31,7 +31,7 @@ struct Acknowledged {
     term: u64,
 }
 
-/// What one group was told is durable, written after it was told.
+/// The progress that the store has acknowledged as durable, by group.
 type Promises = Arc<Mutex<BTreeMap<u64, Acknowledged>>>;
 
 async fn run_group(
@@ -64,7 +64,7 @@ async fn run_group(
         }
         if index > 30 && index % 4 == 0 {
             if store.layout() == Layout::LogsInFiles {
-                // Nobody cuts a log there without one.
+                // With the logs in files, a purge is always preceded by a snapshot.
                 let mut builder = machine.get_snapshot_builder().await;
                 drop(builder.build_snapshot().await.unwrap());
             }
@@ -75,7 +75,8 @@ async fn run_group(
     }
 }
 
-/// A store with its database on `disk`, which writes applied entries behind as soon as there are some.
+/// Opens a store with its database on `disk` and a tiny memtable, so that write-behind starts
+/// almost immediately.
 fn open(path: &Path, disk: Disk, layout: Layout) -> Store {
     let folder = DataFolder::open_up_to(path, CLUSTER, 1, layout).unwrap();
     let mut options = StoreOptions::default();
@@ -83,7 +84,7 @@ fn open(path: &Path, disk: Disk, layout: Layout) -> Store {
     Store::open_on(folder, disk, options).unwrap()
 }
 
-/// What a power failure leaves: the database's disk, and the folder with the rest.
+/// The state after a power failure: the database's disk and the rest of the data directory.
 struct Left {
     promised: BTreeMap<u64, Acknowledged>,
     disk: Disk,
@@ -111,12 +112,12 @@ async fn run_until_the_power_fails(seed: u64, layout: Layout) -> Left {
         .await
         .unwrap()
         .unwrap();
-    // Files cannot be copied in the middle of a step. The database may still be written behind.
+    // Log files cannot be copied in the middle of a step. A write-behind may still be running.
     let no_step = match layout {
         Layout::LogsInFiles => Some(steps.write().await),
         _ => None,
     };
-    // First what was promised, then the disk: what is promised in between is on it too.
+    // Read the acknowledgements before copying the disk, so that the copy includes all of them.
     let promised = promises.lock().unwrap().clone();
     let crashed = disk.crash(seed);
     let folder = copied(running.path());
@@ -136,7 +137,7 @@ async fn run_until_the_power_fails(seed: u64, layout: Layout) -> Left {
     }
 }
 
-/// A copy of a folder and what is below it.
+/// Copies a directory recursively.
 fn copied(from: &Path) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     let mut folders = vec![(from.to_owned(), copy.path().to_owned())];
@@ -155,7 +156,7 @@ fn copied(from: &Path) -> TempDir {
     copy
 }
 
-/// The state after all entries up to `index`, from a store that never crashed.
+/// Builds the expected state after all entries up to `index`, in a store that never crashed.
 async fn reference(group: u64, index: u64) -> (Store, tempfile::TempDir) {
     let (folder, store) = store_on(Disk::new());
     let (_, mut machine) = store.group(group).unwrap();
@@ -222,7 +223,7 @@ async fn check_group(store: &Store, group: u64, promised: Acknowledged) {
 async fn crash_at_any_moment(layout: Layout) {
     for seed in 0..16 {
         let left = run_until_the_power_fails(seed, layout).await;
-        // A second crash, right after the first start, changes nothing.
+        // A second crash right after recovery changes nothing.
         let mut disk = left.disk;
         for again in 0..2 {
             let folder = copied(left.folder.path());
@@ -241,13 +242,13 @@ async fn nothing_acknowledged_is_lost_at_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_loses_nothing_that_is_written_behind() {
+async fn nothing_acknowledged_is_lost_at_a_crash_with_write_behind() {
     crash_at_any_moment(Layout::LogsInFiles).await;
 }
 
-/// The test above must be able to fail: a disk that has unsynced writes does lose them.
+/// Checks that the tests above can fail: the simulated disk really does lose unsynced writes.
 #[test]
-fn the_disk_loses_what_was_not_synced() {
+fn the_simulated_disk_loses_unsynced_writes() {
     use redb::StorageBackend as _;
     let disk = Disk::new();
     disk.write(0, &[1; 2048]).unwrap();
@@ -260,7 +261,7 @@ fn the_disk_loses_what_was_not_synced() {
         for sector in found.chunks(512) {
             assert!(
                 sector == [1; 512] || sector == [2; 512],
-                "a sector is whole"
+                "sectors are written atomically"
             );
             lost.fetch_add(u64::from(sector[0] == 1), Ordering::Relaxed);
         }

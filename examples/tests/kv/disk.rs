@@ -1,7 +1,7 @@
-//! A disk for the database that loses what was not synced.
+//! A simulated disk for the database, which loses unsynced writes in a crash.
 //!
-//! Writes are seen at once by whoever has the disk open, as with a page cache. A crash keeps what
-//! was synced and any subset of the rest, sector by sector: a write may be torn or overtaken.
+//! Reads see writes immediately, as with a page cache. A crash keeps all synced data and a random
+//! subset of the unsynced sectors, so writes may be torn or reordered.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -12,9 +12,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use redb::StorageBackend;
 use tokio::sync::watch;
 
-/// What a disk writes whole or not at all, in bytes.
+/// The size of an atomic write, in bytes.
 const SECTOR: usize = 512;
-/// A held sync that nobody releases must end the test, not hang it.
+/// The timeout for a held sync, so that a test that never releases it fails instead of hanging.
 const HELD_AT_MOST: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone)]
@@ -25,9 +25,9 @@ enum Unsynced {
 
 #[derive(Debug, Default)]
 struct Content {
-    /// What survives any crash.
+    /// The data that survives any crash.
     synced: Vec<u8>,
-    /// What is read.
+    /// The data that reads return.
     seen: Vec<u8>,
     unsynced: Vec<Unsynced>,
     fails: bool,
@@ -35,12 +35,12 @@ struct Content {
     held: bool,
 }
 
-/// A disk; clones are the same one.
+/// A simulated disk. Clones share the same contents.
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
     content: Arc<Mutex<Content>>,
     released: Arc<Condvar>,
-    /// Syncs that were begun and that were finished.
+    /// The numbers of started and finished syncs.
     syncs: Arc<watch::Sender<(u64, u64)>>,
 }
 
@@ -66,10 +66,10 @@ impl Disk {
         self.content.lock().unwrap()
     }
 
-    /// The disk as the next start finds it, if the power failed now.
+    /// Returns the disk as it would be after a power failure at this moment.
     pub(crate) fn crash(&self, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        // Between nothing and everything of what was not synced.
+        // Keep anywhere from none to all of the unsynced writes.
         let kept: f64 = [0.0, 0.5, 0.9, 1.0][random.random_range(0..4)];
         let content = self.content();
         let mut image = content.synced.clone();
@@ -96,12 +96,12 @@ impl Disk {
         Self::with(image)
     }
 
-    /// Syncs that were finished.
+    /// Returns the number of finished syncs.
     pub(crate) fn syncs(&self) -> u64 {
         self.syncs.borrow().1
     }
 
-    /// Syncs wait from now on, until they are released.
+    /// Blocks syncs until they are released.
     pub(crate) fn hold_syncs(&self) {
         self.content().held = true;
     }
@@ -111,7 +111,7 @@ impl Disk {
         self.released.notify_all();
     }
 
-    /// Waits until a sync was begun that is not finished.
+    /// Waits until a sync has started but not finished.
     pub(crate) async fn sync_is_held(&self) {
         let mut syncs = self.syncs.subscribe();
         let held = syncs.wait_for(|(begun, finished)| begun > finished);
@@ -121,12 +121,12 @@ impl Disk {
             .unwrap();
     }
 
-    /// Every write and sync fails from now on.
+    /// Makes all further writes and syncs fail.
     pub(crate) fn fail(&self) {
         self.content().fails = true;
     }
 
-    /// The next read panics, as redb does over some damaged pages.
+    /// Makes the next read panic, as redb does on some corrupt pages.
     pub(crate) fn panic_once(&self) {
         self.content().panics = true;
     }
@@ -154,7 +154,7 @@ impl StorageBackend for Disk {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        // The lock is free again before the panic, which would poison it.
+        // Release the lock before panicking, to avoid poisoning it.
         let panics = std::mem::take(&mut self.content().panics);
         assert!(!panics, "this page is damaged");
         let content = self.content();
@@ -178,7 +178,7 @@ impl StorageBackend for Disk {
         self.syncs.send_modify(|(begun, _)| *begun += 1);
         while content.held {
             let (again, timed_out) = self.released.wait_timeout(content, HELD_AT_MOST).unwrap();
-            assert!(!timed_out.timed_out(), "nobody released the syncs");
+            assert!(!timed_out.timed_out(), "the held syncs were never released");
             content = again;
         }
         refuse(&content)?;

@@ -1,4 +1,4 @@
-//! Stores and entries as the tests need them; a value says which group and index it is of.
+//! Test helpers that build stores and entries. Each value names its group and index.
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -25,7 +25,7 @@ pub(crate) fn folder_of(node: u64) -> (TempDir, DataFolder) {
     (parent, folder)
 }
 
-/// A store on `backend`; the folder is only for snapshots and goes with the guard.
+/// Opens a store on `backend`. The directory holds only snapshots, and is deleted with the guard.
 pub(crate) fn store_on(backend: impl StorageBackend) -> (TempDir, Store) {
     let (parent, folder) = folder();
     let store = Store::open_on(folder, backend, StoreOptions::default()).unwrap();
@@ -37,7 +37,7 @@ pub(crate) fn log_id(index: u64) -> LogId {
 }
 
 pub(crate) fn key(index: u64) -> Bytes {
-    // Some keys come again, so that puts replace.
+    // Keys repeat, so that some puts overwrite.
     Bytes::from(format!("key-{}", index % 7))
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn value(group: u64, index: u64) -> Bytes {
     Bytes::from(format!("group {group}, index {index}"))
 }
 
-/// Every tenth is blank and every tenth deletes; the others put.
+/// Builds an entry. One in ten is blank, one in ten is a delete, and the rest are puts.
 pub(crate) fn entry(group: u64, index: u64) -> Entry {
     let payload = match index % 10 {
         3 => EntryPayload::Blank,
@@ -66,7 +66,7 @@ pub(crate) fn put(index: u64, key: impl Into<Bytes>, value: impl Into<Bytes>) ->
     }
 }
 
-/// Appends and returns what tells that it is durable.
+/// Appends entries and returns a receiver that completes when they are durable.
 pub(crate) async fn append(
     log: &mut GroupLog,
     entries: Vec<Entry>,

@@ -1,5 +1,5 @@
-//! A disk that fails, or makes the database panic: everybody who waited is told, and nothing is written
-//! any more.
+//! When the disk fails or the database panics, all waiting callers get the error and nothing more
+//! is written.
 
 use futures_util::FutureExt as _;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
@@ -15,7 +15,7 @@ fn typed(error: &std::io::Error) -> &StoreError {
 }
 
 #[tokio::test]
-async fn a_failed_commit_fails_all_who_wait_and_all_who_come() {
+async fn a_failed_commit_fails_all_pending_and_later_operations() {
     let disk = Disk::new();
     let (_folder, store) = store_on(disk.clone());
     let (mut one, mut machine) = store.group(1).unwrap();
@@ -39,9 +39,9 @@ async fn a_failed_commit_fails_all_who_wait_and_all_who_come() {
             "{error}"
         );
     }
-    // Whoever runs the node is told, and ends it.
-    let told = store.failed().await;
-    assert!(matches!(told, StoreError::Database { .. }), "{told}");
+    // The store reports the failure, so that the node can stop.
+    let failure = store.failed().await;
+    assert!(matches!(failure, StoreError::Database { .. }), "{failure}");
     let error = two.save_vote(&Vote::new(1, 1)).await.unwrap_err();
     assert!(
         matches!(typed(&error), StoreError::Database { .. }),
@@ -55,7 +55,7 @@ async fn a_failed_commit_fails_all_who_wait_and_all_who_come() {
     store.close().await.unwrap();
 }
 
-/// A store with one entry in group 1, without a cache: what it reads comes from the disk.
+/// Opens a store with one entry in group 1 and no cache, so that every read goes to the disk.
 async fn uncached() -> (TempDir, Disk, Store) {
     let disk = Disk::new();
     let (_folder, store) = store_on(disk.clone());
@@ -71,9 +71,9 @@ async fn uncached() -> (TempDir, Disk, Store) {
     (parent, disk, store)
 }
 
-/// A node whose writer is gone must not look alive.
+/// A node whose writer has died must not appear healthy.
 #[tokio::test]
-async fn a_writer_that_panics_has_failed() {
+async fn a_panic_in_the_writer_fails_the_store() {
     let (_folder, disk, store) = uncached().await;
     let (mut log, _) = store.group(1).unwrap();
     disk.panic_once();
@@ -81,33 +81,33 @@ async fn a_writer_that_panics_has_failed() {
     flushed.await.unwrap().unwrap_err();
     let error = log.save_vote(&Vote::new(1, 1)).await.unwrap_err();
     assert!(matches!(typed(&error), StoreError::Panicked), "{error}");
-    let told = store.failed().await;
-    assert!(matches!(told, StoreError::Panicked), "{told}");
+    let failure = store.failed().await;
+    assert!(matches!(failure, StoreError::Panicked), "{failure}");
     store.close().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_store_whose_read_panics_has_failed() {
+async fn a_panic_in_a_read_fails_the_store() {
     let (_folder, disk, store) = uncached().await;
     let (mut log, _) = store.group(1).unwrap();
     let mut reader = log.get_log_reader().await;
     disk.panic_once();
     let error = reader.try_get_log_entries(..).await.unwrap_err();
     assert!(matches!(typed(&error), StoreError::Panicked), "{error}");
-    let told = store.failed().await;
-    assert!(matches!(told, StoreError::Panicked), "{told}");
+    let failure = store.failed().await;
+    assert!(matches!(failure, StoreError::Panicked), "{failure}");
     store.close().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_closed_store_refuses() {
+async fn a_closed_store_refuses_writes() {
     let (_folder, store) = store_on(Disk::new());
     let (mut log, _) = store.group(1).unwrap();
     store.close().await.unwrap();
     store.close().await.unwrap();
     let error = log.save_vote(&Vote::new(1, 1)).await.unwrap_err();
     assert!(matches!(typed(&error), StoreError::Closed), "{error}");
-    // An orderly end is no failure.
+    // A graceful close is not a failure.
     assert!(store.failed().now_or_never().is_none());
 }
 

@@ -1,4 +1,4 @@
-//! A data folder belongs to one node of one cluster, and to one process at a time.
+//! A data directory belongs to one node of one cluster, and to one process at a time.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,7 +8,7 @@ use quicraft_examples::kv::{DataFolder, FolderError};
 
 use crate::entries::CLUSTER;
 
-/// Every file below a folder with its bytes.
+/// Returns every entry of a directory, with the contents of the files.
 fn content(folder: &Path) -> BTreeMap<String, Option<Vec<u8>>> {
     let mut found = BTreeMap::new();
     for file in fs::read_dir(folder).unwrap() {
@@ -20,7 +20,7 @@ fn content(folder: &Path) -> BTreeMap<String, Option<Vec<u8>>> {
 }
 
 #[test]
-fn the_same_node_gets_its_folder_again() {
+fn a_node_can_reopen_its_own_directory() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("new").join("data");
     drop(DataFolder::open(&path, CLUSTER, 7).unwrap());
@@ -30,7 +30,7 @@ fn the_same_node_gets_its_folder_again() {
 }
 
 #[test]
-fn a_folder_of_another_node_or_cluster_is_refused_and_unchanged() {
+fn a_directory_of_another_node_or_cluster_is_refused_and_unchanged() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     drop(DataFolder::open(&path, CLUSTER, 7).unwrap());
@@ -51,7 +51,7 @@ fn a_folder_of_another_node_or_cluster_is_refused_and_unchanged() {
     );
     assert!(
         error.to_string().contains("--data"),
-        "it says what to do: {error}"
+        "the error should name the flag: {error}"
     );
     let error = DataFolder::open(&path, "other.example", 7).unwrap_err();
     assert!(matches!(error, FolderError::Foreign { .. }), "{error}");
@@ -59,7 +59,7 @@ fn a_folder_of_another_node_or_cluster_is_refused_and_unchanged() {
 }
 
 #[test]
-fn a_folder_of_somebody_else_is_refused_and_unchanged() {
+fn a_directory_with_unrelated_files_is_refused_and_unchanged() {
     let parent = tempfile::tempdir().unwrap();
     fs::write(parent.path().join("letter.txt"), "dear").unwrap();
     let before = content(parent.path());
@@ -86,7 +86,7 @@ fn a_damaged_stamp_or_another_layout_is_refused() {
 }
 
 #[test]
-fn two_cannot_have_it_open() {
+fn a_directory_cannot_be_opened_twice() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     let first = DataFolder::open(&path, CLUSTER, 7).unwrap();

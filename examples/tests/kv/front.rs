@@ -1,4 +1,4 @@
-//! The HTTP front, asked by a real client.
+//! Tests of the HTTP API with a real client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,12 +49,12 @@ pub(crate) struct Front {
     stop: oneshot::Sender<()>,
     server: JoinHandle<std::io::Result<()>>,
     _folder: TempDir,
-    /// Only of the node that was started alone.
+    /// Set only for a node that was started on its own.
     _wires: Option<Wires>,
 }
 
 impl Front {
-    /// Node 1 with the given peers, of which none is there.
+    /// Starts node 1 with the given peers, none of which is running.
     pub(crate) async fn start(peers: &[u64], request_timeout_ms: u64) -> Self {
         let wires = Wires::new(1);
         let peers: Vec<_> = peers
@@ -68,7 +68,7 @@ impl Front {
         }
     }
 
-    /// Nodes 1 and 2 in a cluster.
+    /// Starts nodes 1 and 2 as a cluster.
     pub(crate) async fn two(
         wires: &Wires,
         election_ms: u64,
@@ -186,7 +186,8 @@ impl Front {
         self.server.await.unwrap().unwrap();
     }
 
-    /// Both at once: who stops last of two waits in vain for somebody to hand its groups to.
+    /// Stops both nodes concurrently. Otherwise the second would wait in vain to transfer its
+    /// leaderships.
     pub(crate) async fn stop_both(one: Self, two: Self) {
         tokio::join!(one.stop(), two.stop());
     }
@@ -196,7 +197,7 @@ pub(crate) async fn json(response: Response) -> Value {
     response.json().await.unwrap()
 }
 
-/// The body of every error.
+/// Checks the JSON body that every error response has.
 pub(crate) async fn check_error(response: Response, group: Option<u64>, leader: Option<u64>) {
     let body = json(response).await;
     assert!(!body["error"].as_str().unwrap().is_empty());
@@ -207,9 +208,9 @@ pub(crate) async fn check_error(response: Response, group: Option<u64>, leader: 
     assert_eq!(body.as_object().unwrap().len(), 3 + usize::from(unknown));
 }
 
-/// Many requests share one connection then.
+/// HTTP/2 lets many requests share one connection.
 #[tokio::test]
-async fn a_client_may_begin_with_http_2() {
+async fn http_2_with_prior_knowledge_is_supported() {
     let front = Front::start(&[], 30_000).await.with_leaders().await;
     let stream = TcpStream::connect(front.url.strip_prefix("http://").unwrap());
     let (sender, connection) = h2::client::handshake(stream.await.unwrap()).await.unwrap();
@@ -301,7 +302,7 @@ async fn limits_hold_at_the_limit_and_one_past_it() {
     front.stop().await;
 }
 
-/// Groups are opened one after the other; clients are sent here when the last one is there.
+/// Groups open one at a time, and the node reports ready only after the last one.
 #[tokio::test]
 async fn a_node_that_is_ready_serves_every_key() {
     let front = Front::start(&[], 30_000).await;
@@ -316,7 +317,7 @@ async fn a_node_that_is_ready_serves_every_key() {
 }
 
 #[tokio::test]
-async fn status_and_health_tell_what_there_is() {
+async fn status_and_health_reflect_the_nodes_state() {
     let front = Front::start(&[], 30_000).await.with_leaders().await;
     let health = front.get("/healthz").await;
     assert_eq!(health.status(), StatusCode::OK);
@@ -374,12 +375,12 @@ async fn an_operator_makes_a_node_forget_a_peer() {
 }
 
 #[tokio::test]
-async fn without_a_cluster_clients_are_told_to_come_again() {
+async fn requests_get_retry_after_until_the_cluster_forms() {
     let front = Front::start(&[2, 3], 50).await;
     for (method, path) in [
         (Method::GET, "/kv/k"),
         (Method::GET, "/readyz"),
-        // Which group has the key is not known either.
+        // Even a local read fails, because the key's group is unknown.
         (Method::GET, "/kv/k?consistency=local"),
         (Method::PUT, "/kv/k"),
         (Method::DELETE, "/kv/k"),
@@ -393,7 +394,7 @@ async fn without_a_cluster_clients_are_told_to_come_again() {
 }
 
 #[tokio::test]
-async fn any_node_takes_any_request() {
+async fn any_node_serves_any_request() {
     let wires = Wires::new(2);
     let (one, two) = Front::two(&wires, 3_000, 30_000).await;
     for group in 0..GROUPS {
@@ -414,7 +415,7 @@ async fn any_node_takes_any_request() {
 }
 
 #[tokio::test]
-async fn a_client_says_how_long_it_waits() {
+async fn the_deadline_header_limits_a_request() {
     let wires = Wires::new(2);
     let (front, two) = Front::two(&wires, 3_000, 600_000).await;
     two.stop().await;
@@ -423,7 +424,7 @@ async fn a_client_says_how_long_it_waits() {
         let answer = request.header("x-deadline-ms", deadline).send().await;
         answer.unwrap()
     };
-    // Without a majority it waits for as long as it may.
+    // Without a majority, the request waits until its deadline.
     assert!(ask("20").await.status().is_server_error());
     for wrong in ["0", "600001", "soon"] {
         let bad = ask(wrong).await;
@@ -433,7 +434,8 @@ async fn a_client_says_how_long_it_waits() {
     front.stop().await;
 }
 
-/// Waits until this node leads, with a lease and its own first entry committed; returns the index.
+/// Waits until this node leads, holds a lease and has committed its first entry. Returns the last
+/// log index.
 async fn settle(group: &KvGroup) -> u64 {
     let settled = |m: &RaftMetrics<TypeConfig>| {
         let applied = m.last_applied.map(|id| id.index);
@@ -444,7 +446,7 @@ async fn settle(group: &KvGroup) -> u64 {
     metrics.unwrap().last_log_index.unwrap()
 }
 
-/// A group that is led by one of two nodes, and which of them leads it.
+/// Waits for group 0 to have a leader, and returns the leader's ID and node.
 async fn led<'a>(one: &'a Front, two: &'a Front) -> (u64, &'a Front) {
     let raft = one.host.groups()[&0].raft().clone();
     let known = |m: &RaftMetrics<TypeConfig>| m.current_leader.is_some();
@@ -455,7 +457,7 @@ async fn led<'a>(one: &'a Front, two: &'a Front) -> (u64, &'a Front) {
     }
 }
 
-/// A key of a group.
+/// Returns the path of a key that belongs to `group`.
 fn path_in_group(group: u64) -> String {
     let key = (0..)
         .map(|i| format!("k{i}"))
@@ -464,7 +466,7 @@ fn path_in_group(group: u64) -> String {
 }
 
 #[tokio::test]
-async fn a_write_that_no_majority_takes_ends_as_unknown() {
+async fn a_write_without_a_majority_has_an_unknown_outcome() {
     let wires = Wires::new(2);
     let (one, two) = Front::two(&wires, 3_000, 500).await;
     let (leader, front) = led(&one, &two).await;
@@ -475,7 +477,7 @@ async fn a_write_that_no_majority_takes_ends_as_unknown() {
         assert_eq!(response.status(), StatusCode::GATEWAY_TIMEOUT, "{method}");
         check_error(response, Some(0), Some(leader)).await;
     }
-    // A read has no fate: it may be made again.
+    // A read has no side effects, so it is always safe to retry.
     let read = front.get(&path_in_group(0)).await;
     assert_eq!(read.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(read.headers()[RETRY_AFTER], "1");
@@ -494,7 +496,7 @@ async fn one_request_too_many_is_refused() {
     let group = front.host.groups()[&0].clone();
     let (path, before) = (path_in_group(0), settle(&group).await);
     wires.cut(1);
-    // As many as there may be are in, and hang for want of a majority.
+    // Use up all permits with requests that hang for lack of a majority.
     let hanging: Vec<_> = (0..REQUESTS)
         .map(|_| {
             front
@@ -508,7 +510,7 @@ async fn one_request_too_many_is_refused() {
     let all = Some(before + REQUESTS as u64);
     let raft = group.raft();
     raft.wait(WAIT)
-        .log_index_at_least(all, "all are in")
+        .log_index_at_least(all, "all requests are appended")
         .await
         .unwrap();
     let refused = front.ask(Method::PUT, &path, "v").await;

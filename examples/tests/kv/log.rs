@@ -1,4 +1,4 @@
-//! The log: what can be read when, limits of a read, and that groups do not see each other.
+//! Tests of the log: when entries are readable, read limits, and isolation between groups.
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, poll};
@@ -24,10 +24,14 @@ async fn an_entry_is_readable_before_it_is_durable() {
     let flushed = append(&mut log, vec![entry(1, 1), entry(1, 2)]).await;
     disk.sync_is_held().await;
     assert_eq!(indexes(&mut log).await, [1, 2]);
-    // What overtakes it in memory is seen too, although the disk still has to do all three.
+    // A later truncation and append are visible too, although all three are still waiting for the
+    // disk.
     let (mut same, _) = store.group(1).unwrap();
     let mut cut = Box::pin(same.truncate_after(Some(log_id(1))));
-    assert!(poll!(&mut cut).is_pending(), "it is not cut on the disk");
+    assert!(
+        poll!(&mut cut).is_pending(),
+        "the truncation is not durable yet"
+    );
     let again = append(&mut log, vec![put(2, "other", "value")]).await;
     let read = log
         .get_log_reader()
@@ -60,7 +64,7 @@ async fn an_entry_is_readable_before_it_is_durable() {
     assert_eq!(
         read,
         [entry(1, 1), put(2, "other", "value")],
-        "the same from the disk"
+        "the same entries are on disk"
     );
 }
 
@@ -69,7 +73,7 @@ async fn groups_do_not_see_each_others_truncation_and_purge() {
     let disk = Disk::new();
     let (_folder, store) = store_on(disk.clone());
     let mut logs = Vec::new();
-    // Neighbours, the first, and the last that there can be.
+    // Adjacent groups, including the lowest and highest possible IDs.
     for group in [0, 1, 2, u64::MAX] {
         let (mut log, _) = store.group(group).unwrap();
         let entries = (1..=9).map(|index| entry(group, index)).collect();
@@ -99,7 +103,7 @@ async fn groups_do_not_see_each_others_truncation_and_purge() {
 }
 
 #[tokio::test]
-async fn a_purge_beyond_the_end_leaves_an_empty_log_that_goes_on_after_it() {
+async fn appends_continue_after_a_purge_beyond_the_end_of_the_log() {
     let disk = Disk::new();
     let (_folder, store) = store_on(disk.clone());
     let (mut log, _) = store.group(1).unwrap();
@@ -123,7 +127,7 @@ async fn a_purge_beyond_the_end_leaves_an_empty_log_that_goes_on_after_it() {
 
 #[tokio::test]
 async fn a_read_for_replication_is_limited_in_bytes_but_never_empty() {
-    // Half the limit less what stands around the value: two fit, three do not.
+    // Half the limit minus the entry overhead, so that two entries fit and three do not.
     let half = Bytes::from(vec![7; READ_BYTES / 2 - 64]);
     let whole = Bytes::from(vec![7; READ_BYTES + 1]);
     assert!(half.len() > TAIL_BYTES, "these come from the disk");
@@ -154,9 +158,9 @@ async fn a_read_for_replication_is_limited_in_bytes_but_never_empty() {
     assert_eq!(
         read(&mut reader, 5).await,
         [5],
-        "one entry over the limit still comes"
+        "a single oversized entry is still returned"
     );
-    // The same rules hold for what is still in memory.
+    // The same limits apply to entries that are still in memory.
     disk.hold_syncs();
     let flushed = append(
         &mut log,
@@ -171,9 +175,9 @@ async fn a_read_for_replication_is_limited_in_bytes_but_never_empty() {
         .try_collect()
         .await
         .unwrap();
-    assert_eq!(entries.len(), 9, "a stream comes in pieces, but whole");
+    assert_eq!(entries.len(), 9, "a stream returns all entries");
     disk.release_syncs();
     flushed.await.unwrap().unwrap();
     let entries = reader.try_get_log_entries(1..10).await.unwrap();
-    assert_eq!(entries.len(), 9, "without a limit all come");
+    assert_eq!(entries.len(), 9, "an unlimited read returns all entries");
 }

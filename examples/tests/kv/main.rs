@@ -1,8 +1,8 @@
-//! The key-value store's durable storage, tested through its public doors.
+//! Tests of the key-value store through its public API.
 //!
-//! One binary for all of it, so that it is linked once.
+//! They share one binary, so that it is linked only once.
 
-#![expect(clippy::unwrap_used, reason = "a test ends where something fails")]
+#![expect(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 mod admin;
 mod behind;

@@ -1,4 +1,4 @@
-//! The cluster in a group's state machine, and a group that is forgotten.
+//! Tests of the cluster state in the state machine, and of erasing a group.
 
 use openraft::EntryPayload;
 use openraft::storage::{
@@ -19,7 +19,7 @@ fn meta(index: u64, command: MetaCommand) -> Entry {
     }
 }
 
-fn found() -> MetaCommand {
+fn bootstrap() -> MetaCommand {
     MetaCommand::Found {
         uid: 7,
         founder: KvNode::new("h1:1", "h1:2").record(1),
@@ -30,26 +30,28 @@ fn found() -> MetaCommand {
 }
 
 #[tokio::test]
-async fn the_cluster_outlives_crashes_and_goes_with_snapshots() {
+async fn the_cluster_state_survives_crashes_and_is_included_in_snapshots() {
     let disk = Disk::new();
     let (_one, store) = store_on(disk.clone());
     let (_, mut machine) = store.group(9).unwrap();
     let cluster = store.cluster(9).unwrap();
     let mut changes = cluster.changes();
     assert_eq!(cluster.state().uid, 0);
-    apply(&mut machine, vec![meta(1, found())]).await.unwrap();
+    apply(&mut machine, vec![meta(1, bootstrap())])
+        .await
+        .unwrap();
     assert!(changes.has_changed().unwrap());
     assert_eq!(changes.borrow_and_update().uid, 7);
-    let seat = MetaCommand::Seat { node: 2 };
-    // A refused one changes nothing, and counts as applied.
+    let register = MetaCommand::Seat { node: 2 };
+    // A refused command changes nothing, but still counts as applied.
     let refused = MetaCommand::Seat { node: 3 };
-    apply(&mut machine, vec![meta(2, refused), meta(3, seat)])
+    apply(&mut machine, vec![meta(2, refused), meta(3, register)])
         .await
         .unwrap();
     let state = cluster.state();
     assert!(state.nodes[&2].seated);
     assert_eq!(state.standing(3), None);
-    // Another group knows nothing of it.
+    // Other groups are unaffected.
     assert_eq!(store.cluster(8).unwrap().state().uid, 0);
 
     let mut builder = machine.try_create_snapshot_builder(true).await.unwrap();
@@ -61,7 +63,7 @@ async fn the_cluster_outlives_crashes_and_goes_with_snapshots() {
     behind.install_snapshot(&meta, snapshot).await.unwrap();
     assert_eq!(followed.state(), state);
 
-    // What comes after it goes on in both alike.
+    // Later entries have the same effect on both replicas.
     for machine in [&mut machine, &mut behind] {
         let leave = MetaCommand::Leave { node: 2 };
         apply(machine, vec![self::meta(4, leave)]).await.unwrap();
@@ -79,24 +81,27 @@ async fn the_cluster_outlives_crashes_and_goes_with_snapshots() {
     }
 }
 
-/// A crash takes applies back that were not synced; the cluster goes back with the applied index.
+/// A crash undoes unsynced applies. The cluster state must roll back together with the applied
+/// index.
 #[tokio::test]
-async fn a_crash_takes_the_cluster_and_the_applied_index_back_together() {
+async fn a_crash_rolls_back_the_cluster_state_with_the_applied_index() {
     let disk = Disk::new();
     let (_one, store) = store_on(disk.clone());
     let (_, mut machine) = store.group(9).unwrap();
-    apply(&mut machine, vec![meta(1, found())]).await.unwrap();
+    apply(&mut machine, vec![meta(1, bootstrap())])
+        .await
+        .unwrap();
     for seed in 0..8 {
         let (_two, crashed) = store_on(disk.crash(seed));
         let applied = crashed.state(9).unwrap().applied.is_some();
-        let founded = crashed.cluster(9).unwrap().state().uid != 0;
-        assert_eq!(applied, founded, "seed {seed}");
+        let bootstrapped = crashed.cluster(9).unwrap().state().uid != 0;
+        assert_eq!(applied, bootstrapped, "seed {seed}");
     }
     store.close().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_forgotten_group_begins_anew() {
+async fn an_erased_group_starts_empty_after_a_crash() {
     let disk = Disk::new();
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
@@ -118,7 +123,8 @@ async fn a_forgotten_group_begins_anew() {
     store.erase(1).await.unwrap();
     store.erase(1).await.unwrap();
 
-    // Also after a crash right behind it, and when rows of the new life stand beside the old.
+    // The group stays erased after an immediate crash, and when new rows coexist with unswept old
+    // ones.
     let crashed = disk.crash(1);
     store.close().await.unwrap();
     drop(store);
@@ -142,14 +148,18 @@ async fn a_forgotten_group_begins_anew() {
         let value = store.get(1, "new".into()).await.unwrap().unwrap();
         assert_eq!(value, "life");
         assert_eq!(store.get(1, "key-1".into()).await.unwrap(), None);
-        assert_eq!(store.state(2).unwrap(), kept, "its neighbour");
+        assert_eq!(
+            store.state(2).unwrap(),
+            kept,
+            "the adjacent group is unchanged"
+        );
         drop((log, machine));
         store.close().await.unwrap();
     }
 }
 
 #[test]
-fn a_change_of_the_cluster_is_no_key() {
+fn a_cluster_change_is_displayed_as_meta() {
     let command = Command::from(MetaCommand::Leave { node: 2 });
     assert!(command.to_string().starts_with("meta("), "{command}");
 }

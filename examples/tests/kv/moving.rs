@@ -1,4 +1,4 @@
-//! Logs move from the database into files whole, and only when they are told to.
+//! Logs move from the database into files intact, and only on request.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,7 @@ fn open(path: &Path) -> Store {
     Store::open(folder, StoreOptions::default()).unwrap()
 }
 
-/// A folder as the first release leaves it.
+/// Creates a data directory in the layout of release `25a1ee9`.
 async fn former(path: &Path) {
     let folder = DataFolder::open(path, CLUSTER, 1).unwrap();
     let store = Store::open(folder, StoreOptions::default()).unwrap();
@@ -31,7 +31,7 @@ async fn former(path: &Path) {
         log.save_vote(&Vote::new(7 + group, 1)).await.unwrap();
         log.purge(log_id(PURGED)).await.unwrap();
     }
-    // One that has voted and has no entry.
+    // Add a group that has a vote but no entries.
     let (mut log, _) = store.group(GROUPS + 1).unwrap();
     log.save_vote(&Vote::new(3, 2)).await.unwrap();
     store.close().await.unwrap();
@@ -60,7 +60,7 @@ async fn assert_whole(store: &Store) {
 }
 
 #[tokio::test]
-async fn logs_are_moved_whole_and_only_when_told() {
+async fn logs_are_moved_intact_and_only_on_request() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     former(&path).await;
@@ -72,7 +72,7 @@ async fn logs_are_moved_whole_and_only_when_told() {
     store.close().await.unwrap();
     drop(store);
 
-    // What an attempt has left that was cut off is no obstacle.
+    // Files left by an interrupted attempt must not get in the way.
     fs::create_dir(path.join("logs")).unwrap();
     fs::write(path.join("logs/0000000001.log"), "half").unwrap();
     let store = open(&path);
@@ -86,13 +86,14 @@ async fn logs_are_moved_whole_and_only_when_told() {
     assert!(!store.folder().is_to_move_logs());
     assert!(
         !path.join("move-logs").exists(),
-        "the database is rid of them"
+        "the old logs were removed from the database"
     );
     assert_whole(&store).await;
     store.close().await.unwrap();
     drop(store);
 
-    // The first release, whose way to open a folder this is, does not take it for an empty one.
+    // Release `25a1ee9` opens a directory this way, and must not mistake it for one with empty
+    // logs.
     let error = DataFolder::open(&path, CLUSTER, 1).unwrap_err();
     assert!(
         matches!(error, FolderError::Format { found: 2, .. }),
@@ -101,7 +102,7 @@ async fn logs_are_moved_whole_and_only_when_told() {
 }
 
 #[tokio::test]
-async fn an_erased_group_begins_anew() {
+async fn an_erased_group_starts_empty() {
     let parent = tempfile::tempdir().unwrap();
     let store = open(&parent.path().join("data"));
     let (mut log, mut machine) = store.group(1).unwrap();
@@ -109,7 +110,7 @@ async fn an_erased_group_begins_anew() {
     let flushed = append(&mut log, entries.clone()).await;
     flushed.await.unwrap().unwrap();
     apply(&mut machine, entries).await.unwrap();
-    // Somebody still has the log.
+    // Erasing fails while the log is still open.
     store.erase(1).await.unwrap_err();
     drop((log, machine));
     store.erase(1).await.unwrap();

@@ -1,4 +1,4 @@
-//! Transports of several nodes in this process, on loopback, that can be cut off from each other.
+//! In-process transports on loopback that can be partitioned from each other.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use quicraft_transport::{Roster, RosterEntry, Transport, TransportHandle};
 
 use crate::entries::CLUSTER;
 
-/// One transport for each of the nodes 1, 2 and so on; each knows all others.
+/// One transport per node, numbered from 1, each with all the others in its roster.
 pub(crate) struct Wires {
     authority: Authority,
     transports: Vec<Transport>,
@@ -23,7 +23,7 @@ impl Wires {
         Self::between(authority, transports)
     }
 
-    /// The same nodes at the same addresses, started again: the cluster keeps where its nodes are.
+    /// Restarts all transports on the same addresses, because the cluster state records them.
     pub(crate) async fn again(self) -> Self {
         let mut addresses = Vec::new();
         for transport in self.transports {
@@ -59,17 +59,17 @@ impl Wires {
         found.unwrap().handle()
     }
 
-    /// Where a node really is.
+    /// Returns the address that a node is bound to.
     pub(crate) fn address(&self, node: u64) -> String {
         self.handle(node).local_addr().unwrap().to_string()
     }
 
-    /// Cuts a node off from all others, at both ends.
+    /// Isolates a node by suspending each of its links at both ends.
     pub(crate) fn cut(&self, node: u64) {
         self.each(node, |handle, peer| assert!(handle.suspend_peer(peer)));
     }
 
-    pub(crate) fn mend(&self, node: u64) {
+    pub(crate) fn reconnect(&self, node: u64) {
         self.each(node, |handle, peer| assert!(handle.resume_peer(peer)));
     }
 

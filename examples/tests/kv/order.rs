@@ -1,7 +1,6 @@
-//! What openraft takes for granted of one group's log, in any order of its operations and beside other
-//! groups: what was appended before a vote is durable when the vote is, callbacks come in the order of
-//! their appends, and a read sees what was asked for last. A log that breaks one of these panics
-//! openraft's core later and elsewhere.
+//! Tests the ordering that openraft expects of a log, under random operations and with other groups
+//! active. Earlier appends are durable when a vote is, callbacks run in append order, and reads see
+//! the latest operation. A violation would make openraft panic later, far from the cause.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,10 +17,10 @@ use quicraft_examples::kv::types::{Entry, LogId, Vote};
 use crate::disk::Disk;
 use crate::entries::{append, put, store_on};
 
-/// Operations on each group of a run.
+/// The number of operations per group in each run.
 const OPERATIONS: u64 = 120;
 
-/// Numbers that follow from a seed: xorshift.
+/// A seeded xorshift random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -33,7 +32,7 @@ impl Dice {
     }
 }
 
-/// What the log holds if nothing goes wrong.
+/// The expected contents of the log.
 #[derive(Default)]
 struct Model {
     term: u64,
@@ -51,7 +50,7 @@ impl Model {
         last.or(self.purged)
     }
 
-    async fn is_what_is_read(&self, log: &mut GroupLog) {
+    async fn assert_matches(&self, log: &mut GroupLog) {
         let state = log.get_log_state().await.unwrap();
         assert_eq!(state.last_log_id, self.last());
         assert_eq!(state.last_purged_log_id, self.purged);
@@ -61,7 +60,7 @@ impl Model {
     }
 }
 
-/// Random operations on one group, each checked at once.
+/// Runs random operations on one group, checking the log after each.
 async fn group_in_any_order(mut log: GroupLog, seed: u64) -> Model {
     let mut dice = Dice(seed);
     let mut model = Model {
@@ -75,7 +74,8 @@ async fn group_in_any_order(mut log: GroupLog, seed: u64) -> Model {
                 model.term += 1;
                 log.save_vote(&Vote::new(model.term, 1)).await.unwrap();
                 for flushed in pending.drain(..) {
-                    // It is durable before the vote after it, so there is nothing to wait for.
+                    // Earlier appends are durable before the vote, so their callbacks have already
+                    // run.
                     let called = flushed.now_or_never();
                     called.unwrap().unwrap().unwrap();
                 }
@@ -107,22 +107,22 @@ async fn group_in_any_order(mut log: GroupLog, seed: u64) -> Model {
                 pending.push(append(&mut log, entries).await);
             }
         }
-        model.is_what_is_read(&mut log).await;
-        // From the newest on: when one was called back, all before it were.
+        model.assert_matches(&mut log).await;
+        // Check from newest to oldest: once a callback has run, all earlier ones must have run too.
         let mut waiting = Vec::new();
         let mut newer = false;
         while let Some(mut flushed) = pending.pop() {
             if (&mut flushed).now_or_never().is_some() {
                 newer = true;
             } else {
-                assert!(!newer, "a callback has overtaken the one before it");
+                assert!(!newer, "a callback ran before an earlier one");
                 waiting.push(flushed);
             }
         }
         waiting.reverse();
         pending = waiting;
     }
-    // A vote is behind everything else.
+    // A final vote makes all earlier operations durable.
     model.term += 1;
     log.save_vote(&Vote::new(model.term, 1)).await.unwrap();
     model
@@ -135,7 +135,8 @@ async fn votes_appends_truncations_and_purges_keep_their_order() {
         let (_folder, store) = store_on(disk.clone());
         let groups = (0..4).map(|group| {
             let log = store.group(group).unwrap().0;
-            // Without tokio's budget, which makes a callback that is there look as if it were not.
+            // Disable tokio's cooperative budget, which can make a completed callback appear
+            // pending.
             let any_order = group_in_any_order(log, seed * 100 + group);
             tokio::spawn(tokio::task::unconstrained(any_order))
         });
@@ -144,7 +145,7 @@ async fn votes_appends_truncations_and_purges_keep_their_order() {
         let (_folder, store) = store_on(disk.crash(0));
         for (group, model) in (0..).zip(models) {
             let (model, mut log) = (model.unwrap(), store.group(group).unwrap().0);
-            model.is_what_is_read(&mut log).await;
+            model.assert_matches(&mut log).await;
             let vote = log.get_log_reader().await.read_vote().await.unwrap();
             assert_eq!(vote, Some(Vote::new(model.term, 1)));
         }

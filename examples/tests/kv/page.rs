@@ -1,4 +1,4 @@
-//! The page, what it asks for again and again, and whose pages may not ask.
+//! Tests of the status page, the endpoints that it polls, and the origin checks.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::network::Wires;
 const LONG: Duration = Duration::from_secs(60);
 
 impl Front {
-    /// Asks with one more header, as a browser that a page has sent.
+    /// Sends a request with one extra header, as a browser would on behalf of a page.
     async fn ask_from(&self, method: Method, path: &str, header: (&str, &str)) -> StatusCode {
         let request = self.client.request(method, format!("{}{path}", self.url));
         let answer = request.header(header.0, header.1).send().await.unwrap();
@@ -26,7 +26,7 @@ impl Front {
 }
 
 #[tokio::test]
-async fn the_page_runs_its_own_script_only_and_needs_nothing_from_elsewhere() {
+async fn the_page_is_self_contained_and_foreign_origins_are_refused() {
     let wires = Wires::new(2);
     let (one, two) = Front::two(&wires, 3_000, 30_000).await;
     let mut policies = Vec::new();
@@ -54,7 +54,7 @@ async fn the_page_runs_its_own_script_only_and_needs_nothing_from_elsewhere() {
         ("/admin/balance", Method::POST),
         ("/peers/9/forget", Method::POST),
         ("/kv/k", Method::PUT),
-        // Whatever it asks for.
+        // Even an unsupported method is refused for its origin.
         ("/kv/k", Method::POST),
         ("/admin/nodes/2", Method::DELETE),
     ] {
@@ -69,7 +69,7 @@ async fn the_page_runs_its_own_script_only_and_needs_nothing_from_elsewhere() {
         ("/", StatusCode::MISDIRECTED_REQUEST),
         ("/admin/overview", StatusCode::MISDIRECTED_REQUEST),
         ("/admin/status", StatusCode::MISDIRECTED_REQUEST),
-        // What balancers and collectors ask for, under names of their own.
+        // Load balancers and monitoring use these paths under their own host names.
         ("/status", StatusCode::OK),
         ("/healthz", StatusCode::OK),
     ] {
@@ -80,7 +80,7 @@ async fn the_page_runs_its_own_script_only_and_needs_nothing_from_elsewhere() {
 }
 
 #[tokio::test]
-async fn an_overview_and_events_tell_what_happens() {
+async fn the_overview_and_events_report_a_partition() {
     let wires = Wires::new(2);
     let (one, two) = Front::two(&wires, 1_000, 30_000).await;
     let led = |seen: &Value| {
@@ -101,7 +101,7 @@ async fn an_overview_and_events_tell_what_happens() {
     let names: Vec<_> = names.map(|group| group["name"].as_str().unwrap()).collect();
     assert_eq!(names.len() as u64, GROUPS + 1);
     assert!(seen["release"]["own"].is_u64(), "{seen}");
-    // By number, and that of the cluster is the last.
+    // Groups are sorted by ID, which puts `meta` last.
     assert_eq!((names[0], names[names.len() - 1]), ("kv/0", "meta"));
     let roles = seen["groups"][0]["members"].as_array().unwrap().iter();
     let mut roles: Vec<_> = roles.map(|it| it["role"].as_str().unwrap()).collect();
@@ -115,11 +115,11 @@ async fn an_overview_and_events_tell_what_happens() {
     let behind = format!("/admin/events?after={}", first["last"]);
 
     wires.cut(2);
-    let silent = until("a node that is silent", LONG, async || {
+    let silent = until("an unresponsive node", LONG, async || {
         let seen = json(one.get("/admin/overview").await).await;
         let concern = seen["concerns"][0]["what"].as_str();
         Ok(match concern {
-            Some(what) if what.starts_with("Node 2 does not answer") => Look::There(seen),
+            Some(what) if what.starts_with("Node 2 is not responding") => Look::There(seen),
             _ => Look::Missing(seen.to_string()),
         })
     });
@@ -134,7 +134,7 @@ async fn an_overview_and_events_tell_what_happens() {
             .starts_with("no link to node 2")),
         "{after}"
     );
-    wires.mend(2);
+    wires.reconnect(2);
     let wrong = one.get("/admin/events?after=then").await;
     assert_eq!(wrong.status(), StatusCode::BAD_REQUEST);
     Front::stop_both(one, two).await;

@@ -1,4 +1,4 @@
-//! Appends of all groups that wait share one fsync.
+//! The queued appends of all groups share one fsync.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ async fn appends_of_many_groups_share_one_sync() {
         .collect();
     let (syncs, commits) = (disk.syncs(), store.stats().synced_commits);
 
-    // The first append is in its fsync; what comes now has to wait.
+    // Hold the first append in its fsync, so that later appends queue up.
     disk.hold_syncs();
     let mut waiting = vec![append(&mut logs[0], vec![entry(1, 1)]).await];
     disk.sync_is_held().await;

@@ -1,4 +1,4 @@
-//! Snapshots: out to a file and in from one, whole or not at all.
+//! Tests that snapshots are built and installed completely or not at all.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
@@ -20,7 +20,7 @@ use tokio::io::AsyncReadExt as _;
 use crate::disk::Disk;
 use crate::entries::{CLUSTER, append, apply, entry, log_id, put, store_on};
 
-/// Enough keys for several batches of an installation.
+/// Enough keys for an installation to need several batches.
 const KEYS: u64 = 3000;
 const VALUE: usize = 1000;
 
@@ -84,14 +84,14 @@ async fn a_snapshot_carries_the_whole_state() {
             .unwrap();
         assert_eq!(value, vec![7; VALUE]);
     }
-    // What comes after it goes on in both alike.
+    // Later entries have the same effect on both replicas.
     for machine in [&mut machine, &mut behind] {
         apply(machine, vec![entry(5, KEYS + 1)]).await.unwrap();
     }
     let digest = leader.state(5).unwrap().digest;
     assert_eq!(follower.state(5).unwrap().digest, digest);
 
-    // The follower can send it on, and a snapshot of its own says the same.
+    // The follower can forward the snapshot, and builds one identical to the leader's.
     let current = behind.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(current.meta, meta);
     let (_, own) = build(&mut behind).await;
@@ -146,7 +146,7 @@ async fn a_damaged_snapshot_changes_nothing() {
             "{error}"
         );
     }
-    // A whole one, but of another group or of another time.
+    // An intact snapshot is refused too if its group or metadata does not match.
     let (_, mut other) = follower.group(6).unwrap();
     other
         .install_snapshot(&meta, file_of(&whole))
@@ -168,9 +168,9 @@ async fn a_damaged_snapshot_changes_nothing() {
         .unwrap();
 }
 
-/// openraft ends a group that cannot install a snapshot, so it must never be given such a one.
+/// openraft stops a group that fails to install a snapshot, so it must never get a corrupt one.
 #[tokio::test]
-async fn a_snapshot_that_its_sender_has_damaged_is_not_received() {
+async fn a_snapshot_corrupted_at_the_sender_is_refused() {
     let (_one, leader) = store_on(Disk::new());
     let (_, mut machine) = leader.group(5).unwrap();
     let entries = (1..=9).map(|index| entry(5, index));
@@ -211,7 +211,7 @@ async fn a_crash_while_installing_leaves_the_old_state_or_the_new() {
     let old = follower.state(5).unwrap().digest;
     disk.hold_syncs();
     let installing = tokio::spawn(async move { behind.install_snapshot(&meta, file).await });
-    // All rows are written, the switch is in its fsync.
+    // All rows are written, and the switch is in its fsync.
     disk.sync_is_held().await;
     let new = leader.state(5).unwrap().digest;
     for seed in 0..20 {
@@ -225,7 +225,7 @@ async fn a_crash_while_installing_leaves_the_old_state_or_the_new() {
                 (None, Some(Bytes::from(vec![7; VALUE])))
             );
         } else {
-            // The old state was applied without fsync, so it may be gone as well.
+            // The old state was applied without an fsync, so it may be lost too.
             assert!(state.digest == old || state.applied.is_none());
             assert_eq!(old_value.is_some(), state.digest == old);
             assert_eq!(new_value, None);
@@ -269,14 +269,14 @@ async fn only_the_newest_snapshot_is_kept_and_found_again() {
     fs::write(path.join("snapshots/group-5-9.part"), "unfinished").unwrap();
     let store = open();
     let (_, mut machine) = store.group(5).unwrap();
-    assert_eq!(files(), second, "what was not finished is removed");
+    assert_eq!(files(), second, "the unfinished file is removed");
     let current = machine.get_current_snapshot().await.unwrap().unwrap();
     assert_eq!(current.meta, meta);
     store.close().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_state_that_a_crash_took_back_comes_from_the_snapshot_again() {
+async fn state_lost_in_a_crash_is_restored_from_the_snapshot() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     let open = |disk: Disk| {
@@ -291,7 +291,7 @@ async fn a_state_that_a_crash_took_back_comes_from_the_snapshot_again() {
         .unwrap();
     build(&mut machine).await;
     let before = store.state(5).unwrap();
-    // Power fails before anything was synced, except for the snapshot's file.
+    // The power fails before anything but the snapshot file is synced.
     let crashed = (0..).map(|seed| disk.crash(seed)).find(|disk| {
         let (_folder, store) = store_on(disk.clone());
         store.state(5).unwrap().applied.is_none()
@@ -311,10 +311,11 @@ async fn a_state_that_a_crash_took_back_comes_from_the_snapshot_again() {
     store.close().await.unwrap();
 }
 
-/// A former leader has entries that nobody else has, and the snapshot of the next one replaces them.
-/// openraft installs it as soon as they are cut, and starts on no disk that has both.
+/// A former leader has entries that no other node has, and the new leader's snapshot replaces them.
+/// openraft installs the snapshot as soon as they are truncated, and cannot start from a disk that
+/// has both.
 #[tokio::test]
-async fn a_snapshot_never_stands_beside_the_entries_that_it_replaces() {
+async fn a_snapshot_never_coexists_with_the_entries_that_it_replaces() {
     let (_one, leader) = store_on(Disk::new());
     let (_, mut machine) = leader.group(5).unwrap();
     let newer = (3..=5).map(|index| Entry {
@@ -341,10 +342,13 @@ async fn a_snapshot_never_stands_beside_the_entries_that_it_replaces() {
     let mut cut = Box::pin(log.truncate_after(Some(log_id(2))));
     assert!(poll!(&mut cut).is_pending());
     disk.sync_is_held().await;
-    assert!(poll!(&mut cut).is_pending(), "the disk has them still");
+    assert!(
+        poll!(&mut cut).is_pending(),
+        "the entries are still on disk"
+    );
     disk.release_syncs();
     cut.await.unwrap();
-    // The snapshot's file is there when the state that it holds is in its sync.
+    // The snapshot file already exists while the state that it contains is being synced.
     disk.hold_syncs();
     let installing = tokio::spawn(async move { former.install_snapshot(&meta, file).await });
     disk.sync_is_held().await;

@@ -1,4 +1,4 @@
-//! openraft's own suite for storages, on a real file and in memory.
+//! Runs openraft's storage test suite against the store, on disk and in memory.
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -37,7 +37,7 @@ impl StoreBuilder<TypeConfig, GroupLog, GroupMachine, (TempDir, Store)> for Logs
     }
 }
 
-/// The tested group has neighbours, whose rows must not be seen.
+/// Builds an in-memory store with adjacent groups, whose rows the tested group must not see.
 struct InMemory;
 
 impl StoreBuilder<TypeConfig, GroupLog, GroupMachine, (TempDir, Store)> for InMemory {

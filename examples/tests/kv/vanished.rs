@@ -1,4 +1,4 @@
-//! Clients that vanish in the middle of a request give back what they held.
+//! A client that disappears in the middle of a request does not keep its permit.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use tokio::time::timeout;
 
 use crate::front::{Front, REQUESTS};
 
-/// Two of five bytes of a value; the others never come.
+/// A request with only two of its five body bytes. The rest is never sent.
 const HALF: &[u8] = b"PUT /kv/k HTTP/1.1\r\nhost: kv\r\ncontent-length: 5\r\n\r\nva";
 
 #[tokio::test]
-async fn a_value_that_never_comes_gives_its_turn_back() {
+async fn an_unfinished_upload_times_out_and_releases_its_permit() {
     let front = Front::start(&[], 200).await.with_leaders().await;
     let address = front.url.strip_prefix("http://").unwrap();
     let mut vanished = Vec::new();
@@ -32,6 +32,6 @@ async fn a_value_that_never_comes_gives_its_turn_back() {
         assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     }
     let read = front.get("/kv/k?consistency=local").await;
-    assert_eq!(read.status(), StatusCode::NOT_FOUND, "there is a turn");
+    assert_eq!(read.status(), StatusCode::NOT_FOUND, "a permit is free");
     front.stop().await;
 }

@@ -1,5 +1,4 @@
-//! A real browser without a window, asked over WebDriver, which is HTTP and JSON. It knows nothing of
-//! the page that it is sent to.
+//! A minimal WebDriver client that controls a real headless browser.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -9,10 +8,10 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// The key under which WebDriver names an element.
+/// The JSON key under which WebDriver returns an element's ID.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// Without a window, without anything from elsewhere.
+/// Flags that run the browser headless and without background network access.
 const FLAGS: [&str; 9] = [
     "--headless",
     "--disable-gpu",
@@ -25,13 +24,13 @@ const FLAGS: [&str; 9] = [
     "--window-size=1280,900",
 ];
 
-/// What the driver answers, or why it does not.
+/// The driver's response or error message.
 type Answer = Result<Value, String>;
 
-/// The driver's process. It ends its browser when it is told to, and is killed then.
+/// The driver process, killed on drop. End the session first, so that it closes its browser.
 struct Driver {
     process: Child,
-    // A driver that cannot write any more would end.
+    // Keep the pipe open, because the driver exits if it cannot write.
     _output: BufReader<ChildStdout>,
 }
 
@@ -43,7 +42,8 @@ impl Drop for Driver {
 }
 
 impl Driver {
-    /// The driver that the variable `CHROMEDRIVER` names, or else the one on the path, and its address.
+    /// Starts the driver named by `CHROMEDRIVER`, or else the one on the `PATH`, and returns it
+    /// with its URL.
     fn start() -> Result<(Self, String), String> {
         let program = std::env::var_os("CHROMEDRIVER").unwrap_or_else(|| "chromedriver".into());
         let mut command = Command::new(&program);
@@ -51,14 +51,14 @@ impl Driver {
         let command = command.stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = command
             .spawn()
-            .map_err(|error| format!("{} does not start: {error}", program.display()))?;
+            .map_err(|error| format!("{} failed to start: {error}", program.display()))?;
         let mut output = BufReader::new(process.stdout.take().unwrap());
         let mut line = String::new();
         let port = loop {
             line.clear();
             if output.read_line(&mut line).unwrap() == 0 {
                 drop(process.wait());
-                return Err(format!("{} has ended at once", program.display()));
+                return Err(format!("{} exited immediately", program.display()));
             }
             let port = line.rsplit_once("successfully on port ");
             if let Some((_, port)) = port {
@@ -82,7 +82,8 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// A browser, or none where there is none; then it says so, past the capture of the test's output.
+    /// Starts a browser. If none is available, prints a notice that bypasses output capture and
+    /// returns `None`.
     pub(crate) async fn start() -> Option<Self> {
         match Self::try_start().await {
             Ok(browser) => Some(browser),
@@ -101,7 +102,7 @@ impl Browser {
         let mut flags = FLAGS.map(str::to_owned).to_vec();
         flags.push(format!("--user-data-dir={}", profile.path().display()));
         if is_root() {
-            // Chromium has no sandbox for root.
+            // Chromium's sandbox does not work as root.
             flags.push("--no-sandbox".to_owned());
         }
         let wanted = json!({
@@ -136,13 +137,13 @@ impl Browser {
         self.ask(Method::POST, "/url", Some(body)).await;
     }
 
-    /// What the body of a function returns in the page.
+    /// Runs `script` as a function body in the page and returns its result.
     pub(crate) async fn run(&self, script: &str) -> Value {
         let body = json!({ "script": script, "args": [] });
         self.ask(Method::POST, "/execute/sync", Some(body)).await
     }
 
-    /// The paths of all elements that a selector of CSS finds, to ask the browser about them.
+    /// Returns the WebDriver paths of all elements that match a CSS selector.
     async fn elements(&self, selector: &str) -> Vec<String> {
         let body = json!({ "using": "css selector", "value": selector });
         let found = self.ask(Method::POST, "/elements", Some(body)).await;
@@ -157,7 +158,7 @@ impl Browser {
         found.remove(0)
     }
 
-    /// Clicks where a person would. It fails if something else is in the way.
+    /// Clicks an element as a user would. Fails if another element covers it.
     pub(crate) async fn click(&self, selector: &str) {
         let path = format!("{}/click", self.element(selector).await);
         self.ask(Method::POST, &path, Some(json!({}))).await;
@@ -169,13 +170,13 @@ impl Browser {
         self.ask(Method::POST, &path, Some(body)).await;
     }
 
-    /// What a screen reader calls the elements that can be seen.
+    /// Returns the accessible names of the visible elements that match `selector`.
     pub(crate) async fn labels(&self, selector: &str) -> Vec<String> {
         let mut labels = Vec::new();
         for element in self.elements(selector).await {
             match self.label(&element).await {
                 Ok(label) => labels.extend(label),
-                // The page goes on meanwhile.
+                // The page may have replaced the element in the meantime.
                 Err(gone) if gone.contains("stale element") => {}
                 Err(error) => panic!("{selector}: {error}"),
             }
@@ -195,7 +196,7 @@ impl Browser {
         Ok(Some(label.as_str().unwrap().to_owned()))
     }
 
-    /// Makes the page as wide as a screen of so many pixels.
+    /// Emulates a screen of `width` by `height` pixels.
     pub(crate) async fn resize(&self, width: u32, height: u32) {
         let params = json!({
             "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600,
@@ -205,7 +206,7 @@ impl Browser {
             .await;
     }
 
-    /// What the browser has complained about since it was asked last.
+    /// Returns the browser's console messages since the last call.
     pub(crate) async fn complaints(&self) -> Vec<String> {
         let body = json!({ "type": "browser" });
         let log = self.ask(Method::POST, "/se/log", Some(body)).await;

@@ -1,4 +1,4 @@
-//! A cluster of node processes that is looked at from outside.
+//! A cluster of node processes, observed through their HTTP status.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use quicraft_drills::workload::Workload;
 
 pub(crate) const GROUPS: u64 = 2;
 
-/// For everything that only has to happen at all.
+/// A generous timeout for steps whose speed does not matter.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
-/// The node with the id in the middle: it has a peer that would dial first and one that would not.
+/// The index of the node with the middle ID. One of its peers dials first, and the other does not.
 pub(crate) const MIDDLE: usize = 1;
 
-/// Real nodes, and what was seen of them.
+/// The node processes and the observations made of them.
 pub(crate) struct Cluster {
     pub(crate) nodes: Nodes,
     pub(crate) clients: Arc<Clients>,
@@ -54,12 +54,12 @@ impl Cluster {
         }
     }
 
-    /// Waits until every two nodes have one link whose ends agree.
+    /// Waits until each pair of nodes has one link, and both ends agree on it.
     pub(crate) async fn whole(&mut self) -> Vec<Status> {
         self.until("a link between every two nodes", |_| None).await
     }
 
-    /// Waits until that, and until nothing is `lacking`.
+    /// Waits until each pair of nodes has one link and `lacking` returns `None`.
     pub(crate) async fn until(
         &mut self,
         what: &'static str,
@@ -81,12 +81,12 @@ impl Cluster {
     }
 
     pub(crate) async fn stop(mut self) {
-        assert_eq!(self.observed.links_max(), 1, "links of a pair at once");
+        assert_eq!(self.observed.links_max(), 1, "concurrent links per pair");
         assert_eq!(self.nodes.stop().await, Vec::<String>::new());
     }
 }
 
-/// Each end of each link: who, to whom, and which.
+/// Returns each end of each link as (node, peer, link ID).
 pub(crate) fn ends(all: &[Status]) -> BTreeSet<(u64, u64, Option<String>)> {
     let of = |status: &Status| {
         let node = status.node;

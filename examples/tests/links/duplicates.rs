@@ -1,4 +1,5 @@
-//! Two live processes with one id: who was there first stays, undisturbed, and the other is told.
+//! When two live processes have the same node ID, the first is undisturbed and the second is
+//! refused.
 
 use std::fs;
 use std::time::Duration;
@@ -12,10 +13,10 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{Cluster, GROUPS, LONG, MIDDLE, ends};
 use crate::twin::{Twin, parked};
 
-/// How long both live.
+/// How long both processes run together.
 const TOGETHER: Duration = Duration::from_secs(10);
 
-/// Calls a second that each node makes to the others.
+/// The number of calls per second that each node makes to the others.
 const CALLS: u64 = 60;
 
 fn failed_calls(all: &[Status]) -> u64 {
@@ -30,8 +31,9 @@ fn elections(cluster: &Cluster) -> u64 {
     cluster.observed.elections()
 }
 
-/// A data folder that was copied while its node ran, as a cloned machine has it, and a node that
-/// was set up twice: its count of starts is the same, so nobody has to be asked.
+/// Covers a data directory that was copied while its node ran, as on a cloned machine, and a node
+/// that was set up twice. In the second case the start count is already used, so no probe is
+/// needed.
 #[tokio::test]
 async fn a_second_process_never_displaces_the_first() {
     for data in [TwinData::Copied, TwinData::None] {
@@ -55,7 +57,7 @@ async fn a_second_process_never_displaces_the_first() {
         let since = Instant::now();
         while since.elapsed() < TOGETHER {
             let now = cluster.whole().await;
-            assert_eq!(ends(&now), ends(&before), "another link");
+            assert_eq!(ends(&now), ends(&before), "a link was replaced");
             let second = twin.until("the second process", |_| None).await;
             let up = second.links.iter().find(|link| link.connected);
             assert!(up.is_none(), "{up:?}");
@@ -69,7 +71,7 @@ async fn a_second_process_never_displaces_the_first() {
         let wanted = 3 * CALLS * TOGETHER.as_secs();
         assert!(calls >= wanted / 2, "{calls} of {wanted} calls");
         assert_eq!(elections(&cluster), elected);
-        // A count of starts that was used up is a duplicate without a question.
+        // A start count that is already used identifies a duplicate without a probe.
         let seconds = started.elapsed().as_secs();
         let probes = if data == TwinData::None {
             0..=0
@@ -85,7 +87,7 @@ async fn a_second_process_never_displaces_the_first() {
             "{asked:?}"
         );
         for (node, log) in (0..3).map(|node| (node, cluster.nodes.log(node))) {
-            // Whoever it came to says so; the first one is not told who else there is.
+            // The peers log the duplicate, but the original process is not notified.
             assert_eq!(log.contains("duplicate_node"), node != MIDDLE, "{node}");
         }
         twin.nodes.kill(0).await.unwrap();
@@ -94,9 +96,9 @@ async fn a_second_process_never_displaces_the_first() {
     }
 }
 
-/// On the same machine not even a socket is needed to find out.
+/// On the same machine, the directory lock catches the duplicate without any network traffic.
 #[tokio::test]
-async fn a_data_folder_has_one_process() {
+async fn a_second_process_cannot_open_the_data_directory() {
     let mut cluster = Cluster::start(Layout::new(3, GROUPS).unwrap()).await;
     let before = cluster.whole().await;
     let mut twin = Twin::of(&cluster, MIDDLE, TwinData::Same);
@@ -108,9 +110,9 @@ async fn a_data_folder_has_one_process() {
     cluster.stop().await;
 }
 
-/// The count of starts comes from a backup, and is one that the others have seen used up. What the
-/// groups have on the disk is of now, because a voter that forgets what it acknowledged is another
-/// matter, and not one that a transport can mend.
+/// The start count is restored from a backup, so the peers have already seen it used. The groups'
+/// data stays current, because a voter that forgets what it acknowledged is a separate problem that
+/// no transport can fix.
 #[tokio::test]
 async fn a_restored_node_waits_for_its_operator() {
     let mut cluster = Cluster::start(Layout::new(3, GROUPS).unwrap()).await;
@@ -126,13 +128,13 @@ async fn a_restored_node_waits_for_its_operator() {
     copy(&backup, &runs).unwrap();
     cluster.nodes.start(MIDDLE).unwrap();
 
-    // Both others refuse it for good, and it does not come back by itself.
+    // Both peers refuse it with a fatal error, and it does not recover by itself.
     parked(&mut cluster, MIDDLE, &["STALE_INCARNATION"]).await;
     sleep(Duration::from_secs(3)).await;
     let still = parked(&mut cluster, MIDDLE, &["STALE_INCARNATION"]).await;
     assert!(still.links.iter().all(|link| link.links_total == 0));
 
-    // The operator knows that no other process of it is alive.
+    // The operator confirms that no other process of this node is running.
     let http = reqwest::Client::new();
     for other in [0, 2] {
         let url = format!("{}/peers/2/forget", cluster.nodes.url(other).unwrap());
@@ -141,7 +143,7 @@ async fn a_restored_node_waits_for_its_operator() {
     }
     let since = Instant::now();
     cluster.whole().await;
-    eprintln!("back {:?} after its runs were forgotten", since.elapsed());
+    eprintln!("back {:?} after the peers forgot it", since.elapsed());
     cluster.works().await;
     cluster.stop().await;
 }

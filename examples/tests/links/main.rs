@@ -1,5 +1,5 @@
-//! Node processes with real sockets and real signals: their links, and the page that shows them.
-#![expect(clippy::unwrap_used, reason = "a test ends where something fails")]
+//! Tests of links and of the status page, using node processes with real sockets and signals.
+#![expect(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 mod browser;
 mod cluster;

@@ -1,5 +1,5 @@
-//! The one link of each pair of nodes when a node is paused, moves, or can be reached from one side
-//! only.
+//! Each pair of nodes keeps exactly one link when a node is paused, moves, or is reachable in only
+//! one direction.
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
@@ -11,12 +11,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, GROUPS, LONG, MIDDLE, ends};
 
-/// A link is back this long after SIGCONT. The promise is one second; the rest is for a machine
-/// that runs all other tests at the same time.
+/// The time allowed for a link to return after SIGCONT. The guarantee is one second, and the rest
+/// allows for other tests running concurrently.
 const BACK: Duration = Duration::from_secs(1 + 2);
 
-/// A node that moved has its links this long after it started: the window of a probe, at most 3 s,
-/// two round trips, and the same for a busy machine.
+/// The time allowed for a moved node to get its links after it starts: a probe timeout of at most 3
+/// s, two round trips, and a margin for a busy machine.
 const MOVED: Duration = Duration::from_secs(3 + 2);
 
 #[tokio::test]
@@ -25,7 +25,7 @@ async fn a_node_that_is_paused_for_two_seconds_keeps_its_links() {
     let mut cluster = Cluster::start(layout).await;
     let before = cluster.whole().await;
     cluster.nodes.pause(MIDDLE).await.unwrap();
-    // Shorter than the idle timeout, which is 4 s with these times.
+    // This is shorter than the idle timeout, which is 4 s with this tuning.
     sleep(Duration::from_secs(2)).await;
     let resumed = cluster.nodes.go_on(MIDDLE).await.unwrap();
 
@@ -41,11 +41,11 @@ async fn a_node_that_is_paused_for_two_seconds_keeps_its_links() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_paused_for_too_long_has_its_links_back_at_once() {
+async fn a_node_paused_past_the_idle_timeout_reconnects_quickly() {
     let mut cluster = Cluster::start(Layout::new(3, GROUPS).unwrap()).await;
     let before = cluster.whole().await;
     cluster.nodes.pause(MIDDLE).await.unwrap();
-    // The others give it up after 1.5 s of silence.
+    // The peers close their links after 1.5 s of silence.
     sleep(Duration::from_secs(6)).await;
     let resumed = cluster.nodes.go_on(MIDDLE).await.unwrap();
 
@@ -61,13 +61,13 @@ async fn a_node_that_is_paused_for_too_long_has_its_links_back_at_once() {
     eprintln!("back {:?} after SIGCONT", resumed.elapsed());
     assert!(resumed.elapsed() < BACK, "{:?}", resumed.elapsed());
     cluster.works().await;
-    // Once they are back they stay: no dial of the pause's time takes their place.
+    // The new links are stable: no dial that began during the pause replaces them.
     let later = cluster.whole().await;
     assert_eq!(ends(&later), ends(&after));
     cluster.stop().await;
 }
 
-/// Waits for writes that each of two nodes has led.
+/// Waits until each of the two nodes has led a group during writes.
 async fn both_lead(cluster: &mut Cluster) {
     let mut led = BTreeSet::new();
     let begun = Instant::now();
@@ -83,7 +83,7 @@ async fn both_lead(cluster: &mut Cluster) {
             return;
         }
         assert!(begun.elapsed() < LONG, "only {led:?} ever led");
-        // Whoever leads everything does not lead on after a restart.
+        // Restart the node that leads everything, to force new elections.
         let node = all.iter().position(|one| !one.led().is_empty()).unwrap();
         cluster.nodes.kill(node).await.unwrap();
         cluster.nodes.start(node).unwrap();
@@ -93,7 +93,7 @@ async fn both_lead(cluster: &mut Cluster) {
 #[tokio::test]
 async fn one_direction_of_reachability_is_enough() {
     for (blind, peer) in [(1, 2), (2, 1)] {
-        // Packets arrive here, and nobody ever answers.
+        // This socket receives packets but never responds.
         let hole = UdpSocket::bind("127.0.0.1:0").unwrap();
         let nowhere = hole.local_addr().unwrap().port();
         let layout = Layout::new(2, GROUPS).unwrap();
@@ -108,7 +108,7 @@ async fn one_direction_of_reachability_is_enough() {
 }
 
 #[tokio::test]
-async fn a_node_that_moves_dials_those_who_do_not_know_where_it_is() {
+async fn a_node_that_moves_dials_peers_that_have_its_old_address() {
     for node in [0, 2] {
         let mut cluster = Cluster::start(Layout::new(3, GROUPS).unwrap()).await;
         for how in ["crash", "stop"] {

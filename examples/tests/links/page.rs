@@ -1,4 +1,4 @@
-//! The page of a node in a real browser, on a cluster of processes.
+//! Tests the status page in a real browser, against a cluster of processes.
 
 use quicraft_drills::layout::{Layout, Tuning};
 use quicraft_drills::wait::{Look, until};
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::browser::Browser;
 use crate::cluster::{Cluster, GROUPS, LONG};
 
-/// What the page shows, as a person reads it.
+/// A script that returns the page's visible text.
 const SHOWN: &str = r#"
     const texts = (selector) => [...document.querySelectorAll(selector)].map((it) => it.innerText);
     const leaders = [...document.querySelectorAll('#group-rows tr')].map((row) =>
@@ -20,20 +20,20 @@ const SHOWN: &str = r#"
     };
 "#;
 
-/// What everybody needs who does not see the page, or not as it was drawn. Each line is a fault.
+/// A script that checks accessibility and small-screen layout, and returns one line per fault.
 const FAULTS: &str = r#"
     const all = (selector) => [...document.querySelectorAll(selector)];
     const faults = [];
     const must = (is, fault) => is || faults.push(fault);
     must(document.documentElement.lang === 'en', 'no language');
     must(document.title.length > 0, 'no title');
-    must(all('h1').length === 1 && all('main').length === 1, 'not one heading and one main part');
+    must(all('h1').length === 1 && all('main').length === 1, 'not exactly one h1 and one main');
     must(all('section').every((it) => document.getElementById(it.getAttribute('aria-labelledby'))),
-        'a part without a name');
-    must(all('table').every((it) => it.tHead.querySelector('th[scope=col]')), 'a table without heads');
-    must(all('tbody tr').every((it) => it.querySelector('th[scope=row]')), 'a row without a head');
-    must(new Set(all('[id]').map((it) => it.id)).size === all('[id]').length, 'an id twice');
-    must(document.querySelector('[role=log][aria-live=polite] #events'), 'silent events');
+        'a section without a name');
+    must(all('table').every((it) => it.tHead.querySelector('th[scope=col]')), 'a table without column headers');
+    must(all('tbody tr').every((it) => it.querySelector('th[scope=row]')), 'a row without a header');
+    must(new Set(all('[id]').map((it) => it.id)).size === all('[id]').length, 'a duplicate id');
+    must(document.querySelector('[role=log][aria-live=polite] #events'), 'events are not announced');
     must(document.documentElement.scrollWidth <= innerWidth, 'wider than its screen');
     return faults;
 "#;
@@ -41,7 +41,7 @@ const FAULTS: &str = r#"
 struct Page(Browser);
 
 impl Page {
-    /// Waits until nothing is `lacking` in what the page shows.
+    /// Waits until `lacking` returns `false` for the page's visible text.
     async fn until(&self, what: &'static str, lacking: impl Fn(&Value) -> bool) -> Value {
         let shown = until(what, LONG, async || {
             let shown = self.0.run(SHOWN).await;
@@ -54,12 +54,13 @@ impl Page {
         shown.await.unwrap()
     }
 
-    /// Behind an open question nothing has a name, because nothing can be pressed.
+    /// Asserts that the page has no accessibility faults. Only controls within `part` must have
+    /// names, because those behind an open dialog are inert.
     async fn has_no_faults(&self, part: &str) {
         assert_eq!(self.0.run(FAULTS).await, serde_json::json!([]));
         let within = format!("{part} :is(button, a, input, select)");
         for label in self.0.labels(&within).await {
-            assert!(!label.is_empty(), "something to press has no name");
+            assert!(!label.is_empty(), "a control has no accessible name");
         }
     }
 }
@@ -68,7 +69,7 @@ fn length(list: &Value) -> usize {
     list.as_array().unwrap().len()
 }
 
-/// Whether one of the texts has all these words.
+/// Returns whether one of the texts contains all of `words`.
 fn says(list: &Value, words: &[&str]) -> bool {
     let mut texts = list.as_array().unwrap().iter();
     texts.any(|text| {
@@ -77,16 +78,16 @@ fn says(list: &Value, words: &[&str]) -> bool {
     })
 }
 
-/// Nodes, links and groups are there; a leader moves at the press of a button, and an event tells of
-/// it; what the node refuses is shown in its words; and when the node is gone, the page says so and
-/// goes on when it is back.
+/// The page shows the nodes, links and groups. A button moves a leader, which produces an event. A
+/// refused change shows the node's error. When the node is down the page says so, and it recovers
+/// when the node is back.
 #[tokio::test]
 async fn the_page_shows_and_changes_the_cluster() {
     let Some(browser) = Browser::start().await else {
         return;
     };
     let page = Page(browser);
-    // Leaders stay where they are, however busy the machine is.
+    // Use long election timeouts, so that leaders stay put on a busy machine.
     let mut slow = Tuning::default();
     slow.heartbeat_ms = Some(1_000);
     slow.election_min_ms = Some(4_000);
@@ -98,7 +99,7 @@ async fn the_page_shows_and_changes_the_cluster() {
     let groups = usize::try_from(GROUPS).unwrap() + 1;
     let shown = page
         .until("the cluster on the page", |shown| {
-            // Behind the time stands who has dialled, which may be either of the two.
+            // The round-trip time is followed by the dialling node, which can be either end.
             let is_up = |peer| says(&shown["links"], &[peer, "up", "ms\tnode ", "20"]);
             let leaders = shown["leaders"].as_array().unwrap().iter();
             let led = leaders.filter(|place| place.as_i64() > Some(0)).count();
@@ -114,7 +115,7 @@ async fn the_page_shows_and_changes_the_cluster() {
     );
     page.has_no_faults("body").await;
 
-    // The first row is of kv/0.
+    // The first row is kv/0.
     let before = shown["leaders"][0].as_i64();
     page.0.click("#group-rows tr:first-child button").await;
     page.has_no_faults("dialog").await;
@@ -124,8 +125,8 @@ async fn the_page_shows_and_changes_the_cluster() {
             let now = shown["leaders"][0].as_i64();
             now <= Some(0)
                 || now == before
-                || !says(&shown["events"], &["leads", "kv/0"])
-                || !says(&shown["changes"], &["leads kv/0, after"])
+                || !says(&shown["events"], &["the leader", "kv/0"])
+                || !says(&shown["changes"], &["now leads kv/0 (took"])
         })
         .await;
     let leader = shown["leaders"][0].as_u64();
@@ -140,11 +141,12 @@ async fn the_page_shows_and_changes_the_cluster() {
     page.until("a refusal with its reason", refused).await;
 
     cluster.nodes.kill(0).await.unwrap();
-    let there = |shown: &Value| !says(&shown["gone"], &["Node 1 does not answer"]);
+    let there = |shown: &Value| !says(&shown["gone"], &["Node 1 is not responding"]);
     page.until("that the node is gone", there).await;
     cluster.nodes.start(0).unwrap();
-    let old =
-        |shown: &Value| length(&shown["gone"]) > 0 || !says(&shown["events"], &["started again"]);
+    let old = |shown: &Value| {
+        length(&shown["gone"]) > 0 || !says(&shown["events"], &["This node restarted"])
+    };
     page.until("the node again", old).await;
 
     page.0.resize(360, 740).await;

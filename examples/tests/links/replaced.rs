@@ -1,5 +1,5 @@
-//! A process that sleeps while another one takes its place, and wakes up: a paused machine whose
-//! copy was started elsewhere.
+//! A process is paused, replaced by another and then resumed, like a suspended machine whose copy
+//! was started elsewhere.
 
 use std::time::Duration;
 
@@ -11,14 +11,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::cluster::{Cluster, GROUPS, MIDDLE};
 use crate::twin::{Twin, parked};
 
-/// How long the first one sleeps.
+/// How long the first process is paused.
 const ASLEEP: Duration = Duration::from_secs(10);
 
-/// Until the second one has its links: the window of a probe, at most 3 s, two round trips, and the
-/// rest for a busy machine.
+/// The time allowed for the second process to get its links: a probe timeout of at most 3 s, two
+/// round trips, and a margin for a busy machine.
 const TAKEN_OVER: Duration = Duration::from_secs(3 + 2);
 
-/// How the others see the node: which boot, on which link, and how many links there have been.
+/// Returns the other nodes' view of each link: the peer's boot ID, the link ID and the total number
+/// of links.
 fn seen(others: &[Status]) -> Vec<(u64, Option<String>, Option<String>, u64)> {
     let links = others.iter().flat_map(|other| {
         let links = other.links.iter();
@@ -40,13 +41,13 @@ fn terms(others: &[Status]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_process_that_wakes_after_its_replacement_is_told_so() {
+async fn a_process_that_resumes_after_being_replaced_is_refused() {
     let mut cluster = Cluster::start(Layout::new(3, GROUPS).unwrap()).await;
     cluster.works().await;
     cluster.whole().await;
     cluster.nodes.pause(MIDDLE).await.unwrap();
     let asleep = Instant::now();
-    // Its own folder is locked, asleep or not.
+    // The paused process still holds the lock on its data directory.
     let mut same = Twin::of(&cluster, MIDDLE, TwinData::Same);
     same.start();
     same.refuses().await;
@@ -77,7 +78,7 @@ async fn a_process_that_wakes_after_its_replacement_is_told_so() {
     let codes = ["REPLACED", "STALE_INCARNATION"];
     let first = parked(&mut cluster, MIDDLE, &codes).await;
     eprintln!(
-        "the first one has parked its links {:?} after it woke:",
+        "the first process backed off {:?} after it resumed:",
         woken.elapsed()
     );
     for link in &first.links {
@@ -89,11 +90,11 @@ async fn a_process_that_wakes_after_its_replacement_is_told_so() {
     let dialled = first.handshakes.dialled;
     sleep(Duration::from_secs(5)).await;
     let later = parked(&mut cluster, MIDDLE, &codes).await;
-    assert_eq!(later.handshakes.dialled, dialled, "it dials on");
+    assert_eq!(later.handshakes.dialled, dialled, "it kept dialling");
 
     let still = self::others(&cluster).await;
     assert_eq!(seen(&still), seen(&others));
-    assert_eq!(terms(&still), terms(&others), "an election");
+    assert_eq!(terms(&still), terms(&others), "an election took place");
     cluster.nodes.kill(MIDDLE).await.unwrap();
     twin.nodes.kill(0).await.unwrap();
 }

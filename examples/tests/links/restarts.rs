@@ -1,4 +1,4 @@
-//! How soon a node that was killed is back, at its address and at another one.
+//! Measures how quickly a killed node is readmitted, at the same address and at a new one.
 
 use std::time::Duration;
 
@@ -7,22 +7,23 @@ use quicraft_drills::status::Status;
 
 use crate::cluster::{Cluster, GROUPS, MIDDLE};
 
-/// Kills of each kind.
+/// The number of kills for each case.
 const ROUNDS: usize = 5;
 
-/// Calls a second that each node makes: so there is a packet that finds out that a peer is gone.
+/// The number of calls per second from each node. The traffic lets a node notice that a peer is
+/// gone.
 const CALLS: u64 = 40;
 
-/// From the first packet to admission, on the address of the run before. The promise is 300 ms; the
-/// rest is for unoptimized nodes on a machine that runs all other tests at the same time.
+/// The time allowed from first packet to admission at the same address. The guarantee is 300 ms,
+/// and the rest allows for debug builds and other tests running concurrently.
 const SAME_ADDRESS: Duration = Duration::from_millis(300 + 700);
 
-/// The same on another address: the window of a probe, which is 1 s on loopback, two round trips, and
-/// the rest as above.
+/// The time allowed at a new address: the probe timeout, which is 1 s on loopback, two round trips,
+/// and the same margin.
 const OTHER_ADDRESS: Duration = Duration::from_millis(1_000 + 700);
 
-/// The slowest of the links of a restarted node: from its first packet to admission, and from the
-/// start of its transport.
+/// Returns the restarted node's longest times to admission: from a link's first packet, and from
+/// the start of the transport.
 fn slowest(all: &[Status]) -> (Duration, Duration) {
     let links = || all[MIDDLE].links.iter();
     let millis = |millis: Option<u64>| Duration::from_millis(millis.unwrap());
@@ -40,7 +41,7 @@ fn slowest(all: &[Status]) -> (Duration, Duration) {
 }
 
 #[tokio::test]
-async fn a_killed_node_is_admitted_at_once() {
+async fn a_killed_node_is_readmitted_quickly() {
     let layout = Layout::new(3, GROUPS).unwrap().calling(CALLS);
     let mut cluster = Cluster::start(layout).await;
     for moves in [false, true] {
@@ -55,8 +56,8 @@ async fn a_killed_node_is_admitted_at_once() {
             cluster.nodes.start(MIDDLE).unwrap();
             let boot = |all: &[Status]| all[0].links[0].boot.clone();
             let old = boot(&before);
-            let back = cluster.until("links of the new run", |all| {
-                (boot(all) == old).then(|| "the new run".to_owned())
+            let back = cluster.until("links of the new incarnation", |all| {
+                (boot(all) == old).then(|| "the new incarnation".to_owned())
             });
             let (admitted, linked) = slowest(&back.await);
             figures.push((admitted, linked));

@@ -1,4 +1,4 @@
-//! A second process with the id of a node that is there already.
+//! A second process with the ID of a node that is already running.
 
 use quicraft_drills::ClusterError;
 use quicraft_drills::client::Clients;
@@ -23,7 +23,7 @@ impl Drop for Twin {
 }
 
 impl Twin {
-    /// Prepares it; it does not run yet.
+    /// Prepares a duplicate of `node` without starting it.
     pub(crate) fn of(cluster: &Cluster, node: usize, data: TwinData) -> Self {
         let nodes = cluster.nodes.twin(node, data).unwrap();
         let clients = asking(nodes.url(0).unwrap());
@@ -34,7 +34,7 @@ impl Twin {
         self.nodes.start(0).unwrap();
     }
 
-    /// Waits until it ends by itself, and returns what it said.
+    /// Waits for the process to exit with an error, and returns its log.
     pub(crate) async fn refuses(&mut self) -> String {
         let ended = until::<()>("the end of the second process", LONG, async || {
             self.nodes.check()?;
@@ -47,7 +47,7 @@ impl Twin {
         self.nodes.log(0)
     }
 
-    /// Waits until it answers and nothing is `lacking` in what it says.
+    /// Waits until the process responds and `lacking` returns `None` for its status.
     pub(crate) async fn until(
         &mut self,
         what: &'static str,
@@ -65,14 +65,14 @@ impl Twin {
     }
 }
 
-/// A client that asks one node.
+/// Creates a client for a single node.
 fn asking(url: String) -> Clients {
     Clients::new(vec![url], GROUPS, 1, Workload::new(0, GROUPS, 0)).unwrap()
 }
 
-/// Waits until all links of a node are parked because of one of these codes.
+/// Waits until all of a node's links are backing off because of one of `codes`.
 pub(crate) async fn parked(cluster: &mut Cluster, node: usize, codes: &[&str]) -> Status {
-    until("a refusal for good", LONG, async || {
+    until("a fatal refusal", LONG, async || {
         cluster.nodes.check()?;
         Ok(match cluster.clients.status(node).await {
             Err(missing) => Look::Missing(missing),
@@ -83,7 +83,7 @@ pub(crate) async fn parked(cluster: &mut Cluster, node: usize, codes: &[&str]) -
     .unwrap()
 }
 
-/// The first link of a node that is not parked, or not because of one of these codes.
+/// Describes the first link that is not backing off because of one of `codes`, if any.
 fn not_parked(status: &Status, codes: &[&str]) -> Option<String> {
     assert_eq!(status.links.len(), 2, "{status:?}");
     let other = status.links.iter().find(|link| {

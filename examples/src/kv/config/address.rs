@@ -1,12 +1,12 @@
-//! `host:port` and `[v6]:port`, as they are written and checked; names are not resolved here.
+//! Syntax checks for `host:port` and `[v6]:port` addresses. Names are not resolved here.
 
 use std::net::Ipv6Addr;
 
-/// Why a text is not an address.
+/// The reason why an address is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// There is no colon that a port could follow.
+    /// The address has no colon before a port.
     #[error("it has no port")]
     NoPort,
     /// The port is not a number from 1 to 65535.
@@ -15,8 +15,8 @@ pub enum AddressError {
     /// There is nothing before the colon.
     #[error("it has no host")]
     NoHost,
-    /// A host has a colon, a blank or another sign that no name has.
-    #[error("its host is neither a name nor an IP address (a v6 address stands in brackets)")]
+    /// The host name contains a colon, a space or another invalid character.
+    #[error("its host is neither a name nor an IP address (put an IPv6 address in brackets)")]
     Host,
 }
 
@@ -24,7 +24,7 @@ pub enum AddressError {
 ///
 /// # Errors
 ///
-/// [`AddressError`], which completes the sentence "the address is malformed:".
+/// Returns an [`AddressError`], whose message is meant to follow "the address is malformed:".
 pub fn check_address(text: &str) -> Result<(), AddressError> {
     let (host, port) = text.rsplit_once(':').ok_or(AddressError::NoPort)?;
     let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_told_from_other_text() {
+    fn valid_addresses_are_accepted_and_malformed_ones_rejected() {
         for good in [
             "localhost:1",
             "10.0.0.1:65535",

@@ -1,4 +1,4 @@
-//! What can be wrong with a configuration; every text says what to do.
+//! Configuration errors. Each message says how to fix the problem.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,73 +7,73 @@ use std::path::PathBuf;
 use super::NODES;
 use super::address::AddressError;
 
-/// What is wrong with the configuration, and what to do.
+/// An error in the configuration.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {}; check --config", path.display())]
     ReadFile {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The file is not TOML, or has a name or value that does not belong there.
-    #[error("the configuration file {} is wrong: {source}", path.display())]
+    /// The file is not valid TOML, or contains an unknown name or an invalid value.
+    #[error("the configuration file {} is invalid: {source}", path.display())]
     ParseFile {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Where and why.
+        /// The parser's error, which includes the position.
         #[source]
         source: Box<toml::de::Error>,
     },
     /// A setting without a default is missing.
-    #[error("{name} is not set; give --{name}, or {name} = ... in the configuration file")]
+    #[error("{name} is not set; pass --{name}, or set {name} = ... in the configuration file")]
     Missing {
-        /// Its name, the same as a flag and in the file.
+        /// The setting's name, which is the same on the command line and in the file.
         name: &'static str,
     },
-    /// A text that must not be empty is.
+    /// A setting that must not be empty is empty.
     #[error("{name} is empty; give --{name} a value")]
     Empty {
-        /// The setting.
+        /// The setting's name.
         name: &'static str,
     },
-    /// Node id 0 belongs to nobody.
+    /// A node ID is 0, which is not allowed.
     #[error("node id 0 is not allowed in {setting}; number the nodes from 1")]
     NodeIdZero {
-        /// Where it stands.
+        /// The setting that contains the ID.
         setting: String,
     },
-    /// This node's own id is among the peers.
+    /// A peer has this node's own ID.
     #[error("peer {peer:?} has this node's own id {id}; list only the other nodes as peers")]
     OwnIdAmongPeers {
-        /// The id.
+        /// The node ID.
         id: u64,
         /// The peer as it was written.
         peer: String,
     },
-    /// Two peers have one id.
-    #[error("node id {id} stands twice among the peers; give each node one --peer")]
+    /// Two peers have the same ID.
+    #[error("node id {id} appears twice among the peers; pass one --peer per node")]
     DuplicateId {
-        /// The id.
+        /// The duplicated ID.
         id: u64,
     },
-    /// Two nodes have one address.
+    /// Two nodes have the same address.
     #[error("nodes {first} and {second} both have the {what} address {address}; correct one")]
     DuplicateAddress {
-        /// `raft` or `http`.
+        /// The kind of address: `raft` or `http`.
         what: &'static str,
-        /// The address.
+        /// The duplicated address.
         address: String,
-        /// One node.
+        /// The ID of the first node.
         first: u64,
-        /// The other node.
+        /// The ID of the second node.
         second: u64,
     },
-    /// A peer is not written as one.
+    /// A peer does not have the form `ID=RAFT_HOST:PORT@HTTP_HOST:PORT`.
     #[error("peer {peer:?} is malformed; write it as ID=RAFT_HOST:PORT@HTTP_HOST:PORT")]
     MalformedPeer {
         /// The peer as it was written.
@@ -82,52 +82,52 @@ pub enum ConfigError {
     /// An address is malformed.
     #[error("the address {address:?} in {setting} is malformed: {reason}; write host:port")]
     MalformedAddress {
-        /// Where it stands.
+        /// The setting that contains the address.
         setting: String,
         /// The address as it was written.
         address: String,
-        /// What is wrong with it.
+        /// The reason why the address is invalid.
         reason: AddressError,
     },
-    /// The node listens everywhere, so nobody knows where to reach it.
-    #[error("{listen} in --{setting} is no address to reach this node at; give --{advertise}")]
+    /// The node listens on a wildcard address or port 0, and has no address to advertise.
+    #[error("others cannot reach this node at --{setting} {listen}; set --{advertise}")]
     NothingToAdvertise {
-        /// The setting.
+        /// The name of the listen setting.
         setting: &'static str,
-        /// What it listens on.
+        /// The listen address.
         listen: SocketAddr,
-        /// The setting that is needed.
+        /// The name of the missing advertise setting.
         advertise: &'static str,
     },
-    /// Too many nodes.
-    #[error("{nodes} nodes are more than the {NODES} that a cluster may have; list fewer peers")]
+    /// The configuration lists too many nodes.
+    #[error("{nodes} nodes are configured, but the limit is {NODES}; list fewer peers")]
     TooManyNodes {
-        /// How many.
+        /// The number of nodes.
         nodes: usize,
     },
-    /// A number is outside its bounds.
-    #[error("{name} = {value} is not allowed; choose {min} to {max}")]
+    /// A number is outside its allowed range.
+    #[error("{name} = {value} is out of range; choose a value from {min} to {max}")]
     OutOfRange {
-        /// The setting.
+        /// The setting's name.
         name: &'static str,
-        /// Its value.
+        /// The rejected value.
         value: u64,
-        /// The least.
+        /// The smallest allowed value.
         min: u64,
-        /// The most.
+        /// The largest allowed value.
         max: u64,
     },
-    /// Raft's times do not fit each other.
+    /// The heartbeat interval and the election timeouts are not in increasing order.
     #[error(
-        "heartbeat-ms = {heartbeat}, election-min-ms = {min} and election-max-ms = {max} do not \
-         fit; each must be greater than the one before it"
+        "heartbeat-ms = {heartbeat}, election-min-ms = {min} and election-max-ms = {max} are \
+         inconsistent; each must be greater than the one before it"
     )]
     Times {
         /// Milliseconds between heartbeats.
         heartbeat: u64,
-        /// The shortest election timeout.
+        /// The minimum election timeout, in milliseconds.
         min: u64,
-        /// The longest election timeout.
+        /// The maximum election timeout, in milliseconds.
         max: u64,
     },
 }

@@ -1,6 +1,7 @@
-//! The configuration of a node: every setting present, and all of them checked together.
+//! The validated configuration of a node, with all defaults filled in.
 //!
-//! Nothing but the file is opened here. A mistake is one typed error that says what to do.
+//! Validation opens no file other than the configuration file. Each mistake is reported as a typed
+//! error that says how to fix it.
 
 mod address;
 mod error;
@@ -22,87 +23,88 @@ pub use self::address::{AddressError, check_address};
 pub use self::error::ConfigError;
 pub use self::settings::Settings;
 
-/// Nodes of a cluster at most, this one included. Raft groups of more than a handful of voters get
-/// slower with each; this only catches a peer list that went wrong.
+/// The maximum number of nodes in a cluster, including this one. Raft slows down with each
+/// additional voter long before this limit, which only guards against a broken peer list.
 const NODES: usize = 64;
 
-/// The files that prove who this node is; they are not opened here.
+/// The paths of this node's credential files. Validation does not open them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateFiles {
-    /// The certificate of the cluster's authority.
+    /// The cluster's CA certificate.
     pub ca: PathBuf,
     /// This node's certificate.
     pub cert: PathBuf,
-    /// This node's key.
+    /// This node's private key.
     pub key: PathBuf,
-    /// The lists of revoked certificates; without it none is revoked.
+    /// The certificate revocation lists (CRLs). If `None`, no certificate is treated as revoked.
     pub crl: Option<PathBuf>,
-    /// Whether others may read the key; they may not by default.
+    /// Whether to accept a key file that other users can read. Defaults to `false`.
     pub allow_insecure_key_permissions: bool,
 }
 
-/// How Raft behaves, the same for all groups.
+/// The Raft settings, which apply to all groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftTimes {
-    /// Between two heartbeats; 75 ms by default, as in `raft_config::datacenter`.
+    /// The heartbeat interval. Defaults to 75 ms, as in `raft_config::datacenter`.
     pub heartbeat: Duration,
-    /// The shortest election timeout; 160 ms by default.
+    /// The minimum election timeout. Defaults to 160 ms.
     pub election_min: Duration,
-    /// The longest election timeout; 280 ms by default.
+    /// The maximum election timeout. Defaults to 280 ms.
     pub election_max: Duration,
-    /// Whether a node asks before it starts an election; it does by default.
+    /// Whether a node runs a pre-vote before it starts an election. Defaults to `true`.
     pub pre_vote: bool,
-    /// Entries after which a group makes a snapshot, unless its data have more bytes; 20,000 by default.
+    /// The number of entries after which a group builds a snapshot. Defaults to 20,000. The group
+    /// waits longer if those entries are smaller in total than its last snapshot.
     pub snapshot_every: u64,
-    /// Entries that stay in the log behind a snapshot; 1,000 by default. A node that was away for
-    /// less catches up from the log.
+    /// The number of entries to keep in the log although a snapshot covers them. Defaults to 1,000.
+    /// A node that missed fewer entries catches up from the log.
     pub keep_entries: u64,
 }
 
-/// A whole and checked configuration.
+/// A complete, validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Config {
     /// The cluster's name.
     pub cluster: String,
-    /// This node's id.
+    /// This node's ID.
     pub node: u64,
-    /// This node's data folder.
+    /// This node's data directory.
     pub data: PathBuf,
-    /// Where to take packets of other nodes.
+    /// The UDP address to listen on for other nodes.
     pub listen: SocketAddr,
-    /// Where to serve HTTP.
+    /// The TCP address to serve HTTP on.
     pub http: SocketAddr,
-    /// All nodes with the addresses that others reach them at, this one included.
+    /// The advertised addresses of all nodes, including this one, by node ID.
     pub nodes: BTreeMap<u64, KvNode>,
-    /// How many groups a new cluster spreads its keys over; they are numbered from 0.
+    /// The number of groups that a new cluster shards its keys over. Group IDs start at 0.
     pub groups: u64,
-    /// Who this node is.
+    /// This node's credential files.
     pub certificates: CertificateFiles,
-    /// How Raft behaves.
+    /// The Raft settings.
     pub raft: RaftTimes,
-    /// How long a client's request may take; 5 s by default.
+    /// The default timeout of a client request. Defaults to 5 s.
     pub request_timeout: Duration,
-    /// Requests for keys that are served at the same time; 1,024 by default. One more is refused
-    /// with 503. Each may hold a value, so this bounds their memory.
+    /// The maximum number of concurrent key requests. Defaults to 1,024. Further requests get a 503
+    /// response. Each request may hold a value, so this limits their memory use.
     pub max_requests: usize,
-    /// Memory for the database's cache, in bytes; 32 MiB by default.
+    /// The size of the database cache, in bytes. Defaults to 32 MiB.
     pub cache_bytes: usize,
-    /// Calls a second to the other nodes beside Raft, for drills; none by default.
+    /// The number of echo calls per second to other nodes, for drills. Defaults to 0.
     pub calls_per_second: u64,
-    /// Whether whoever asks for a change may have this node die in the middle of it, for drills; not
-    /// by default.
+    /// Whether a membership request may tell this node to crash partway through the change, for
+    /// drills. Defaults to `false`.
     pub drill_changes: bool,
 }
 
 impl Config {
-    /// Checks settings and fills in the defaults.
+    /// Validates `settings` and fills in the defaults.
     ///
     /// # Errors
     ///
-    /// [`ConfigError`]: the first thing that is wrong.
+    /// Returns a [`ConfigError`] for the first problem found.
     pub fn new(settings: Settings) -> Result<Self, ConfigError> {
         let cluster = required("cluster", settings.cluster.clone())?;
         if cluster.is_empty() {
@@ -170,7 +172,7 @@ impl Config {
         })
     }
 
-    /// Where others reach this node.
+    /// Returns this node's advertised addresses.
     pub fn own(&self) -> KvNode {
         self.nodes.get(&self.node).cloned().unwrap_or_default()
     }
@@ -210,7 +212,7 @@ fn checked(setting: String, address: &str) -> Result<String, ConfigError> {
     }
 }
 
-/// The address to tell others: the one that was set, or else the one that is listened on.
+/// Returns the address to advertise: `set` if given, otherwise the listen address.
 fn advertised(
     set: Option<String>,
     listen: SocketAddr,
@@ -295,7 +297,8 @@ fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
         settings.election_min_ms,
         settings.election_max_ms,
     ];
-    // Whoever sets one of them has chosen it for these others.
+    // If any of the three is set, it was chosen to go with the older, slower defaults for the
+    // others.
     let [heartbeat, min, max] = if set == [None; 3] {
         let near = datacenter();
         [

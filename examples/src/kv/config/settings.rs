@@ -1,6 +1,6 @@
-//! What can be set, as it is written in a TOML file or on the command line; nothing is checked here.
+//! The raw, unvalidated settings from a TOML file or the command line.
 //!
-//! Both have the same names, so each setting is described once. A flag wins over the file.
+//! Both sources use the same names, so each setting is declared once. Flags override the file.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,96 +10,102 @@ use serde::Deserialize;
 use super::ConfigError;
 use crate::text_file::read_text;
 
-/// All settings, each of which may be missing.
+/// The raw settings, all of them optional.
 #[derive(Debug, Clone, Default, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 #[non_exhaustive]
 #[must_use]
 pub struct Settings {
-    /// The name of the cluster, as in the certificates
+    /// Name of the cluster; must match the certificates
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-    /// This node's id, 1 or more, as in its certificate
+    /// This node's ID (1 or greater); must match its certificate
     #[arg(long, value_name = "ID")]
     pub node: Option<u64>,
-    /// The folder of this node's data; made if it is missing
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory; created if it does not exist
+    #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Where to take packets of other nodes (UDP)
+    /// UDP address to listen on for other nodes
     #[arg(long, value_name = "IP:PORT")]
     pub listen: Option<SocketAddr>,
-    /// Where to serve HTTP
+    /// TCP address to serve HTTP on
     #[arg(long, value_name = "IP:PORT")]
     pub http: Option<SocketAddr>,
-    /// Where other nodes reach this one, if not at --listen
+    /// Address at which other nodes reach this node, if different from --listen
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
-    /// Where clients reach this node's HTTP, if not at --http
+    /// Address at which HTTP clients reach this node, if different from --http
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise_http: Option<String>,
-    /// Another node of the cluster; give it once for each
+    /// Another node of the cluster; repeat for each peer
     #[arg(long = "peer", value_name = "ID=RAFT_HOST:PORT@HTTP_HOST:PORT")]
     #[serde(default)]
     pub peers: Vec<String>,
-    /// How many groups a new cluster spreads its keys over [default: 16]
+    /// Number of Raft groups that a new cluster shards its keys over [default: 16]
     #[arg(long, value_name = "NUMBER")]
     pub groups: Option<u64>,
-    /// The certificate of the cluster's authority (PEM)
+    /// The cluster's CA certificate (PEM)
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// This node's certificate (PEM)
     #[arg(long, value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// This node's key (PEM)
+    /// This node's private key (PEM)
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// The lists of revoked certificates, one for each authority (PEM); without it none is revoked
+    /// Certificate revocation lists, one per CA (PEM); if omitted, nothing is revoked
     #[arg(long, value_name = "FILE")]
     pub crl: Option<PathBuf>,
-    /// Take a key that others can read too, as in a Kubernetes Secret with fsGroup [default: false]
+    /// Accept a key file that other users can read, as in a Kubernetes Secret with fsGroup
+    /// [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub allow_insecure_key_permissions: Option<bool>,
-    /// Milliseconds between two heartbeats of a leader, at least two round trips [default: 75; 200 if an election timeout is set]
+    /// Heartbeat interval in milliseconds; should be at least two round trips [default: 75; 200 if
+    /// an election timeout is set]
     #[arg(long, value_name = "MS")]
     pub heartbeat_ms: Option<u64>,
-    /// The shortest election timeout, in milliseconds [default: 160; 1000 if another time is set]
+    /// Minimum election timeout in milliseconds [default: 160; 1000 if the heartbeat interval or
+    /// the maximum is set]
     #[arg(long, value_name = "MS")]
     pub election_min_ms: Option<u64>,
-    /// The longest election timeout, in milliseconds [default: 280; 2000 if another time is set]
+    /// Maximum election timeout in milliseconds [default: 280; 2000 if the heartbeat interval or
+    /// the minimum is set]
     #[arg(long, value_name = "MS")]
     pub election_max_ms: Option<u64>,
-    /// Ask whether an election could be won before starting one [default: true]
+    /// Run a pre-vote before starting an election [default: true]
     #[arg(long, value_name = "BOOL")]
     pub pre_vote: Option<bool>,
-    /// Make a snapshot of a group after this many log entries, unless its data have more bytes [default: 20000]
+    /// Snapshot a group after this many log entries, or later if they are smaller in total than its
+    /// last snapshot [default: 20000]
     #[arg(long, value_name = "ENTRIES")]
     pub snapshot_every: Option<u64>,
-    /// Keep this many entries in the log that a snapshot has already [default: 1000]
+    /// Number of log entries to keep although a snapshot covers them [default: 1000]
     #[arg(long, value_name = "ENTRIES")]
     pub keep_entries: Option<u64>,
-    /// How long a client's request may take, in milliseconds [default: 5000]
+    /// Timeout of a client request in milliseconds [default: 5000]
     #[arg(long, value_name = "MS")]
     pub request_timeout_ms: Option<u64>,
-    /// How many requests for keys are served at the same time [default: 1024]
+    /// Maximum number of concurrent key requests [default: 1024]
     #[arg(long, value_name = "NUMBER")]
     pub max_requests: Option<usize>,
-    /// Memory for the database's cache, in MiB [default: 32]
+    /// Size of the database cache in MiB [default: 32]
     #[arg(long, value_name = "MIB")]
     pub cache_mib: Option<usize>,
-    /// Calls a second to the other nodes beside Raft, for drills [default: 0]
+    /// Echo calls per second to the other nodes, for drills [default: 0]
     #[arg(long, value_name = "NUMBER", hide = true)]
     pub calls_per_second: Option<u64>,
-    /// Die in the middle of a change when whoever asks for it says so, for drills [default: false]
+    /// Let a membership request crash this node partway through, for drills [default: false]
     #[arg(long, value_name = "BOOL", hide = true, num_args = 0..=1, default_missing_value = "true")]
     pub drill_changes: Option<bool>,
 }
 
 impl Settings {
-    /// Reads a TOML file.
+    /// Reads settings from a TOML file.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::ReadFile`] or [`ConfigError::ParseFile`], which names line and column.
+    /// Returns [`ConfigError::ReadFile`] if the file cannot be read, or [`ConfigError::ParseFile`],
+    /// with the line and column, if it cannot be parsed.
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
         let text = read_text(path).map_err(|source| ConfigError::ReadFile {
             path: path.to_owned(),
@@ -111,17 +117,17 @@ impl Settings {
         })
     }
 
-    /// Reads TOML.
+    /// Parses settings from TOML text.
     ///
     /// # Errors
     ///
-    /// The parser's own, for text that is not TOML, an unknown name, or a value of another kind.
+    /// Returns the parser's error for invalid TOML, an unknown name or a value of the wrong type.
     pub fn from_toml(text: &str) -> Result<Self, toml::de::Error> {
         toml::from_str(text)
     }
 
-    /// These settings, and for those that are missing the ones of `other`. Peers are one setting:
-    /// if any is given here, none of the other's are taken.
+    /// Fills in missing settings from `other`. The peer list counts as one setting: if `self` has
+    /// any peers, those of `other` are ignored.
     pub fn or(self, other: Self) -> Self {
         Self {
             cluster: self.cluster.or(other.cluster),

@@ -1,4 +1,4 @@
-//! Every rule of the configuration, at its bounds.
+//! Tests of each validation rule, including its boundary values.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn settings() -> Settings {
     Settings::from_toml(FILE).unwrap()
 }
 
-/// The error of the settings after a change.
+/// Applies `change` to valid settings and returns the resulting validation error.
 fn error(change: impl FnOnce(&mut Settings)) -> ConfigError {
     let mut settings = settings();
     change(&mut settings);
@@ -52,7 +52,7 @@ fn the_defaults_are_as_documented() {
 }
 
 #[test]
-fn flags_win_over_the_file() {
+fn flags_override_the_file() {
     let flags = Settings {
         groups: Some(3),
         node: Some(9),
@@ -125,7 +125,7 @@ fn addresses_are_checked() {
         "{everywhere}"
     );
 
-    // The same one among two peers, and a peer's the same as this node's.
+    // Two peers share an address, and then a peer shares one with this node.
     let twice = error(|s| s.peers.push("4=KV-3:7003@h:2".to_owned()));
     assert!(
         matches!(
@@ -152,15 +152,15 @@ fn addresses_are_checked() {
         ),
         "{own}"
     );
-    // UDP and TCP may share one.
+    // The UDP and TCP addresses may be the same.
     let mut good = settings();
     good.peers = vec!["2=h:1@h:1".to_owned()];
     Config::new(good).unwrap();
 }
 
-/// A file that sets one of the three was written for the others' former defaults.
+/// A file that sets one of the three timings was written for the older defaults of the others.
 #[test]
-fn times_that_are_set_keep_their_company() {
+fn setting_one_timing_selects_the_slower_defaults_for_the_others() {
     let mut settings = settings();
     settings.heartbeat_ms = Some(500);
     let raft = Config::new(settings).unwrap().raft;
@@ -205,7 +205,7 @@ fn numbers_are_checked_at_their_bounds() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn errors_name_the_missing_or_unknown_setting() {
     let missing = error(|s| s.data = None);
     assert!(
         matches!(missing, ConfigError::Missing { name: "data" }),

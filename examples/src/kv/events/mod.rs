@@ -1,7 +1,7 @@
-//! What has happened on this node lately, in words and by number, so that whoever asks again and again
-//! is told each thing once.
+//! A history of this node's recent events, as readable text. Events are numbered so that a polling
+//! client sees each one once.
 //!
-//! What happens with every call or every second is not kept here: `/metrics` counts it.
+//! Events that occur on every call or every second are not stored. `/metrics` counts those.
 
 mod of_groups;
 mod of_links;
@@ -23,11 +23,11 @@ use crate::kv::status::millis;
 
 pub use self::told::{Told, Weight};
 
-/// Events that are kept; then the oldest are forgotten. 512: a node that led 64 groups dies, and each
-/// of them tells that it has no leader, elects, and has a new one.
+/// The number of events to keep before the oldest are dropped. It is enough for the failure of a
+/// node that led 64 groups, each of which reports losing its leader, an election and a new leader.
 pub const EVENTS_KEPT_MAX: usize = 512;
 
-/// Follows what the groups and the links of a node tell. Dropping it ends that.
+/// Records the events of a node's groups and links until it is dropped.
 pub struct Events {
     kept: Arc<Mutex<Kept>>,
     run: String,
@@ -44,13 +44,17 @@ impl fmt::Debug for Events {
 }
 
 impl Events {
-    /// Keeps what happens from now on in the groups of `manager` and on the links below it.
+    /// Starts recording the events of `manager` and its transport.
     pub(super) fn follow(manager: &RaftManager) -> Self {
         let kept = Arc::default();
         let links = manager.transport().events();
         let mut following = JoinSet::new();
-        following.spawn(keep(manager.events(), of_groups::told, Arc::clone(&kept)));
-        following.spawn(keep(links, of_links::told, Arc::clone(&kept)));
+        following.spawn(keep(
+            manager.events(),
+            of_groups::describe,
+            Arc::clone(&kept),
+        ));
+        following.spawn(keep(links, of_links::describe, Arc::clone(&kept)));
         Self {
             kept,
             run: format!("{:032x}", manager.transport().boot()),
@@ -58,7 +62,7 @@ impl Events {
         }
     }
 
-    /// Everything behind the event with the number `after` that is still kept; 0 is before the first.
+    /// Returns the stored events whose number is greater than `after`. Pass 0 to get them all.
     pub fn after(&self, after: u64) -> Recent {
         let kept = lock(&self.kept);
         let now = Instant::now();
@@ -76,28 +80,27 @@ impl Events {
     }
 }
 
-/// What has happened behind some event.
+/// The result of polling for events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Recent {
-    /// Another one for each start of the node: the numbers begin anew with it.
+    /// An ID that changes whenever the node restarts, at which point event numbers start over.
     pub run: String,
-    /// The number of the last event: what to ask behind next time. 0 if there was none.
+    /// The number of the latest event, or 0 if there is none. Pass it as `after` in the next poll.
     pub last: u64,
-    /// The events, the oldest first. One whose number does not follow that of the one before was
-    /// preceded by others that are forgotten.
+    /// The events, oldest first. A gap in the numbers means that events were dropped.
     pub events: Vec<RecentEvent>,
 }
 
-/// Something that has happened.
+/// A recorded event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct RecentEvent {
-    /// Its number: 1 for the first of this run, and one more for each.
+    /// The event's sequence number, starting at 1 when the node starts.
     pub number: u64,
-    /// How long ago it was, in milliseconds.
+    /// The age of the event, in milliseconds.
     pub ago_ms: u64,
-    /// What it was.
+    /// The description of the event.
     #[serde(flatten)]
     pub told: Told,
 }
@@ -128,18 +131,18 @@ impl Kept {
     }
 }
 
-/// Keeps what `told` finds worth it, until nobody can tell anything any more.
+/// Stores each event for which `describe` returns a description, until the channel closes.
 async fn keep<E: Clone>(
     mut events: Receiver<E>,
-    told: fn(&E) -> Option<Told>,
+    describe: fn(&E) -> Option<Told>,
     kept: Arc<Mutex<Kept>>,
 ) {
     loop {
         let told = match events.recv().await {
-            Ok(event) => told(&event),
+            Ok(event) => describe(&event),
             Err(RecvError::Lagged(lost)) => Some(Told::new(
                 Weight::Warning,
-                format!("{lost} events came faster than they could be kept"),
+                format!("{lost} events were dropped because they arrived too fast"),
             )),
             Err(RecvError::Closed) => return,
         };
@@ -168,12 +171,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_event_is_told_once_and_the_oldest_are_forgotten() {
+    async fn each_event_is_returned_once_and_the_oldest_are_dropped() {
         let most = EVENTS_KEPT_MAX as u64;
         let (sender, receiver) = broadcast::channel(2 * EVENTS_KEPT_MAX);
         let kept: Arc<Mutex<Kept>> = Arc::default();
         let say = |number: &u64| {
-            // Every third is not worth it.
+            // Filter out every third event.
             let worth = !number.is_multiple_of(3);
             worth.then(|| Told::new(Weight::News, number.to_string()))
         };
@@ -200,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_lost_is_told() {
+    async fn dropped_events_are_reported() {
         let (sender, receiver) = broadcast::channel(2);
         let kept: Arc<Mutex<Kept>> = Arc::default();
         for number in 0..5 {

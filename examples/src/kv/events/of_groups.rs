@@ -1,4 +1,4 @@
-//! What groups and the cluster tell, in words.
+//! Readable descriptions of group and cluster events.
 
 use std::slice::from_ref;
 
@@ -8,20 +8,21 @@ use super::told::Weight::{Alarm, Detail, News, Warning};
 use super::told::{Told, list};
 use crate::kv::die_at;
 
-pub(super) fn told(event: &Event) -> Option<Told> {
+pub(super) fn describe(event: &Event) -> Option<Told> {
     let told = match event {
-        Event::GroupOpened { .. } => Told::new(Detail, "runs on this node"),
-        Event::GroupClosed { .. } => Told::new(Detail, "was taken from this node"),
+        Event::GroupOpened { .. } => Told::new(Detail, "opened on this node"),
+        Event::GroupClosed { .. } => Told::new(Detail, "closed on this node"),
         Event::GroupFailed { reason, .. } => {
-            Told::new(Alarm, format!("has failed on this node: {reason}"))
+            Told::new(Alarm, format!("failed on this node: {reason}"))
         }
         Event::LeaderChanged { from, to, .. } => {
-            // A group without a leader soon has another, or is shown to have none.
+            // Losing a leader is only a detail: either a new one is elected soon, or the page shows
+            // the group as leaderless.
             let weight = if to.is_some() { News } else { Detail };
             Told::new(weight, leader(*from, *to))
         }
-        Event::ElectionStarted { .. } => Told::new(Detail, "elects a leader"),
-        Event::ElectionLost { .. } => Told::new(Detail, "has elected nobody and tries again"),
+        Event::ElectionStarted { .. } => Told::new(Detail, "started an election"),
+        Event::ElectionLost { .. } => Told::new(Detail, "failed to elect a leader and is retrying"),
         Event::MembershipChanged {
             voters, learners, ..
         } => {
@@ -32,10 +33,10 @@ pub(super) fn told(event: &Event) -> Option<Told> {
             Told::new(News, format!("voters: {}{learners}", list(voters)))
         }
         Event::PeerDead { peer, groups, .. } => {
-            return Some(Told::new(Warning, format!("node {peer} is silent")).of(groups));
+            return Some(Told::new(Warning, format!("node {peer} is not responding")).of(groups));
         }
         Event::PeerAlive { peer, groups } => {
-            return Some(Told::new(News, format!("node {peer} answers again")).of(groups));
+            return Some(Told::new(News, format!("node {peer} is responding again")).of(groups));
         }
         Event::StandingChanged { node, to, .. } => Told::new(News, format!("node {node}: {to}")),
         Event::NodeAdded { node, took } => {
@@ -48,7 +49,7 @@ pub(super) fn told(event: &Event) -> Option<Told> {
         }
         Event::StepTaken { node, step, .. } => {
             let step = die_at::name(*step).replace('-', " ");
-            Told::new(Detail, format!("change of node {node}: {step}"))
+            Told::new(Detail, format!("membership change for node {node}: {step}"))
         }
         Event::TimingUnsafe { warning } => {
             let (peer, far) = (warning.peer, warning.round_trip.as_millis());
@@ -56,14 +57,14 @@ pub(super) fn told(event: &Event) -> Option<Told> {
             Told::new(Warning, what)
         }
         Event::TimingSafe { peer, .. } => {
-            let what = format!("node {peer} is near enough for Raft's timeouts again");
+            let what = format!("node {peer} is close enough for Raft's timeouts again");
             Told::new(News, what)
         }
         Event::FormationProgress { stage, done, total } => {
             return formation(*stage, *done, *total);
         }
         Event::RemovedFromCluster => Told::new(Alarm, "the cluster has removed this node"),
-        // One of a later version is told by its name.
+        // Events added in later versions are described by their name.
         other => Told::new(Detail, other.name().replace('_', " ")),
     };
     let groups = event.group().map(from_ref).unwrap_or_default();
@@ -72,24 +73,24 @@ pub(super) fn told(event: &Event) -> Option<Told> {
 
 fn leader(from: Option<u64>, to: Option<u64>) -> String {
     match (from, to) {
-        (Some(from), Some(to)) => format!("node {to} leads, after node {from}"),
-        (None, Some(to)) => format!("node {to} leads"),
-        (Some(from), None) => format!("node {from} leads no more"),
-        (None, None) => "nobody leads".to_owned(),
+        (Some(from), Some(to)) => format!("node {to} took over as the leader from node {from}"),
+        (None, Some(to)) => format!("node {to} became the leader"),
+        (Some(from), None) => format!("node {from} is no longer the leader"),
+        (None, None) => "no leader".to_owned(),
     }
 }
 
-/// Each node and group that has come to its place is told elsewhere.
+/// Describes the outcome of cluster formation. Individual nodes and groups have their own events.
 fn formation(stage: FormationStage, done: usize, total: usize) -> Option<Told> {
     match stage {
         FormationStage::Formed => Some(Told::new(
             Detail,
-            format!("all {total} nodes and groups are where they are to be"),
+            format!("all {total} nodes and groups are in their desired state"),
         )),
         FormationStage::Failed => Some(Told::new(
             Alarm,
             format!(
-                "{} of {total} nodes and groups cannot come to their places",
+                "{} of {total} nodes and groups cannot reach their desired state",
                 total - done
             ),
         )),
@@ -104,25 +105,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happens_to_many_groups_has_the_same_words() {
+    fn the_same_event_has_the_same_text_in_every_group() {
         let changed = |group: &str| Event::LeaderChanged {
             group: GroupName::parse(group).unwrap(),
             from: Some(1),
             to: Some(2),
             term: "7".to_owned(),
         };
-        let (one, two) = (told(&changed("kv/1")), told(&changed("kv/2")));
+        let (one, two) = (describe(&changed("kv/1")), describe(&changed("kv/2")));
         let (one, two) = (one.unwrap(), two.unwrap());
-        assert_eq!(one.what, "node 2 leads, after node 1");
+        assert_eq!(one.what, "node 2 took over as the leader from node 1");
         assert_eq!((&one.what, one.weight), (&two.what, two.weight));
         assert_eq!(one.groups, [GroupName::parse("kv/1").unwrap()]);
     }
 
     #[test]
-    fn a_cluster_that_forms_is_told_of_when_it_is_there() {
+    fn formation_is_reported_only_when_it_succeeds_or_fails() {
         let formed = |stage| {
             let (done, total) = (3, 5);
-            told(&Event::FormationProgress { stage, done, total })
+            describe(&Event::FormationProgress { stage, done, total })
         };
         assert_eq!(formed(FormationStage::Forming), None);
         assert_eq!(formed(FormationStage::Formed).unwrap().weight, Detail);

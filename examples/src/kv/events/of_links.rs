@@ -1,4 +1,4 @@
-//! What the links tell, in words.
+//! Readable descriptions of transport events.
 
 use quicraft_transport::{Event, SnapshotDirection};
 
@@ -7,18 +7,21 @@ use super::told::{Told, Weight};
 
 type Words = (Weight, String);
 
-pub(super) fn told(event: &Event) -> Option<Told> {
+pub(super) fn describe(event: &Event) -> Option<Told> {
     let (weight, what) = match event {
-        // With every call, or every second: metrics count them.
+        // These occur on every call or every second, so only the metrics count them.
         Event::LaneFull { .. } | Event::SnapshotProgress { .. } => return None,
         Event::LinkUp { peer, took, .. } => {
             let took = took.as_millis();
-            (News, format!("link to node {peer} after {took} ms"))
+            (
+                News,
+                format!("link to node {peer} established after {took} ms"),
+            )
         }
         Event::LinkDown { peer, reason, .. } => {
             (Warning, format!("no link to node {peer}: {reason}"))
         }
-        Event::GoingAway { peer } => (News, format!("node {peer} says goodbye")),
+        Event::GoingAway { peer } => (News, format!("node {peer} is shutting down")),
         Event::DialFailed { peer, reason, .. } => {
             (Detail, format!("node {peer} cannot be reached: {reason}"))
         }
@@ -34,11 +37,14 @@ pub(super) fn told(event: &Event) -> Option<Told> {
     Some(Told::new(weight, what))
 }
 
-/// Who may not be here.
+/// Describes a refusal or an eviction. Returns `None` for other events.
 fn refusal(event: &Event) -> Option<Words> {
     Some(match event {
         Event::Parked { peer, code } => {
-            let what = format!("node {peer} refuses this node for good: {}", code.label());
+            let what = format!(
+                "node {peer} refused this node with a fatal error: {}",
+                code.label()
+            );
             (Alarm, what)
         }
         Event::Refused {
@@ -48,11 +54,11 @@ fn refusal(event: &Event) -> Option<Words> {
             (Warning, what)
         }
         Event::RefusedByPeer { peer, code, .. } => {
-            let what = format!("node {peer} refuses this node: {}", code.label());
+            let what = format!("node {peer} refused this node: {}", code.label());
             (Warning, what)
         }
         Event::Evicted { peer, code, .. } => {
-            (Alarm, format!("node {peer} was shut out: {}", code.label()))
+            (Alarm, format!("node {peer} was evicted: {}", code.label()))
         }
         _ => return None,
     })
@@ -60,7 +66,9 @@ fn refusal(event: &Event) -> Option<Words> {
 
 fn credentials(event: &Event) -> Option<Words> {
     Some(match event {
-        Event::CredentialsRead { problem: None } => (News, "the credentials were read".to_owned()),
+        Event::CredentialsRead { problem: None } => {
+            (News, "the credentials were loaded".to_owned())
+        }
         Event::CredentialsRead {
             problem: Some(problem),
         } => {
@@ -68,7 +76,7 @@ fn credentials(event: &Event) -> Option<Words> {
             (Alarm, what)
         }
         Event::CrlDue { issuer, .. } => {
-            let what = format!("the list of revoked certificates of {issuer} comes to its end");
+            let what = format!("the CRL of {issuer} is due for renewal");
             (Alarm, what)
         }
         Event::CertificateRefused {
@@ -84,10 +92,10 @@ fn credentials(event: &Event) -> Option<Words> {
 fn snapshot(event: &Event) -> Option<Words> {
     let what = match event {
         Event::SnapshotSent { peer, bytes, .. } => {
-            format!("snapshot of {bytes} bytes to node {peer}")
+            format!("sent a snapshot of {bytes} bytes to node {peer}")
         }
         Event::SnapshotReceived { peer, bytes, .. } => {
-            format!("snapshot of {bytes} bytes from node {peer}")
+            format!("received a snapshot of {bytes} bytes from node {peer}")
         }
         Event::SnapshotFailed {
             peer,
@@ -99,14 +107,14 @@ fn snapshot(event: &Event) -> Option<Words> {
                 SnapshotDirection::Sent => "to",
                 _ => "from",
             };
-            format!("a snapshot {way} node {peer} broke off: {reason}")
+            format!("a snapshot transfer {way} node {peer} failed: {reason}")
         }
         _ => return None,
     };
     Some((Detail, what))
 }
 
-/// What hardly ever happens is told by its name; the log has the rest.
+/// Describes a rare event by its name. The log has the details.
 fn rare(event: &Event) -> Words {
     let weight = match event {
         Event::OriginMismatch { .. }
@@ -126,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happens_all_the_time_is_not_told_and_what_is_rare_is_by_its_name() {
+    fn frequent_events_are_skipped_and_rare_ones_described_by_name() {
         let (peer, group) = (NodeId::new(2).unwrap(), GroupId::new(7));
         let (direction, bytes, length) = (SnapshotDirection::Sent, 1, 2);
         let progress = Event::SnapshotProgress {
@@ -136,10 +144,10 @@ mod tests {
             bytes,
             length,
         };
-        assert_eq!(told(&progress), None);
-        let sent = told(&Event::SnapshotSent { peer, group, bytes }).unwrap();
-        assert_eq!(sent.what, "snapshot of 1 bytes to node 2");
-        let panicked = told(&Event::HandlerPanicked { peer, group }).unwrap();
+        assert_eq!(describe(&progress), None);
+        let sent = describe(&Event::SnapshotSent { peer, group, bytes }).unwrap();
+        assert_eq!(sent.what, "sent a snapshot of 1 bytes to node 2");
+        let panicked = describe(&Event::HandlerPanicked { peer, group }).unwrap();
         assert_eq!(panicked, Told::new(Alarm, "handler panicked"));
     }
 }

@@ -1,37 +1,37 @@
-//! An event in words, with what it is about.
+//! The description of an event: its severity, its text and the affected groups.
 
 use quicraft_manager::GroupName;
 use serde::Serialize;
 
-/// How much an operator should care.
+/// The severity of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Weight {
-    /// Look at once.
+    /// Needs immediate attention.
     Alarm,
-    /// Look.
+    /// Needs attention.
     Warning,
-    /// Good to know.
+    /// Informational.
     News,
-    /// As frequent as groups are many.
+    /// Routine, and may occur once for every group.
     Detail,
 }
 
-/// An event in words.
+/// A readable description of an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Told {
-    /// How much an operator should care.
+    /// The severity.
     pub weight: Weight,
-    /// What has happened, without the group: the same for every group that it happens to.
+    /// The text. It omits the group's name, so it is identical for all groups with the same event.
     pub what: String,
-    /// The groups that it is about; empty if it is about none.
+    /// The affected groups. Empty if the event is not about a group.
     pub groups: Vec<GroupName>,
 }
 
 impl Told {
-    /// An event that is about no group.
+    /// Creates a description that is not about any group.
     pub(super) fn new(weight: Weight, what: impl Into<String>) -> Self {
         Self {
             weight,
@@ -40,14 +40,14 @@ impl Told {
         }
     }
 
-    /// The same, but about these groups.
+    /// Sets the affected groups.
     pub(super) fn of(mut self, groups: &[GroupName]) -> Self {
         self.groups = groups.to_vec();
         self
     }
 }
 
-/// Node ids as people list them.
+/// Formats node IDs as a comma-separated list.
 pub(super) fn list(nodes: &[u64]) -> String {
     let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
     nodes.join(", ")

@@ -1,17 +1,17 @@
-//! What an operator does with the cluster, on any node: nodes come and go, leaders move.
+//! The admin API, for adding and removing nodes and moving leaders. Any node can serve it.
 //!
-//! Every change may be asked for again, here or elsewhere: it goes on where it stopped. How long a
-//! change is waited for, the header `x-deadline-ms` says, or else it is two minutes. A node that was
-//! started for it dies where the header `die-at` says.
+//! Every change can be retried on any node, and resumes where it stopped. The `x-deadline-ms`
+//! header sets how long to wait for a change, and the default is two minutes. A node started with
+//! `--drill-changes` crashes at the point named by the `die-at` header.
 //!
-//! | answer | meaning |
+//! | Status | Meaning |
 //! | --- | --- |
-//! | 200 | done, now or before; for `balance` and `drain` what became of each group |
-//! | 403 | this node does not die on demand, or a page of somebody else has asked; nothing was changed |
-//! | 400, 404, 415, 422 | a node that cannot be, no such group, a body that is none |
-//! | 409 | the cluster cannot be changed so; nothing was changed |
-//! | 421 | this node does not have the name that it was asked under |
-//! | 503 with `Retry-After` | not done in time; ask again, here or elsewhere |
+//! | 200 | Done, now or earlier. `balance` and `drain` return the outcome for each group. |
+//! | 403 | `die-at` is not enabled, or the request is cross-origin. Nothing was changed. |
+//! | 400, 404, 415, 422 | The node is invalid, the group does not exist, or the body is malformed. |
+//! | 409 | The cluster refused the change. Nothing was changed. |
+//! | 421 | The `Host` header is not a name of this node. |
+//! | 503 with `Retry-After` | The change did not finish in time. Retry on any node. |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,19 +36,20 @@ use crate::kv::process::one_line;
 use crate::kv::status::millis;
 use crate::kv::types::{KvNode, RELEASE};
 
-/// How long a change is waited for. A thousand groups need about a minute on a busy machine.
+/// The default timeout of a change. A thousand groups take about a minute on a busy machine.
 const CHANGE: Duration = Duration::from_secs(120);
 
-/// How long a move of a leader is waited for: two elections.
+/// The default timeout of a leadership transfer, which allows for two elections.
 const TRANSFER: Duration = Duration::from_secs(10);
 
-/// How long the other nodes are asked how they are.
-pub(super) const LOOK: Duration = Duration::from_secs(5);
+/// The default timeout for collecting the status of the other nodes.
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where the change is to kill this node, for drills: as [`DieAt`] is written.
+/// The header with which drills choose where a change crashes this node. See [`DieAt`] for its
+/// syntax.
 const DIE_AT: &str = "die-at";
 
-/// The paths of an operator.
+/// Returns the admin routes.
 pub(super) fn routes() -> Router<Arc<Front>> {
     Router::new()
         .route("/admin/nodes", post(add).fallback(wrong_method))
@@ -61,7 +62,7 @@ pub(super) fn routes() -> Router<Arc<Front>> {
         .route("/admin/status", get(status).fallback(wrong_method))
 }
 
-/// A node that is to join.
+/// A request to add a node.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewNode {
@@ -70,12 +71,12 @@ struct NewNode {
     http: String,
 }
 
-/// What came of a change of a node.
+/// The response to a membership change.
 #[derive(Serialize)]
 struct Changed {
     node: u64,
     groups: usize,
-    /// Groups in which this call had something to do.
+    /// The number of groups that this request changed.
     changed: usize,
     took_ms: u64,
 }
@@ -118,14 +119,14 @@ async fn remove(
     Ok(Changed::of(&removed.map_err(|error| changing(&error))?))
 }
 
-/// How long a change is waited for, and whether this node dies in it.
+/// Reads a change's deadline and optional crash point from the request headers.
 fn change_options(front: &Front, headers: &HeaderMap) -> Result<ChangeOptions, Refusal> {
     let options = ChangeOptions::until(deadline_of(headers, CHANGE)?);
     let Some(at) = headers.get(DIE_AT) else {
         return Ok(options);
     };
     if !front.host.config().drill_changes {
-        let error = "this node does not die on demand; start it with --drill-changes";
+        let error = "this node does not accept the die-at header; start it with --drill-changes";
         return Err(Refusal::new(StatusCode::FORBIDDEN, error));
     }
     let at = at.to_str().map_err(|error| bad(error.to_string()))?;
@@ -135,7 +136,7 @@ fn change_options(front: &Front, headers: &HeaderMap) -> Result<ChangeOptions, R
     Ok(options.observed(at.observer()))
 }
 
-/// What a node of the cluster is to be in all groups with keys.
+/// A request to set a node's role in all shard groups.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Placed {
@@ -148,7 +149,7 @@ struct Placed {
 enum Role {
     Voter,
     Learner,
-    /// It leaves them, and stays in the cluster: it can come back.
+    /// The node leaves the groups but stays in the cluster, so it can rejoin them later.
     None,
 }
 
@@ -175,7 +176,7 @@ async fn place(
     Ok(Changed::of(&placed.map_err(|error| changing(&error))?))
 }
 
-/// A leader that is to move.
+/// A request to transfer a group's leadership.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Handover {
@@ -183,7 +184,7 @@ struct Handover {
     to: u64,
 }
 
-/// A leader that has moved.
+/// The response to a leadership transfer.
 #[derive(Serialize)]
 struct Moved {
     group: GroupName,
@@ -209,14 +210,14 @@ async fn transfer(
     }))
 }
 
-/// What became of a group's leader.
+/// The outcome of `balance` or `drain` for one group.
 #[derive(Serialize)]
 struct LeaderSeen {
     group: GroupName,
-    /// Who leads now, as far as it is known.
+    /// The current leader, if known.
     leader: Option<u64>,
     moved: bool,
-    /// Why it did not move although it was to.
+    /// The reason why a planned transfer failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
 }
@@ -252,7 +253,7 @@ async fn balance(
     Ok(LeaderSeen::all(moved))
 }
 
-/// A node that is to lead nothing.
+/// A request to transfer all leaderships away from a node.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Drained {
@@ -270,14 +271,14 @@ async fn drain(
     Ok(LeaderSeen::all(moved))
 }
 
-/// Where the logs of a node are.
+/// The response to `move-logs`, which says where the node's logs are stored.
 #[derive(Serialize)]
 struct Logs {
     logs: &'static str,
 }
 
-/// Moves the logs of this node from its database into files, which take writes faster, when it starts the next time.
-/// Earlier releases do not read them there.
+/// Schedules this node's logs to move from the database into files, which are faster to write, on
+/// its next start. Release 0 cannot read them there.
 async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusal> {
     let (manager, store) = (front.host.manager(), front.host.store());
     if store.layout() == Layout::LogsInFiles {
@@ -287,8 +288,8 @@ async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusal> {
         .lowest_release()
         .is_none_or(|lowest| lowest < RELEASE)
     {
-        let error = "a node runs an earlier release, or was not heard of yet; update and start all nodes first, because \
-                     there is no way back";
+        let error = "a node runs an earlier release or has not been seen yet; upgrade and start \
+                     all nodes first, because the move cannot be undone";
         return Err(Refusal::new(StatusCode::CONFLICT, error));
     }
     let noted = store.folder().move_logs_at_next_start();
@@ -297,25 +298,25 @@ async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusal> {
     Ok(Json(Logs { logs }))
 }
 
-/// The cluster, as its nodes report it now.
+/// The cluster's status, as its nodes currently report it.
 #[derive(Serialize)]
 struct ClusterSeen {
-    /// 32 hexadecimal digits: a number so large that JSON readers round it. All 0 until the cluster
-    /// is founded.
+    /// The cluster ID as 32 hexadecimal digits, because JSON parsers would round a number this
+    /// large. All zeros until the cluster is bootstrapped.
     uid: String,
-    /// Whether every node and every group is where it is to be, as the asked node sees it.
+    /// Whether every node and group is in its desired state, as seen by this node.
     formed: bool,
     nodes: Vec<NodeView>,
     groups: Vec<GroupView>,
     problems: Vec<Problem>,
-    /// The lowest release of all nodes, as the asked one knows it.
+    /// The lowest release that any node runs, as far as this node knows.
     lowest_release: Option<u64>,
 }
 
 async fn status(State(front): Shared, headers: HeaderMap) -> Result<Json<ClusterSeen>, Refusal> {
     let manager = front.host.manager();
     let formed = manager.formation().map_err(|error| changing(&error))?;
-    let status = manager.status(deadline_of(&headers, LOOK)?).await;
+    let status = manager.status(deadline_of(&headers, STATUS_TIMEOUT)?).await;
     let status = status.map_err(|error| changing(&error))?;
     Ok(Json(ClusterSeen {
         uid: format!("{:032x}", status.uid),
@@ -327,9 +328,9 @@ async fn status(State(front): Shared, headers: HeaderMap) -> Result<Json<Cluster
     }))
 }
 
-/// Everything that is counted and measured in this process, as Prometheus reads it.
+/// Returns the metrics of this process in the Prometheus text format.
 pub(super) async fn metrics() -> Result<String, Refusal> {
-    let none = "another recorder of metrics was there before this one";
+    let none = "metrics are unavailable because another recorder was installed first";
     let text = crate::kv::metrics::text();
     text.ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, none))
 }
@@ -342,7 +343,7 @@ fn unreadable(error: JsonRejection) -> Refusal {
     Refusal::new(error.status(), error.body_text())
 }
 
-/// A change of the cluster that did not come to its end.
+/// Converts the error of a failed cluster change into a response.
 pub(super) fn changing(error: &ClusterError) -> Refusal {
     let status = match error {
         ClusterError::Node(_) | ClusterError::Name(_) => StatusCode::BAD_REQUEST,
@@ -354,7 +355,7 @@ pub(super) fn changing(error: &ClusterError) -> Refusal {
     Refusal::new(status, one_line(error))
 }
 
-/// A leader that was not moved.
+/// Converts the error of a failed leadership transfer into a response.
 fn operating(error: &OperationError) -> Refusal {
     let status = match error {
         OperationError::UnknownGroup { .. } => StatusCode::NOT_FOUND,

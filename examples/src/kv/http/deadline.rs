@@ -1,4 +1,4 @@
-//! How long a client waits for its answer.
+//! The deadline of a client request.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use tokio::time::Instant;
 
 use super::refusal::Refusal;
 
-/// Milliseconds that the client waits from now on.
+/// The header that sets the request's timeout, in milliseconds.
 const HEADER: &str = "x-deadline-ms";
 
-/// The longest that a client may ask for. 10 minutes: whoever waits for longer is not there any more.
+/// The longest timeout that a client may request: 10 minutes. After that it has probably gone away.
 const LONGEST_MS: u64 = 600_000;
 
-/// When the request is to be answered: after what the client says, or after `default`.
+/// Returns the request's deadline, from its header or else from `default`.
 pub(super) fn deadline_of(headers: &HeaderMap, default: Duration) -> Result<Instant, Refusal> {
     let refused = |error| Refusal::new(StatusCode::BAD_REQUEST, error);
     let wait = wait_of(headers, default).map_err(refused)?;
@@ -28,7 +28,7 @@ fn wait_of(headers: &HeaderMap, default: Duration) -> Result<Duration, String> {
     let millis = millis.filter(|millis| (1..=LONGEST_MS).contains(millis));
     millis
         .map(Duration::from_millis)
-        .ok_or_else(|| format!("{HEADER} must be 1 to {LONGEST_MS}"))
+        .ok_or_else(|| format!("{HEADER} must be a number from 1 to {LONGEST_MS}"))
 }
 
 #[cfg(test)]
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_may_say_how_long_it_waits() {
+    fn the_header_overrides_the_default_timeout_within_limits() {
         let default = Duration::from_secs(5);
         let of = |value: &str| {
             let mut headers = HeaderMap::new();

@@ -1,5 +1,6 @@
-//! Keys whose group this node does not host, or has not opened yet: a write is handed to whoever leads the group, a
-//! linearizable read is sent on to a node that has it.
+//! Requests for keys whose group does not run on this node, or is not open yet. Writes are
+//! forwarded to the group's leader, and linearizable reads are redirected to a node that has the
+//! group.
 
 use axum::http::header::LOCATION;
 use axum::http::{StatusCode, Uri};
@@ -10,7 +11,8 @@ use super::Front;
 use crate::kv::host::KvHost;
 use crate::kv::types::{Command, TypeConfig};
 
-/// Proposes a command wherever the group is; `None` if this node knows no such group, or leaves the cluster.
+/// Proposes a command to a local or remote group. Returns `None` if the group is unknown, or if it
+/// is remote and this node is leaving the cluster.
 pub(super) async fn propose(
     front: &Front,
     group: u64,
@@ -21,12 +23,12 @@ pub(super) async fn propose(
         return Some(here.propose(command, options).await);
     }
     let elsewhere = front.host.group_elsewhere(group)?;
-    // Boxed, because nearly every request is for a group that is here.
+    // Box the large future of this rare path, since nearly all requests are for local groups.
     Some(Box::pin(elsewhere.propose(command, options)).await)
 }
 
-/// Sends a client to a node that has the group, with all that it asked for. `None` if this node is to have it itself,
-/// which is so in a moment; so no client is sent round and round.
+/// Redirects a request, with its path and query, to a node that has the group. Returns `None` if
+/// this node is about to open the group itself, which prevents redirect loops.
 pub(super) fn redirect(host: &KvHost, group: u64, asked: &Uri) -> Option<Response> {
     let node = host.node_with(group)?;
     let path = asked.path_and_query()?;

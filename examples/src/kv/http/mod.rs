@@ -1,28 +1,27 @@
-//! The HTTP front: keys, status, health, and what only an operator can decide. It knows HTTP and
-//! the host, and of links only what [`Network`] says.
+//! The HTTP API: keys, status, health checks and administration.
 //!
-//! | answer | meaning |
+//! | Status | Meaning |
 //! | --- | --- |
-//! | 200 | done; for `PUT` and `DELETE` applied by the leader and durable on a majority |
-//! | 307 | this node does not have the key's group, and `Location` is at one that does; only for reads |
-//! | 400, 404, 405, 413 | a bad key, query or deadline, no such key or path, no such method, too large a value |
-//! | 408 | the value did not come before the deadline; nothing was done |
-//! | 503 with `Retry-After` | no leader before the deadline, or this node is busy, stopping or not in the cluster yet; nothing was done |
-//! | 504 with `"error": "unknown"` | **whether the write happened is unknown**; `reason` says why |
-//! | 500 | the group has failed at the leader; whether a write happened is unknown |
+//! | 200 | Done. A `PUT` or `DELETE` is applied on the leader and durable on a majority. |
+//! | 307 | For reads only: the key's group is not on this node, but on the one in `Location`. |
+//! | 400, 404, 405, 413 | Invalid key, query or deadline; unknown key, path or method; value too large. |
+//! | 408 | The value did not arrive before the deadline. Nothing was written. |
+//! | 503 with `Retry-After` | No leader before the deadline, or this node is busy, stopping or not in the cluster yet. Nothing was written. |
+//! | 504 with `"error": "unknown"` | **The write may or may not have happened.** `reason` says why. |
+//! | 500 | The group failed on the leader. A write may or may not have happened. |
 //!
-//! Any node takes any request: it asks the leader of the key's group. A client may say how long it
-//! waits, in the header `x-deadline-ms`; without it `--request-timeout-ms` is how long. It counts from
-//! the head of the request on, so the value of a `PUT` has to come within it.
+//! Any node accepts any request and contacts the leader of the key's group. A client can set a
+//! timeout in the `x-deadline-ms` header, and `--request-timeout-ms` is the default. The timeout
+//! starts when the request headers arrive, so it includes uploading the value of a `PUT`.
 //!
-//! A client may begin with HTTP/2 at once, and send many requests over one connection.
+//! Clients can use HTTP/2 with prior knowledge to send many requests over one connection.
 //!
-//! Every error has the body `{"error": ..., "group": ..., "leader": ...}`.
+//! Every error response has the body `{"error": ..., "group": ..., "leader": ...}`.
 
 mod admin;
 mod deadline;
-mod door;
 mod elsewhere;
+mod listener;
 mod origin;
 mod overview;
 mod page;
@@ -53,7 +52,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::deadline::deadline_of;
-use self::door::Door;
+use self::listener::ClientListener;
 use self::origin::{own_names, own_pages};
 pub(crate) use self::refusal::Refusal;
 use self::turn::Turn;
@@ -62,20 +61,20 @@ use super::status::{NetworkStatus, NodeStatus};
 use super::store::limits::{KEY_BYTES, VALUE_BYTES};
 use super::types::Command;
 
-/// How long requests are still taken when the server stops, to be refused: time for clients to learn
-/// that they must go elsewhere, before their connections end under them.
-const FAREWELL: Duration = Duration::from_millis(500);
+/// How long a stopping server keeps accepting requests in order to refuse them. This lets clients
+/// switch to another node before their connections close.
+const STOP_NOTICE: Duration = Duration::from_millis(500);
 
-/// How long open requests may take to end when the server stops.
+/// How long a stopping server waits for in-flight requests.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// The links to the other nodes, as far as the front has to do with them. Nothing here may block.
+/// The HTTP API's view of the links to other nodes. Its methods must not block.
 pub trait Network: Send + Sync {
-    /// What they are like now.
+    /// Returns the current status of the links.
     fn status(&self) -> NetworkStatus;
 
-    /// Forgets which run of a peer was seen last, so that one that was restored from a backup may
-    /// enter. Returns whether there is such a peer.
+    /// Forgets the last seen incarnation of `peer`, so that it can connect after being restored
+    /// from a backup. Returns whether the peer exists.
     fn forget(&self, peer: u64) -> bool;
 }
 
@@ -87,7 +86,7 @@ struct Front {
 
 type Shared = State<Arc<Front>>;
 
-/// All paths of the store, on `host`.
+/// Returns a router that serves the whole HTTP API for `host`.
 pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
     let requests = host.config().max_requests;
     let front = Arc::new(Front {
@@ -112,21 +111,22 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
         .merge(operators)
         .fallback(no_such_path)
         .layer(pages)
-        // Beside the layers: each copies and boxes every request, and these are the many. `Turn` looks at the page.
+        // Add the hot route after the layers, because each layer clones and boxes every request.
+        // `Turn` checks the origin instead.
         .route("/kv/{key}", keys)
         .with_state(front)
 }
 
-/// Serves `router` until `stop`, and for another half second in which the router is to refuse; open
-/// requests then have 5 seconds to end.
+/// Serves `router` until `stop` completes, and for another half second during which the router
+/// should refuse requests. In-flight requests then have 5 seconds to finish.
 ///
 /// # Errors
 ///
-/// What the listener says, if it fails.
+/// Returns the I/O error if the listener fails.
 ///
 /// # Cancel safety
 ///
-/// Dropping it closes the listener and every connection.
+/// Dropping the future closes the listener and every connection.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
@@ -134,16 +134,16 @@ pub async fn serve(
 ) -> io::Result<()> {
     let (stopping, mut stopped) = tokio::sync::watch::channel(false);
     let stop_server = async move {
-        // An error means that the wait below is gone, and that is a stop as well.
+        // An error means that the sender was dropped, which also stops the server.
         drop(stopped.wait_for(|&stop| stop).await);
     };
-    let server = axum::serve(Door::new(listener), router)
+    let server = axum::serve(ClientListener::new(listener), router)
         .with_graceful_shutdown(stop_server)
         .into_future();
     let cut = async {
         stop.await;
-        // Whoever asks now is told to go elsewhere, and to close his connection.
-        tokio::time::sleep(FAREWELL).await;
+        // Requests in this period are refused with `Connection: close`.
+        tokio::time::sleep(STOP_NOTICE).await;
         stopping.send_replace(true);
         tokio::time::sleep(DRAIN).await;
     };
@@ -153,7 +153,7 @@ pub async fn serve(
     }
 }
 
-/// What a write answers.
+/// The response to a write.
 #[derive(Serialize)]
 struct Written {
     group: u64,
@@ -162,7 +162,7 @@ struct Written {
     leader: u64,
 }
 
-/// The checked key with the number of its group.
+/// Validates the key and returns it with the ID of its group.
 fn locate(
     front: &Front,
     key: Result<Path<String>, PathRejection>,
@@ -171,21 +171,21 @@ fn locate(
     let Path(key) = key.map_err(|error| bad(error.body_text()))?;
     if key.is_empty() || key.len() > KEY_BYTES {
         let error = format!(
-            "a key has 1 to {KEY_BYTES} bytes, this one has {}",
+            "a key must have 1 to {KEY_BYTES} bytes, but this one has {}",
             key.len()
         );
         return Err(bad(error));
     }
-    // A guess would put the key where nobody else looks for it.
+    // Guessing the number of groups could store the key where other nodes would not find it.
     let unknown = "this node does not know the cluster yet";
     let unavailable = || Refusal::new(StatusCode::SERVICE_UNAVAILABLE, unknown);
     let group = front.host.group_of(key.as_bytes());
     Ok((Bytes::from(key), group.ok_or_else(unavailable)?))
 }
 
-/// The group does not run here, and nobody else can be asked for it.
+/// Returns the error for a group that does not run here and cannot be reached on another node.
 fn closed(group: u64) -> Refusal {
-    let closed = "the group does not run on this node, or not yet";
+    let closed = "the group does not run on this node, or has not opened yet";
     Refusal::new(StatusCode::SERVICE_UNAVAILABLE, closed).of(group)
 }
 
@@ -225,7 +225,7 @@ async fn value_under(
     }
 }
 
-/// Reads `?consistency=`; without it a read is linearizable.
+/// Parses the `consistency` query parameter. Reads are linearizable by default.
 fn is_linearizable(uri: &Uri) -> Result<bool, Refusal> {
     let mut linearizable = true;
     for part in uri
@@ -239,8 +239,8 @@ fn is_linearizable(uri: &Uri) -> Result<bool, Refusal> {
             "consistency=linearizable" => true,
             _ => {
                 let error = format!(
-                    "{part:?} is no query of this path; consistency=local or \
-                     consistency=linearizable is"
+                    "unknown query parameter {part:?}; use consistency=local or \
+                     consistency=linearizable"
                 );
                 return Err(Refusal::new(StatusCode::BAD_REQUEST, error));
             }
@@ -262,15 +262,15 @@ async fn write(
         let value = value.map_err(|refusal| refusal.of(group))?;
         propose(&front, group, Command::put(key, value), deadline).await
     };
-    // axum moves what a handler returns from layer to layer.
+    // Box the future, because axum moves it through each of its layers.
     turn.answer(Box::pin(written).await)
 }
 
-/// Reads the value of a `PUT`. A client that has vanished in the middle of it would keep its turn for
-/// ever, and enough of them would leave none.
+/// Reads the value of a `PUT`. The deadline prevents a client that disappears mid-upload from
+/// holding its permit forever, which could eventually exhaust the permits.
 async fn value_of(mut request: Request, deadline: Instant) -> Result<Bytes, Refusal> {
     DefaultBodyLimit::max(VALUE_BYTES).apply(&mut request);
-    let late = "the value did not come before the deadline";
+    let late = "the value did not arrive before the deadline";
     let value = timeout_at(deadline, Bytes::from_request(request, &())).await;
     let value = value.map_err(|_| Refusal::new(StatusCode::REQUEST_TIMEOUT, late))?;
     value.map_err(|error| Refusal::new(error.status(), error.body_text()))
@@ -314,14 +314,14 @@ async fn status(State(front): Shared) -> Result<Json<NodeStatus>, Refusal> {
         .map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
-/// What became of a peer whose runs an operator has told this node to forget.
+/// The response to a request to forget a peer's incarnation.
 #[derive(Serialize)]
 struct Forgotten {
     forgotten: u64,
 }
 
-/// Lets a peer enter again that was restored from a backup. Whoever asks for it has made sure that
-/// no newer run of the peer is alive.
+/// Lets a peer that was restored from a backup connect again. The operator must first make sure
+/// that no newer incarnation of the peer is running.
 async fn forget(
     State(front): Shared,
     peer: Result<Path<u64>, PathRejection>,
@@ -329,14 +329,15 @@ async fn forget(
     let bad = |error: PathRejection| Refusal::new(StatusCode::BAD_REQUEST, error.body_text());
     let Path(peer) = peer.map_err(bad)?;
     if front.network.forget(peer) {
-        tracing::warn!(target: "quicraft::kv", peer, "its former runs were forgotten");
+        tracing::warn!(target: "quicraft::kv", peer, "forgot the peer's previous incarnations");
         return Ok(Json(Forgotten { forgotten: peer }));
     }
-    let error = format!("{peer} is no other node of this cluster");
+    let error = format!("node {peer} is not a peer of this node");
     Err(Refusal::new(StatusCode::NOT_FOUND, error))
 }
 
-/// What health answers: fine while every group runs, with or without a leader.
+/// The response to a health check. A node is healthy if all its groups are running, with or without
+/// a leader.
 #[derive(Serialize)]
 struct Health {
     status: &'static str,
@@ -366,8 +367,8 @@ async fn health(State(front): Shared) -> Result<Json<Health>, Refusal> {
     }))
 }
 
-/// Whether clients may be sent here: the node is in the cluster, and each group that it is to have is open, healthy
-/// and has a leader.
+/// Reports whether the node is ready for clients: it is in the cluster, and each group assigned to
+/// it is open, is healthy and has a leader.
 async fn ready(State(front): Shared) -> Result<Json<Health>, Refusal> {
     let unready = |error: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error);
     if front.host.family().is_none() {
@@ -384,7 +385,8 @@ async fn ready(State(front): Shared) -> Result<Json<Health>, Refusal> {
 
 async fn no_such_path(uri: Uri) -> Refusal {
     let error = format!(
-        "there is no {}; /, /kv/KEY, /status, /healthz, /readyz, /metrics, /peers/ID/forget and /admin/... are",
+        "unknown path {}; use /, /kv/KEY, /status, /healthz, /readyz, /metrics, \
+         /peers/ID/forget or /admin/...",
         uri.path()
     );
     Refusal::new(StatusCode::NOT_FOUND, error)
@@ -393,7 +395,7 @@ async fn no_such_path(uri: Uri) -> Refusal {
 async fn wrong_method() -> Refusal {
     Refusal::new(
         StatusCode::METHOD_NOT_ALLOWED,
-        "GET, or for /kv/KEY also PUT and DELETE; POST for /peers/ID/forget and /admin/..., \
-         DELETE for /admin/nodes/ID",
+        "method not allowed; use GET, PUT or DELETE for /kv/KEY, POST for /peers/ID/forget and \
+         changes under /admin/..., DELETE for /admin/nodes/ID, and GET for everything else",
     )
 }

@@ -1,9 +1,9 @@
-//! Whose pages may ask this node, and under which names it answers them.
+//! Protection against cross-site requests and DNS rebinding.
 //!
-//! The front asks nobody who he is, and a browser carries any page's requests to wherever its user can
-//! reach. So a request that a page of somebody else has sent is refused, whatever it asks for. And a page
-//! whose name was made to lead here would be nobody else's for the browser: the paths of an operator
-//! are served only under names that are this node's.
+//! The HTTP API has no authentication, and a browser sends any page's requests to any address that
+//! its user can reach. All cross-origin requests are therefore refused. With DNS rebinding, a
+//! foreign page would look same-origin to the browser, so the admin routes are also served only
+//! under this node's own host names.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use axum::response::{IntoResponse as _, Response};
 use super::Front;
 use super::refusal::Refusal;
 
-/// Refuses what pages of others ask for.
+/// Middleware that refuses cross-origin requests.
 pub(super) async fn own_pages(
     State(front): State<Arc<Front>>,
     request: Request<Body>,
@@ -31,7 +31,7 @@ pub(super) async fn own_pages(
     }
 }
 
-/// Refuses what is asked of this node under a name that is not its own.
+/// Middleware that refuses requests whose `Host` header is not a name of this node.
 pub(super) async fn own_names(
     State(front): State<Arc<Front>>,
     request: Request<Body>,
@@ -43,24 +43,25 @@ pub(super) async fn own_names(
     }
 }
 
-/// Browsers name the page that a request is from, unless it only reads and the page is of the same host.
+/// Returns an error message if the request is cross-origin. Browsers send `Origin` on everything
+/// but same-origin reads.
 pub(super) fn foreign_page(headers: &HeaderMap, own: &str) -> Option<String> {
     let origin = headers.get(ORIGIN)?;
     let origin = String::from_utf8_lossy(origin.as_bytes());
     let from = origin.parse::<Uri>().ok();
     let from = from.and_then(|uri| uri.into_parts().authority);
     let is_own = from.is_some_and(|from| is_name(&from, own) && Some(from) == host(headers));
-    (!is_own).then(|| format!("a page of {origin} may not ask this node"))
+    (!is_own).then(|| format!("cross-origin requests from {origin} are not allowed"))
 }
 
 fn foreign_name(headers: &HeaderMap, own: &str) -> Option<String> {
-    // Whoever gives none is no browser.
+    // A client that sends no `Host` header is not a browser.
     let asked = headers.get(HOST)?;
     let known = host(headers).is_some_and(|host| is_name(&host, own));
     let error = || {
         let asked = String::from_utf8_lossy(asked.as_bytes());
         format!(
-            "{asked} is no name of this node; ask {own} or an IP address, or start it with \
+            "{asked} is not a name of this node; use {own} or an IP address, or start it with \
              --advertise-http {asked}"
         )
     };
@@ -71,7 +72,8 @@ fn host(headers: &HeaderMap) -> Option<Authority> {
     headers.get(HOST)?.to_str().ok()?.parse().ok()
 }
 
-/// No page can have an IP address or `localhost` for a name that leads elsewhere first.
+/// Returns whether `asked` names this node. IP addresses and `localhost` are always accepted,
+/// because they cannot be rebound through DNS.
 fn is_name(asked: &Authority, own: &str) -> bool {
     let name = asked.host();
     let address = name.trim_start_matches('[').trim_end_matches(']');
@@ -97,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_page_of_this_node_may_ask() {
+    fn cross_origin_requests_are_refused() {
         let refused = |host, origin| foreign_page(&headers(host, origin), OWN).is_some();
         for (host, origin) in [
             ("127.0.0.1:8001", None),
@@ -115,7 +117,7 @@ mod tests {
             ("127.0.0.1:8001", "http://elsewhere.example"),
             ("127.0.0.1:8001", "null"),
             ("127.0.0.1:8001", ""),
-            // Its name was made to lead here.
+            // DNS rebinding: a foreign name that resolves to this node.
             ("elsewhere.example:8001", "http://elsewhere.example:8001"),
         ] {
             assert!(refused(host, Some(origin)), "{host} {origin}");
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_asks_a_node_by_its_name() {
+    fn unknown_host_names_are_refused() {
         let refused = |host| foreign_name(&headers(host, None), OWN);
         for host in ["127.0.0.1", "[::1]:80", "localhost:1", "kv-1.example:9"] {
             assert_eq!(refused(host), None);

@@ -1,5 +1,5 @@
-//! The whole cluster as a person looks at it: what its nodes report, with everything left out that the
-//! page does not show, and what is wrong put together by what it is.
+//! The data behind the status page: the nodes' reports, reduced to the fields that the page shows,
+//! with identical problems grouped together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,45 +11,46 @@ use serde::Serialize;
 
 use crate::kv::status::{LinkStatus, NetworkStatus, ReleaseStatus, millis};
 
-/// What the page shows of the cluster.
+/// The cluster summary that the status page displays.
 #[derive(Debug, Serialize)]
 pub(super) struct Overview {
     pub(super) cluster: String,
-    /// The node that was asked; the links are its own.
+    /// The node that served the request. `links` describes this node's links.
     pub(super) node: u64,
-    /// Whether every node and every group is where it is to be.
+    /// Whether every node and group is in its desired state.
     pub(super) formed: bool,
     nodes: Vec<NodeSeen>,
     groups: Vec<GroupSeen>,
     links: Vec<LinkStatus>,
-    /// When the certificate of the asked node ends, in seconds since 1970.
+    /// The expiry time of this node's certificate, in Unix seconds.
     certificate_ends: u64,
-    /// How far an upgrade is.
+    /// The progress of an upgrade.
     release: ReleaseStatus,
     concerns: Vec<Concern>,
 }
 
-/// A node.
+/// The summary of a node.
 #[derive(Debug, Serialize)]
 struct NodeSeen {
     node: u64,
-    /// `joining`, `member`, `leaving` or `removed`; none if the cluster does not know it.
+    /// `joining`, `member`, `leaving` or `removed`, or `None` if the node is not in the cluster
+    /// state.
     standing: Option<String>,
-    /// Why it does not answer; none if it does.
+    /// The reason why the node is unreachable, or `None` if it responded.
     silent: Option<String>,
     raft: String,
     http: String,
-    /// Groups that it leads.
+    /// The number of groups that the node leads.
     leads: usize,
-    /// Groups that it is in.
+    /// The number of groups that the node is a member of.
     groups: usize,
-    /// Links that it has, of all that it needs; none if it does not answer.
+    /// The numbers of links that are up and that are needed, or `None` if the node is unreachable.
     links: Option<(usize, usize)>,
-    /// Bytes of memory that its process holds.
+    /// The memory use of the node's process, in bytes.
     memory: Option<u64>,
 }
 
-/// A group.
+/// The summary of a group.
 #[derive(Debug, Serialize)]
 struct GroupSeen {
     name: GroupName,
@@ -57,30 +58,30 @@ struct GroupSeen {
     term: String,
     /// `healthy`, `degraded`, `leaderless`, `lost` or `unfounded`.
     health: &'static str,
-    /// Whether its members are those that it is to have.
+    /// Whether the group has its desired membership.
     settled: bool,
     members: Vec<MemberSeen>,
 }
 
-/// A node in a group.
+/// The summary of a group member.
 #[derive(Debug, Serialize)]
 struct MemberSeen {
     node: u64,
-    /// `leader`, `voter`, `learner`, or `coming` if it is to be one.
+    /// `leader`, `voter`, `learner`, or `coming` if the node has yet to join.
     role: &'static str,
     /// `alive`, `dead`, `failed` or `unknown`.
     life: &'static str,
-    /// Entries that it is behind its leader.
+    /// The member's lag behind the leader, in entries.
     lag: Option<u64>,
-    /// The same in milliseconds.
+    /// The member's lag behind the leader, in milliseconds.
     lag_ms: Option<u64>,
 }
 
-/// Something that an operator should look at.
+/// A problem that needs an operator's attention.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Concern {
     what: String,
-    /// The groups that it is about; empty if it is about none.
+    /// The affected groups. Empty if the problem is not about a group.
     groups: Vec<GroupName>,
 }
 
@@ -93,7 +94,7 @@ impl Overview {
         network: NetworkStatus,
     ) -> Self {
         let mut groups: Vec<_> = status.groups.iter().collect();
-        // By number, or `kv/10` would stand before `kv/2`.
+        // Sort by ID, since sorting by name would put `kv/10` before `kv/2`.
         groups.sort_by_key(|group| group.id);
         let nodes = status.nodes.iter();
         Self {
@@ -123,7 +124,7 @@ impl NodeSeen {
             members.any(|member| member.node == view.node && member.role.is_some())
         };
         let links = report.map(|report| {
-            // Whoever was removed was met, but nobody needs a link to him.
+            // Removed nodes still have a link record, but no link to them is needed.
             let is_there = |peer| nodes.iter().any(|node| node.node == peer);
             let links = report.links.iter();
             let needed =
@@ -194,7 +195,7 @@ impl MemberSeen {
     }
 }
 
-/// What is wrong, nodes first; what is wrong with many groups is told once.
+/// Lists the problems, node problems first. A problem shared by several groups is listed once.
 fn concerns(nodes: &[NodeView], groups: &[&GroupView]) -> Vec<Concern> {
     let mut concerns = Vec::new();
     for view in nodes {
@@ -204,7 +205,7 @@ fn concerns(nodes: &[NodeView], groups: &[&GroupView]) -> Vec<Concern> {
         };
         match &view.reach {
             Reach::Unreachable(why) => {
-                of_node(format!("Node {} does not answer: {why}", view.node));
+                of_node(format!("Node {} is not responding: {why}", view.node));
             }
             Reach::Reached(report) => {
                 for far in &report.timing {
@@ -242,12 +243,12 @@ fn unhealthy(health: &GroupHealth) -> Option<String> {
     };
     match health {
         GroupHealth::Healthy => None,
-        GroupHealth::Degraded(dead) => Some(format!("Served without node {}", list(dead))),
-        GroupHealth::Leaderless => Some("Nobody leads now".to_owned()),
+        GroupHealth::Degraded(dead) => Some(format!("Running without node {}", list(dead))),
+        GroupHealth::Leaderless => Some("No leader".to_owned()),
         GroupHealth::Lost(dead) => Some(format!(
-            "Not served: no majority of the voters is there without node {}",
+            "Unavailable: no majority of voters without node {}",
             list(dead)
         )),
-        _ => Some("Not founded yet".to_owned()),
+        _ => Some("Not bootstrapped yet".to_owned()),
     }
 }

@@ -1,7 +1,7 @@
-//! The page that shows the cluster to a person, and what it asks for again and again.
+//! The status page and the endpoints that it polls.
 //!
-//! It is one file without anything from elsewhere, so that it works where there is no internet. What
-//! the cluster says gets into it as text only, and the browser holds it to that.
+//! The page is a single self-contained file, so it works without internet access. It inserts
+//! cluster data only as text, and its Content Security Policy enforces that.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use axum::{Json, Router};
 
-use super::admin::{LOOK, bad, changing};
+use super::admin::{STATUS_TIMEOUT, bad, changing};
 use super::deadline::deadline_of;
 use super::overview::Overview;
 use super::refusal::Refusal;
@@ -23,10 +23,10 @@ use crate::kv::events::Recent;
 
 const PAGE: &str = include_str!("page.html");
 
-/// Where the file has the number that the browser runs its script and its style for.
+/// The placeholder for the Content Security Policy nonce of the page's script and style.
 const NONCE: &str = "{nonce}";
 
-/// The paths of the page.
+/// Returns the routes of the status page.
 pub(super) fn routes() -> Router<Arc<Front>> {
     Router::new()
         .route("/", get(page).fallback(wrong_method))
@@ -35,7 +35,7 @@ pub(super) fn routes() -> Router<Arc<Front>> {
 }
 
 async fn page() -> impl IntoResponse {
-    // Another one each time, or whoever gets a script into the page could know it.
+    // Use a new nonce for each response, so that an injected script cannot know it.
     let nonce = format!("{:032x}", rand::random::<u128>());
     let policy = format!(
         "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; img-src data:; \
@@ -54,7 +54,7 @@ async fn page() -> impl IntoResponse {
 async fn overview(State(front): Shared, headers: HeaderMap) -> Result<Json<Overview>, Refusal> {
     let (config, manager) = (front.host.config(), front.host.manager());
     let formed = manager.formation().map_err(|error| changing(&error))?;
-    let status = manager.status(deadline_of(&headers, LOOK)?).await;
+    let status = manager.status(deadline_of(&headers, STATUS_TIMEOUT)?).await;
     let status = status.map_err(|error| changing(&error))?;
     let network = front.network.status();
     Ok(Json(Overview::new(
@@ -71,6 +71,7 @@ async fn events(State(front): Shared, uri: Uri) -> Result<Json<Recent>, Refusal>
         None => Some(0),
         Some(query) => query.strip_prefix("after=").and_then(|it| it.parse().ok()),
     };
-    let after = after.ok_or_else(|| bad("ask for after=NUMBER, or for all events".to_owned()))?;
+    let after = after
+        .ok_or_else(|| bad("use the query after=NUMBER, or none for all events".to_owned()))?;
     Ok(Json(front.host.events().after(after)))
 }

@@ -1,4 +1,4 @@
-//! Every answer that is not 200: its status, its headers and its body.
+//! Error responses: their status codes, headers and bodies.
 
 use axum::Json;
 use axum::http::header::{CONNECTION, RETRY_AFTER};
@@ -7,10 +7,10 @@ use axum::response::{IntoResponse, Response};
 use quicraft_manager::RequestError;
 use serde::Serialize;
 
-/// Seconds after which a refused client should ask again: about an election.
+/// The `Retry-After` value, in seconds. It is about as long as an election.
 const RETRY_AFTER_SECONDS: &str = "1";
 
-/// An answer that is not 200.
+/// An error response.
 pub(crate) struct Refusal {
     status: StatusCode,
     error: String,
@@ -28,7 +28,7 @@ struct RefusalBody<'a> {
     reason: Option<&'a str>,
 }
 
-/// What the body of an answer says whose request may have been done or not.
+/// The `error` field of the response to a request whose outcome is unknown.
 const UNKNOWN: &str = "unknown";
 
 impl Refusal {
@@ -47,7 +47,7 @@ impl Refusal {
         self
     }
 
-    /// A request that the group did not answer.
+    /// Converts the error of a failed request to `group` into a response.
     pub(super) fn request(group: u64, error: &RequestError) -> Self {
         let text = error.to_string();
         match error {
@@ -68,7 +68,7 @@ impl Refusal {
             RequestError::Overloaded { .. } | RequestError::Stopped { .. } => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
             }
-            // A kind of a later version says nothing about what was done.
+            // For variants added later, we cannot tell whether the request took effect.
             _ => Self::new(StatusCode::INTERNAL_SERVER_ERROR, text),
         }
         .of(group)
@@ -89,7 +89,7 @@ impl IntoResponse for Refusal {
             headers.insert(RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER_SECONDS));
         }
         if self.status == StatusCode::REQUEST_TIMEOUT {
-            // The rest of the request may still come, and is not the next one.
+            // The rest of the body may still arrive, and must not be parsed as the next request.
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response

@@ -1,4 +1,5 @@
-//! Who may ask for a key: a bounded number of requests at once, and none when the node is stopping.
+//! Admission of key requests. Limits their concurrency, and refuses them while the node is
+//! stopping.
 
 use std::sync::Arc;
 
@@ -13,14 +14,14 @@ use super::Front;
 use super::origin::foreign_page;
 use super::refusal::Refusal;
 
-/// A place among the requests that are served at once. It is given back when it is dropped.
+/// A permit to serve one key request, released on drop.
 pub(super) struct Turn {
     front: Arc<Front>,
     _place: OwnedSemaphorePermit,
 }
 
 impl Turn {
-    /// The answer to a request that had its turn.
+    /// Builds the response, adding `Connection: close` if the node is stopping.
     pub(super) fn answer(&self, answer: impl IntoResponse) -> Response {
         let mut response = answer.into_response();
         if self.front.host.is_stopping() {
@@ -30,7 +31,7 @@ impl Turn {
     }
 }
 
-/// Tells the client to ask another node next.
+/// Adds `Connection: close`, so that the client reconnects to another node.
 fn close(headers: &mut HeaderMap) {
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
 }
@@ -53,7 +54,9 @@ impl FromRequestParts<Arc<Front>> for Turn {
                 front: Arc::clone(front),
                 _place: place,
             }),
-            Err(_) => Err(unavailable("this node serves as many requests as it can")),
+            Err(_) => Err(unavailable(
+                "this node has reached its limit of concurrent requests",
+            )),
         }
     }
 }

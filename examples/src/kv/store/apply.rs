@@ -1,4 +1,4 @@
-//! Applying entries: rows and states go on in memory, so an answer does not wait for the database.
+//! Applies entries to the in-memory tables, so that responses do not wait for the database.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use super::memtable::MemTables;
 use super::schema::{CLUSTER, DATA, data_key, encode};
 use crate::kv::types::{Applied, Command, Entry, StoredMembership};
 
-/// What applies the entries of all groups; a part of the writer.
+/// The part of the writer that applies the entries of all groups.
 pub(super) struct Applier {
     db: Arc<Database>,
     memtables: Arc<MemTables>,
-    /// The data as the database had them when it was last written.
+    /// A cached view of the data table as of the last database write.
     stored: Option<ReadOnlyTable<&'static [u8], &'static [u8]>>,
 }
 
@@ -29,8 +29,8 @@ impl Applier {
         }
     }
 
-    /// Applies entries, and returns their answers if one `is_awaited`. Otherwise, as on a follower, the database is
-    /// not read to learn which keys existed.
+    /// Applies `entries`, and returns their responses if `is_awaited` is set. Otherwise, as on a
+    /// follower, it skips the database reads that determine whether each key existed.
     pub(super) fn apply(
         &mut self,
         group: &Arc<Group>,
@@ -83,7 +83,8 @@ impl Applier {
         Ok(answers)
     }
 
-    /// Returns whether the row had a value before, if that `is_awaited`.
+    /// Sets or removes a row. Returns whether it had a value before, which is only accurate if
+    /// `is_awaited` is set.
     fn put(
         &mut self,
         row: &[u8],
@@ -105,8 +106,8 @@ impl Applier {
         Ok(found.map_err(StoreError::database("read a key"))?.is_some())
     }
 
-    /// The database was written. What was looked at before is let go, and with it pages that nobody else needs.
-    pub(super) fn look_again(&mut self) {
+    /// Drops the cached view after a database write, so that redb can reuse its pages.
+    pub(super) fn drop_cached_view(&mut self) {
         self.stored = None;
     }
 }

@@ -1,4 +1,5 @@
-//! The second thread, which writes what is applied to the database while the first one goes on.
+//! The write-behind thread, which writes applied entries to the database while the main writer
+//! continues.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,20 +14,21 @@ use super::failure::Failure;
 use super::limits::PART_BYTES;
 use super::memtable::{Frozen, MemTables};
 use super::operation::Queued;
-use super::writer::tell;
+use super::writer::complete_all;
 use crate::kv::folder::DataFolder;
 
-/// What the thread needs.
+/// The state of the write-behind thread.
 pub(super) struct Behind {
     pub(super) db: Arc<Database>,
     pub(super) memtables: Arc<MemTables>,
     pub(super) failure: Arc<Failure>,
-    /// The folder's lock must outlive the last write, which is that of a database that is closed: so it stands last.
+    /// Declared last so that it is dropped last: the directory lock must outlive the write that
+    /// closes the database.
     pub(super) _folder: Arc<DataFolder>,
 }
 
 impl Behind {
-    /// Starts to write all that is applied; tells those in `flushes` when it is there.
+    /// Spawns a thread that writes all applied entries and then completes `flushes`.
     pub(super) fn start(
         self,
         durability: Durability,
@@ -39,15 +41,15 @@ impl Behind {
             if let Err(error) = &written {
                 self.failure.note(error);
             }
-            tell(flushes, &written);
+            complete_all(flushes, &written);
             written.map(|()| durability)
         };
         let thread = std::thread::Builder::new().name("kv-behind".to_owned());
         thread.spawn(write)
     }
 
-    /// Commits in parts: pages that do not fit into redb's memory are written twice. Up to where a group has applied
-    /// is in the last one, and only that is durable.
+    /// Commits the rows in parts, because redb writes pages twice if they do not fit in its cache.
+    /// Only the last commit is durable, and it contains the groups' applied indexes.
     fn put(&self, applied: &Frozen, durability: Durability) -> Result<(), StoreError> {
         let _partly = self.memtables.all_or_nothing();
         let mut parts = applied.parts(PART_BYTES);
@@ -78,11 +80,11 @@ mod tests {
     use crate::kv::folder::Layout;
     use crate::kv::types::{Command, Entry, TypeConfig};
 
-    /// So many that they are written in several parts, and in several turns.
+    /// Enough keys to need several write-behind rounds with several parts each.
     const KEYS: u64 = 40_000;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn who_wants_the_whole_state_sees_no_part_of_it() {
+    async fn read_whole_never_sees_a_partial_write_behind() {
         let parent = tempfile::tempdir().unwrap();
         let (path, layout) = (parent.path().join("data"), Layout::LogsInFiles);
         let folder = DataFolder::open_up_to(&path, "test.example", 1, layout).unwrap();
@@ -107,7 +109,7 @@ mod tests {
             seen = seen.max(applied);
         }
         applying.await.unwrap().unwrap();
-        assert!(seen > 0, "nothing was written while it was read");
+        assert!(seen > 0, "no write happened during the reads");
         store.close().await.unwrap();
     }
 }

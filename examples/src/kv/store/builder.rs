@@ -1,7 +1,8 @@
-//! Building a snapshot: one view of the database is streamed into a file.
+//! Builds a snapshot by streaming one read transaction into a file.
 //!
-//! The view is consistent and holds no lock, so the group goes on applying. While it is open redb
-//! keeps the pages that it sees, so a long build makes the file larger, not slower.
+//! The transaction is consistent and holds no lock, so the group keeps applying entries. redb
+//! retains the pages that the transaction can see, so a long build grows the database file but does
+//! not slow it down.
 
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -19,7 +20,7 @@ use super::schema::{DATA, META, Machine, data_end, data_key, user_key};
 use super::snapshot::{Header, SnapshotWriter, WriteError};
 use crate::kv::types::TypeConfig;
 
-/// The buffer in front of the file; the rows are small and the disk likes large writes.
+/// The size of the file's write buffer. Rows are small, and large writes are more efficient.
 const BUFFER: usize = 256 * 1024;
 
 /// Builds snapshots of one group.
@@ -46,7 +47,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
             .await
             .map_err(|_| StoreError::Closed)?;
         let fatal = |error| self.store.fatal(error);
-        // What is applied is seen when it is in the database.
+        // The snapshot reads only the database, so flush the applied entries to it first.
         self.store.flush(&self.group, false).await.map_err(fatal)?;
         let built = with_descriptors(|| {
             let (store, group) = (Arc::clone(&self.store), Arc::clone(&self.group));
@@ -60,7 +61,8 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
             })
         });
         let (header, file) = built.await.map_err(fatal)?;
-        // The log is cut next. If what it had is durable here, a crash does not bring the snapshot back in.
+        // The log is purged next. Make its entries durable in the database, so that recovery from a
+        // crash does not have to reinstall the snapshot.
         self.store.flush(&self.group, true).await.map_err(fatal)?;
         Ok(Snapshot {
             meta: header.meta(),

@@ -1,13 +1,13 @@
-//! What the writer changes in the database, and when.
+//! Decides when the writer commits to the database, and how durably.
 //!
-//! Applied entries stay in memory at first: they are in the durable logs of a majority, so losing them in a
-//! crash only means applying them again. Where the logs are in files, a second thread writes them when they
-//! have become [many](MEMTABLE_BYTES), or when a log is to be cut.
+//! Applied entries start out in memory only. They are in the durable logs of a majority, so after a
+//! crash they are simply applied again. If the logs are in files, a write-behind thread commits the
+//! entries when they exceed [`MEMTABLE_BYTES`], or before a log is purged.
 //!
-//! Where the logs are in the database, each batch of applied entries is committed at once, without fsync. redb's
-//! commits are a sequence: a synced one makes all before it durable too. So a purge is never durable before the
-//! state that replaces its entries, and an applied index never before the log entries that this node was given
-//! until then.
+//! If the logs are in the database, each batch of applied entries is committed immediately, without
+//! fsync. redb's commits are ordered, and a synced commit makes all earlier ones durable. A purge
+//! therefore never becomes durable before the state that replaces its entries, and an applied index
+//! never becomes durable before the log entries that this node had received by then.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use super::tables::Tables;
 use super::writer::refuse;
 use crate::kv::folder::DataFolder;
 
-/// How much the writer has done, since the store was opened.
+/// The writer's counters since the store was opened.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) synced: AtomicU64,
@@ -38,10 +38,10 @@ pub(super) struct Counters {
     pub(super) appends: AtomicU64,
 }
 
-/// See the module.
+/// The writer's commit state. See the module documentation.
 pub(super) struct Commits {
     pub(super) applier: Applier,
-    /// Whether applied entries may wait for a second thread to write them.
+    /// Whether applied entries are left to the write-behind thread.
     pub(super) writes_behind: bool,
     pub(super) failure: Arc<Failure>,
     db: Arc<Database>,
@@ -49,10 +49,10 @@ pub(super) struct Commits {
     behind: Option<JoinHandle<Result<Durability, StoreError>>>,
     counters: Arc<Counters>,
     garbage: VecDeque<Garbage>,
-    /// Commits since the last synced one, and the bytes that they were asked to write.
+    /// The number of commits since the last synced one, and their total size.
     unsynced: u32,
     unsynced_bytes: usize,
-    /// The folder's lock must outlive the last write.
+    /// Holds the directory lock, which must outlive the last write.
     folder: Arc<DataFolder>,
 }
 
@@ -83,12 +83,12 @@ impl Commits {
         Arc::clone(&self.counters)
     }
 
-    /// Whether there are rows that nobody reads.
+    /// Returns whether there are obsolete rows to remove.
     pub(super) fn has_garbage(&self) -> bool {
         !self.garbage.is_empty()
     }
 
-    /// Sees to it that not too much is in memory alone.
+    /// Writes out applied entries as needed to limit how much exists only in memory.
     pub(super) fn keep(&mut self, bytes: usize, may_sync: bool) -> Result<(), StoreError> {
         if self.writes_behind {
             return match self.memtables.is_full() {
@@ -108,7 +108,7 @@ impl Commits {
         self.unsynced >= UNSYNCED_COMMITS || self.unsynced_bytes >= UNSYNCED_BYTES
     }
 
-    /// Writes all that is applied, and `work`.
+    /// Commits all applied entries and `work` in one transaction.
     pub(super) fn write(
         &mut self,
         work: &mut [Queued],
@@ -136,7 +136,8 @@ impl Commits {
         Ok(())
     }
 
-    /// Lets a second thread write all that is applied, and then tell those in `flushes`. It waits for the one before.
+    /// Waits for the previous write-behind thread, then starts one that writes all applied entries
+    /// and completes `flushes`.
     pub(super) fn write_behind(&mut self, flushes: Vec<Queued>) -> Result<(), StoreError> {
         if let Err(error) = self.join() {
             refuse(flushes, &error);
@@ -154,20 +155,22 @@ impl Commits {
             _folder: Arc::clone(&self.folder),
         };
         let thread = behind.start(durability, flushes);
-        self.behind =
-            Some(thread.map_err(StoreError::file("start a writer of", self.folder.path()))?);
+        self.behind = Some(thread.map_err(StoreError::file(
+            "start the write-behind thread for",
+            self.folder.path(),
+        ))?);
         Ok(())
     }
 
-    /// Takes note when the second thread has ended.
-    pub(super) fn look_behind(&mut self) -> Result<(), StoreError> {
+    /// Collects the result of the write-behind thread if it has finished.
+    pub(super) fn poll_write_behind(&mut self) -> Result<(), StoreError> {
         match self.behind.as_ref().is_some_and(JoinHandle::is_finished) {
             true => self.join(),
             false => Ok(()),
         }
     }
 
-    /// Waits for the second thread, if there is one.
+    /// Waits for the write-behind thread, if one is running.
     fn join(&mut self) -> Result<(), StoreError> {
         if let Some(behind) = self.behind.take() {
             let durability = behind.join().unwrap_or(Err(StoreError::Panicked))?;
@@ -176,10 +179,10 @@ impl Commits {
         Ok(())
     }
 
-    /// The database has all that was frozen, and `bytes` of other things.
+    /// Records a commit of all frozen rows and `bytes` of other operations.
     fn written(&mut self, durability: Durability, bytes: usize) {
         self.memtables.written();
-        self.applier.look_again();
+        self.applier.drop_cached_view();
         if matches!(durability, Durability::Immediate) {
             (self.unsynced, self.unsynced_bytes) = (0, 0);
             self.counters.synced.fetch_add(1, Ordering::Relaxed);
@@ -190,17 +193,17 @@ impl Commits {
         }
     }
 
-    /// After an orderly end nothing has to be applied again.
+    /// Syncs all remaining state, so that nothing has to be reapplied after a graceful shutdown.
     pub(super) fn finish(&mut self) {
         if (self.unsynced > 0 || !self.memtables.is_empty())
             && let Err(error) = self.write(&mut [], Durability::Immediate)
         {
-            tracing::error!(target: "quicraft::kv", error = %error, "the last commit failed");
+            tracing::error!(target: "quicraft::kv", error = %error, "the final commit before shutdown failed");
         }
     }
 }
 
-/// Writes in one transaction.
+/// Runs `write` in one transaction and commits it.
 pub(super) fn commit(
     db: &Database,
     durability: Durability,
@@ -243,9 +246,9 @@ mod tests {
         Commits::new(db, memtables, writes_behind, failure, folder)
     }
 
-    /// Nothing is removed between the commits here, as in a writer whose queue is never empty.
+    /// No sweep runs between the commits here, as in a writer whose queue is never empty.
     #[test]
-    fn purged_entries_go_as_fast_as_new_ones_come() {
+    fn purged_entries_are_removed_as_fast_as_new_ones_are_appended() {
         const ENTRIES: u64 = 2_000;
         let parent = tempfile::tempdir().unwrap();
         let folder = DataFolder::open(&parent.path().join("data"), "test.example", 1).unwrap();
@@ -277,7 +280,7 @@ mod tests {
         }
     }
 
-    /// Numbers that follow from a seed: xorshift.
+    /// Returns a pseudo-random number below `most`, using xorshift.
     fn dice(seed: &mut u64, most: u64) -> u64 {
         *seed ^= *seed << 13;
         *seed ^= *seed >> 7;
@@ -285,9 +288,9 @@ mod tests {
         *seed % most
     }
 
-    /// Whatever is in memory, on its way or in the database, an answer says the same of the key.
+    /// A response is the same whether the key's row is in memory, being written or in the database.
     #[test]
-    fn answers_do_not_depend_on_where_the_rows_are() {
+    fn responses_do_not_depend_on_where_the_rows_are_stored() {
         let parent = tempfile::tempdir().unwrap();
         let folder = DataFolder::open(&parent.path().join("data"), "test.example", 1).unwrap();
         let mut commits = commits(folder, true);
@@ -303,7 +306,8 @@ mod tests {
                 log_id: log_id::<TypeConfig>(1, 1, index),
                 payload: EntryPayload::Normal(command),
             };
-            // Leadership moves: what was applied for nobody counts for the next answer.
+            // Simulate leadership changes: entries applied with no waiting client still affect
+            // later responses.
             let is_awaited = index <= 2_000 || dice(&mut seed, 2) == 0;
             let answers = commits.applier.apply(&group, &[entry], is_awaited);
             let expected = is_awaited.then(|| Applied::new(existed));
@@ -311,7 +315,7 @@ mod tests {
             match dice(&mut seed, 10) {
                 0 => commits.write_behind(Vec::new()).unwrap(),
                 1 => commits.write(&mut [], Durability::None).unwrap(),
-                2 => commits.look_behind().unwrap(),
+                2 => commits.poll_write_behind().unwrap(),
                 _ => {}
             }
         }

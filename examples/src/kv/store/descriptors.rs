@@ -1,5 +1,5 @@
-//! Patience with a process that has used up its descriptors. Snapshots need one for a moment, and
-//! openraft ends a group that cannot make or open its own; but nothing is lost when they come later.
+//! Retries snapshot operations while the process is out of file descriptors. openraft stops a group
+//! that cannot build or open its snapshot, whereas a delayed snapshot does no harm.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use tokio::time::{Instant, sleep};
 use super::error::StoreError;
 use super::limits::{DESCRIPTOR_PATIENCE, DESCRIPTOR_PAUSE};
 
-/// What the system says when this process, or the machine, has no descriptor left (EMFILE, ENFILE).
-/// The standard library has no name for them.
+/// The error codes EMFILE and ENFILE: the process or the system is out of file descriptors. The
+/// standard library has no `ErrorKind` for them.
 const USED_UP: [i32; 2] = [24, 23];
 
-/// Tries again while descriptors are what is missing, for as long as [`DESCRIPTOR_PATIENCE`].
+/// Runs `attempt`, retrying for up to [`DESCRIPTOR_PATIENCE`] while it fails for lack of file
+/// descriptors.
 pub(super) async fn with_descriptors<T, F>(attempt: impl Fn() -> F) -> Result<T, StoreError>
 where
     F: Future<Output = Result<T, StoreError>>,
@@ -30,14 +31,14 @@ where
     F: Future<Output = Result<T, StoreError>>,
 {
     let began = Instant::now();
-    let mut told = false;
+    let mut warned = false;
     loop {
         match attempt().await {
             Err(error) if is_used_up(&error) && began.elapsed() < patience => {
-                if !std::mem::replace(&mut told, true) {
+                if !std::mem::replace(&mut warned, true) {
                     tracing::warn!(
                         target: "quicraft::kv", error = %error,
-                        "a snapshot waits for a descriptor; raise the limit (ulimit -n)"
+                        "a snapshot is waiting for a file descriptor; raise the limit (ulimit -n)"
                     );
                 }
                 sleep(pause).await;
@@ -63,7 +64,8 @@ mod tests {
 
     use super::*;
 
-    /// How often it is tried when the system answers so; it works the third time.
+    /// Returns the number of attempts made for an operation that fails twice with `code` and then
+    /// succeeds.
     async fn attempts(patience: Duration, code: i32) -> u32 {
         let attempts = Cell::new(0);
         let ended = patiently(patience, Duration::ZERO, || async {
@@ -79,12 +81,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_waits_for_a_descriptor_and_for_nothing_else() {
+    async fn only_descriptor_exhaustion_is_retried() {
         for code in USED_UP {
             assert_eq!(attempts(DESCRIPTOR_PATIENCE, code).await, 3);
-            assert_eq!(attempts(Duration::ZERO, code).await, 1, "patience ends");
+            assert_eq!(
+                attempts(Duration::ZERO, code).await,
+                1,
+                "no retry after the timeout"
+            );
         }
-        // A full disk is no matter of patience.
+        // A full disk is not retried.
         assert_eq!(attempts(DESCRIPTOR_PATIENCE, 28).await, 1);
     }
 }

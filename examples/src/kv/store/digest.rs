@@ -1,7 +1,7 @@
-//! The digest of a group's state machine: one hash over everything that was ever applied.
+//! The digest of a group's state machine: a hash of every entry that it has applied.
 //!
-//! It is a chain: `digest = blake3(previous ‖ index as u64 LE ‖ kind ‖ body)`, starting from 32
-//! zero bytes, where kind and body are
+//! The digest is a hash chain, `digest = blake3(previous ‖ index as u64 LE ‖ kind ‖
+//! body)`, that starts from 32 zero bytes. `kind` and `body` are:
 //!
 //! | entry | kind | body |
 //! | --- | --- | --- |
@@ -9,12 +9,12 @@
 //! | put | 1 | key length as u64 LE, key, value |
 //! | delete | 2 | key |
 //! | membership | 3 | the membership as bincode |
-//! | change of the cluster | 4 | the command as bincode |
+//! | cluster change | 4 | the command as bincode |
 //!
-//! The term and the leader of an entry are left out: the digest says *what* was applied *where*,
-//! and a second run with other elections but the same entries has the same one. All entries count,
-//! blank ones too, so two replicas with the same applied index have the same digest, or one of
-//! them has applied something else. It is carried by snapshots.
+//! An entry's term and leader are left out, so two histories with the same entries at the same
+//! indexes have the same digest, even if their elections differed. Every entry counts, including
+//! blank ones. Two replicas with the same applied index therefore have the same digest unless they
+//! applied different entries. Snapshots include the digest.
 
 use openraft::EntryPayload;
 
@@ -22,7 +22,7 @@ use super::error::StoreError;
 use super::schema::encode;
 use crate::kv::types::{Command, Entry};
 
-/// The digest after `entry`, when `previous` was the one before it.
+/// Returns the digest that results from applying `entry` to a state with the digest `previous`.
 pub(super) fn chain(
     group: u64,
     previous: &[u8; 32],
@@ -47,7 +47,7 @@ pub(super) fn chain(
         }
         EntryPayload::Normal(Command::Meta(command)) => {
             hasher.update(&[4]);
-            hasher.update(&encode(group, "change of the cluster", command)?);
+            hasher.update(&encode(group, "cluster change", command)?);
         }
         EntryPayload::Membership(membership) => {
             hasher.update(&[3]);

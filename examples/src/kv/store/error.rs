@@ -1,4 +1,4 @@
-//! Why the store failed, and what that means for the node.
+//! The store's errors and their consequences for the node.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,106 +10,107 @@ use tokio::task::JoinError;
 
 use crate::kv::folder::FolderError;
 
-/// Why the store failed. Every one but [`StoreError::TooManyGroups`] is fatal for the group that
-/// asked, and a failed commit for all groups: what is durable is then no longer known.
+/// An error from the store. All variants except [`StoreError::TooManyGroups`] are fatal for the
+/// calling group. A failed commit is fatal for all groups, because it leaves the durable state
+/// unknown.
 ///
-/// It is `Clone` because one failed commit fails everybody who waited for it.
+/// The type is `Clone` because one failed commit is reported to every caller that waited for it.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// The database refused something.
+    /// A database operation failed.
     #[error("the database failed to {action}")]
     Database {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// Why it failed.
+        /// The database's error.
         #[source]
         source: Arc<redb::Error>,
     },
-    /// The logs of the groups, where they are in files.
-    #[error("the log of the groups failed")]
+    /// The log store, which holds the logs in files, failed.
+    #[error("the log store failed")]
     Log(#[from] LogStoreError),
     /// A stored record of a group cannot be decoded.
     #[error("group {group}: the stored {what} is damaged: {reason}")]
     Damaged {
-        /// The group.
+        /// The group ID.
         group: u64,
-        /// Which record.
+        /// The kind of record.
         what: &'static str,
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
     /// A record cannot be encoded.
     #[error("group {group}: cannot encode {what}: {reason}")]
     Encode {
-        /// The group.
+        /// The group ID.
         group: u64,
-        /// Which record.
+        /// The kind of record.
         what: &'static str,
-        /// What the encoder said.
+        /// The encoder's error message.
         reason: String,
     },
     /// The log has a hole: an entry between two others is missing.
-    #[error("group {group}: the log has no entry {index}, but later ones")]
+    #[error("group {group}: entry {index} is missing from the middle of the log")]
     Hole {
-        /// The group.
+        /// The group ID.
         group: u64,
         /// The missing index.
         index: u64,
     },
-    /// An entry was applied that is not above the last applied one.
-    #[error("group {group}: entry {index} was applied again, the last applied is {applied}")]
+    /// An entry to apply has an index at or below the last applied index.
+    #[error("group {group}: entry {index} was applied again; the last applied index is {applied}")]
     AppliedAgain {
-        /// The group.
+        /// The group ID.
         group: u64,
         /// The entry's index.
         index: u64,
         /// The last applied index.
         applied: u64,
     },
-    /// A snapshot file is not what it should be.
-    #[error("group {group}: the snapshot is refused: {reason}")]
+    /// A snapshot file is invalid.
+    #[error("group {group}: the snapshot is invalid: {reason}")]
     Snapshot {
-        /// The group.
+        /// The group ID.
         group: u64,
-        /// What is wrong with it.
+        /// The reason why the snapshot is invalid.
         reason: String,
     },
-    /// A file beside the database failed.
+    /// An operation on a file other than the database failed.
     #[error("cannot {action} {}", path.display())]
     File {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why it failed.
+        /// The I/O error.
         #[source]
         source: Arc<io::Error>,
     },
-    /// A commit did not return in time.
-    #[error("no commit within {} s; the disk does not answer", waited.as_secs())]
+    /// A commit timed out.
+    #[error("a commit did not finish within {} s; the disk is not responding", waited.as_secs())]
     Stalled {
         /// How long the caller waited.
         waited: Duration,
     },
-    /// The store was shut down, or its writer panicked over this very operation.
+    /// The store was shut down, or its writer panicked during this operation.
     #[error("the store is closed")]
     Closed,
-    /// The store or its database panicked, as redb does over some damaged pages.
+    /// The store or its database panicked. redb panics on some kinds of corrupt pages.
     #[error("the store panicked; its file may be damaged")]
     Panicked,
-    /// The store already serves as many groups as it may.
-    #[error("group {group} is one more than the {limit} groups that a store serves")]
+    /// The store has reached its limit on the number of groups.
+    #[error("cannot open group {group}: a store holds at most {limit} groups")]
     TooManyGroups {
-        /// The group that was refused.
+        /// The ID of the rejected group.
         group: u64,
-        /// The limit.
+        /// The maximum number of groups.
         limit: usize,
     },
 }
 
 impl StoreError {
-    /// Wraps any of redb's errors with what was being done.
+    /// Returns a function that wraps a redb error with the operation that failed.
     pub(crate) fn database<E: Into<redb::Error>>(action: &'static str) -> impl FnOnce(E) -> Self {
         move |error| Self::Database {
             action,
@@ -117,12 +118,12 @@ impl StoreError {
         }
     }
 
-    /// Wraps an error of the data folder's own marks.
+    /// Wraps an error from updating the data directory's stamp or marker file.
     pub(super) fn folder(path: &std::path::Path, error: FolderError) -> Self {
-        Self::file("mark", path)(io::Error::other(error))
+        Self::file("update the marker files in", path)(io::Error::other(error))
     }
 
-    /// Wraps an error of a file with what was being done to it.
+    /// Returns a function that wraps an I/O error with the operation and the path.
     pub(crate) fn file(
         action: &'static str,
         path: &std::path::Path,
@@ -136,7 +137,7 @@ impl StoreError {
     }
 }
 
-/// What was to be done beside the runtime's threads has panicked, or the runtime ends.
+/// A blocking task either panicked or was cancelled because the runtime is shutting down.
 impl From<JoinError> for StoreError {
     fn from(error: JoinError) -> Self {
         if error.is_panic() {
@@ -147,7 +148,7 @@ impl From<JoinError> for StoreError {
     }
 }
 
-/// openraft's storage traits speak `io::Error`; the typed error stays inside as its source.
+/// openraft's storage traits use `io::Error`. The typed error is kept as its inner error.
 impl From<StoreError> for io::Error {
     fn from(error: StoreError) -> Self {
         Self::other(error)

@@ -1,5 +1,5 @@
-//! The first failure of a store, for whoever runs it. A store that has failed does not recover: what
-//! is durable is not known any more, or a group has ended over it.
+//! Reports a store's first failure to its owner. A failed store does not recover, because either
+//! its durable state is unknown or a group has already stopped.
 
 use tokio::sync::watch;
 
@@ -14,7 +14,8 @@ impl Failure {
         Self(watch::Sender::new(None))
     }
 
-    /// Notes a failure. That the store was closed is none.
+    /// Records `error` if it is the first failure. `StoreError::Closed` does not count as a
+    /// failure.
     pub(super) fn note(&self, error: &StoreError) {
         if !matches!(error, StoreError::Closed) {
             self.0.send_if_modified(|first| {
@@ -25,10 +26,10 @@ impl Failure {
         }
     }
 
-    /// Waits for the first failure; for ever, if there is none.
+    /// Waits for the first failure. Never completes if the store does not fail.
     pub(super) async fn first(&self) -> StoreError {
         let mut failures = self.0.subscribe();
-        // The sender is `self`, so it is not gone.
+        // `self` owns the sender, so the channel cannot close.
         match failures.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(error)) => error.clone(),
             Ok(None) | Err(_) => std::future::pending().await,
@@ -41,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_failure_stays_and_a_close_is_none() {
+    async fn the_first_failure_is_kept_and_closed_is_ignored() {
         let failure = Failure::new();
         failure.note(&StoreError::Closed);
         failure.note(&StoreError::Hole { group: 1, index: 2 });

@@ -1,4 +1,4 @@
-//! What is known of one group in memory; the writer publishes here what it has committed.
+//! The in-memory state of one group. The writer publishes its commits here.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use super::sweep::Garbage;
 use crate::kv::lock::lock;
 use crate::kv::types::{Entry, LogId, StoredMembership, Vote};
 
-/// One group: what was committed last, and the newest entries of its log.
+/// A group's latest committed state and the newest entries of its log.
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) id: u64,
@@ -27,12 +27,12 @@ pub(super) struct Group {
     vote: Mutex<Option<Vote>>,
     pub(super) snapshot: Mutex<Option<SnapshotFile>>,
     pub(super) growth: Arc<Growth>,
-    /// The cluster, if this is the group that holds it.
+    /// The cluster state. Only the `meta` group uses it.
     pub(super) cluster: Meta,
     next_generation: AtomicU64,
 }
 
-/// Rows of a group that a crash left behind and that nobody reads.
+/// A group's obsolete rows that a crash left behind.
 #[derive(Debug, Default)]
 pub(super) struct Leftover {
     pub(super) purged_upto: Option<u64>,
@@ -40,7 +40,7 @@ pub(super) struct Leftover {
 }
 
 impl Leftover {
-    /// As work for the sweeper.
+    /// Converts the leftovers into work for the sweeper.
     pub(super) fn garbage(self, group: u64) -> impl Iterator<Item = Garbage> {
         let log = self.purged_upto.map(|upto| Garbage::Log { group, upto });
         let generations = self.generations.into_iter();
@@ -50,7 +50,7 @@ impl Leftover {
 }
 
 impl Group {
-    /// Reads what the database knows of group `id`.
+    /// Loads the state of group `id` from the database.
     pub(super) fn load(
         db: &Database,
         id: u64,
@@ -103,12 +103,12 @@ impl Group {
         Ok((group, leftover))
     }
 
-    /// The state machine, as it is applied.
+    /// Returns the applied state and membership.
     pub(super) fn machine(&self) -> Machine {
         lock(&self.machine).clone()
     }
 
-    /// Only its small part, without the membership.
+    /// Returns the applied state without the membership.
     pub(super) fn state(&self) -> MachineState {
         lock(&self.machine).state
     }
@@ -117,7 +117,7 @@ impl Group {
         *lock(&self.machine) = machine;
     }
 
-    /// With the membership, if that is new.
+    /// Publishes the applied state, and the membership if it has changed.
     pub(super) fn publish_applied(
         &self,
         state: MachineState,
@@ -130,7 +130,7 @@ impl Group {
         }
     }
 
-    /// The last durable vote.
+    /// Returns the last durable vote.
     pub(super) fn vote(&self) -> Option<Vote> {
         *lock(&self.vote)
     }
@@ -139,13 +139,13 @@ impl Group {
         *lock(&self.vote) = Some(vote);
     }
 
-    /// A generation that no row has.
+    /// Allocates a generation number that no row uses.
     pub(super) fn new_generation(&self) -> u64 {
         self.next_generation.fetch_add(1, Ordering::Relaxed)
     }
 }
 
-/// The first index and the last log id of the entries in the database.
+/// Returns the first index and the last log ID of the group's entries in the database.
 fn log_ends(tx: &redb::ReadTransaction, group: u64) -> Result<Option<(u64, LogId)>, StoreError> {
     let log = tx
         .open_table(LOG)
@@ -165,7 +165,7 @@ fn log_ends(tx: &redb::ReadTransaction, group: u64) -> Result<Option<(u64, LogId
     Ok(Some((index, last.log_id)))
 }
 
-/// The cluster, as a generation of a group holds it.
+/// Reads the cluster state from the given generation of a group.
 pub(super) fn cluster(
     tx: &redb::ReadTransaction,
     group: u64,
@@ -181,8 +181,8 @@ pub(super) fn cluster(
         .transpose()
 }
 
-/// The generations of which a group has rows; it jumps from one to the next, so the number of rows
-/// does not matter.
+/// Lists the generations in which a group has rows. It seeks from one generation to the next, so
+/// its cost does not depend on the number of rows.
 fn generations(tx: &redb::ReadTransaction, group: u64) -> Result<Vec<u64>, StoreError> {
     let data = tx
         .open_table(DATA)

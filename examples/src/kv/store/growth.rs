@@ -1,9 +1,11 @@
-//! How much a group has applied since its last snapshot, and when the next one is due.
+//! Tracks how much a group has applied since its last snapshot, and decides when the next one is
+//! due.
 //!
-//! A snapshot copies all data of the group, and only then its log can be cut. Taken after a number of entries
-//! alone, a million keys would be copied over and over, and large values would fill the disk. So one is due after
-//! that number or [`LOG_BYTES`], but not before as many bytes were applied as the last one had: a write costs one more
-//! copy of its bytes at most, and a log gets about as long as the data.
+//! A snapshot copies all of a group's data, and the log can only be purged afterwards. Counting
+//! entries alone would copy a million keys over and over, and would let large values fill the disk.
+//! A snapshot is therefore due after the configured number of entries or [`LOG_BYTES`], but only
+//! once the applied bytes reach the size of the last snapshot. Each write then costs at most one
+//! extra copy of its bytes, and the log grows to about the size of the data.
 
 use std::sync::Mutex;
 
@@ -12,10 +14,10 @@ use tokio::sync::Notify;
 use super::limits::LOG_BYTES;
 use crate::kv::lock::lock;
 
-/// What one entry takes in a snapshot beside its key and value, in bytes.
+/// The overhead of one entry in a snapshot, in bytes, in addition to its key and value.
 const ROW_BYTES: u64 = 8;
 
-/// What a group has applied since its last snapshot.
+/// Counts the entries and bytes that a group has applied since its last snapshot.
 #[derive(Debug)]
 pub struct Growth {
     counted: Mutex<Counted>,
@@ -26,9 +28,10 @@ pub struct Growth {
 struct Counted {
     entries: u64,
     bytes: u64,
-    /// Bytes of the last snapshot; 0 while this run has made none, so that the first one waits for no bytes.
+    /// The size of the last snapshot. It is 0 after a restart, so the first snapshot has no minimum
+    /// size.
     snapshot_bytes: u64,
-    /// The number of entries that is waited for.
+    /// The entry threshold of the waiting task, if there is one.
     awaited: Option<u64>,
 }
 
@@ -39,7 +42,8 @@ impl Counted {
 }
 
 impl Growth {
-    /// Of a group that had applied so many entries since its snapshot when it was opened.
+    /// Creates the counter for a group that has already applied `entries` entries since its
+    /// snapshot.
     pub(super) fn new(entries: u64) -> Self {
         let counted = Counted {
             entries,
@@ -51,7 +55,7 @@ impl Growth {
         }
     }
 
-    /// Counts entries that were applied, with the bytes of their keys and values.
+    /// Counts applied entries. `bytes` is the total size of their keys and values.
     pub(super) fn applied(&self, entries: usize, bytes: usize) {
         let (entries, bytes) = (entries as u64, bytes as u64);
         let mut counted = lock(&self.counted);
@@ -67,18 +71,18 @@ impl Growth {
         }
     }
 
-    /// Begins anew behind a snapshot of so many bytes.
+    /// Resets the counters after a snapshot of size `bytes`.
     pub(super) fn has_snapshot(&self, bytes: u64) {
         let mut counted = lock(&self.counted);
         (counted.entries, counted.bytes, counted.snapshot_bytes) = (0, 0, bytes);
     }
 
-    /// Waits until a snapshot is due, after `entries` or [`LOG_BYTES`] and as many bytes as the last one has. Only
-    /// one may wait.
+    /// Waits until a snapshot is due: the group has applied `entries` entries or [`LOG_BYTES`], and
+    /// at least as many bytes as its last snapshot. Only one task may wait at a time.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn snapshot_due(&self, entries: u64) {
         while !self.is_due_or_awaited(entries) {
             self.due.notified().await;
@@ -113,13 +117,13 @@ mod tests {
 
         growth.has_snapshot(10_000);
         growth.applied(100, 10_000 - 100 * 8 - 1);
-        assert!(!is_due(&growth), "it has one byte less than the snapshot");
+        assert!(!is_due(&growth), "one byte short of the snapshot's size");
         growth.applied(0, 1);
         assert!(is_due(&growth));
     }
 
     #[test]
-    fn few_large_entries_are_enough() {
+    fn a_few_large_entries_make_a_snapshot_due() {
         let growth = Growth::new(0);
         growth.applied(1, LOG_BYTES as usize - 9);
         assert!(!is_due(&growth));
@@ -127,7 +131,7 @@ mod tests {
         assert!(is_due(&growth));
         growth.has_snapshot(2 * LOG_BYTES);
         growth.applied(1, LOG_BYTES as usize);
-        assert!(!is_due(&growth), "the last one was larger");
+        assert!(!is_due(&growth), "the last snapshot was larger");
     }
 
     #[test]
@@ -139,17 +143,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_waits_is_told() {
+    async fn the_waiter_wakes_when_a_snapshot_is_due() {
         let growth = Growth::new(0);
-        let told = async { growth.snapshot_due(2).await };
+        let due = async { growth.snapshot_due(2).await };
         let applied = async {
             tokio::task::yield_now().await;
             growth.applied(1, 1);
             growth.applied(1, 1);
         };
-        tokio::join!(told, applied);
+        tokio::join!(due, applied);
         growth.has_snapshot(0);
-        // Nothing is left of the notice.
+        // No stale notification remains.
         assert!(!is_due(&growth));
     }
 }

@@ -1,4 +1,4 @@
-//! What all parts of a store share: the database to read, the queue to write, the groups.
+//! The state that all parts of a store share: the database, the write queue and the groups.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -32,7 +32,7 @@ use crate::kv::lock::lock;
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) db: Arc<Database>,
-    /// What the database does not have yet.
+    /// The applied rows that are not in the database yet.
     pub(super) memtables: Arc<MemTables>,
     /// The logs of the groups, unless they are in the database.
     pub(super) logs: Option<LogStore>,
@@ -72,14 +72,15 @@ impl Inner {
         Ok(group)
     }
 
-    /// Forgets everything of a group. Nobody may run it, or open it meanwhile.
+    /// Deletes all of a group's data. The group must not be running or be opened during the call.
     pub(super) async fn erase(&self, id: u64) -> Result<(), StoreError> {
         let group = self.group(id)?;
-        // First: a snapshot that is found later must not stand beside an empty log.
+        // Delete the snapshot first, so that a crash cannot leave a snapshot with an empty log.
         if let Some(snapshot) = lock(&group.snapshot).take() {
             remove(&snapshot.path);
         }
-        // Then the log: beside its data a group can be opened without one, but not the other way round.
+        // Delete the log next. A group can be opened with data but no log, but not with a log and
+        // no data.
         if let Some(logs) = &self.logs {
             logs.delete_group(GroupId::new(id)).await?;
         }
@@ -90,8 +91,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Has `write` make the file of a snapshot, and makes that the current one of `group`. Returns it open, from its
-    /// start.
+    /// Calls `write` to create a snapshot file, and makes it the current snapshot of `group`.
+    /// Returns the header and the file, opened at its start.
     pub(super) fn keep_snapshot(
         &self,
         group: &Group,
@@ -101,7 +102,7 @@ impl Inner {
         let part = temporary_path(&self.snapshots, group.id, number);
         let header = write(&part).inspect_err(|_| remove(&part))?;
         let path = final_path(&self.snapshots, group.id, header.applied);
-        // The lock is held over the rename, so that the file of a newer one is not replaced.
+        // Hold the lock during the rename, so that a newer snapshot's file is not replaced.
         let mut current = lock(&group.snapshot);
         rename(&part, &path)?;
         let meta = header.meta();
@@ -114,7 +115,8 @@ impl Inner {
         Ok((header, file))
     }
 
-    /// Rows that a crash left are removed when there is room in the queue, or by a later start.
+    /// Queues the removal of obsolete rows. If the queue is full, they are removed after a later
+    /// start.
     pub(super) fn remove_later(&self, group: &Arc<Group>, garbage: Garbage) {
         let Ok(permit) = Arc::clone(&self.budget).try_acquire_owned() else {
             return;
@@ -128,13 +130,14 @@ impl Inner {
         drop(self.sender.try_send(Message::Work(queued)));
     }
 
-    /// The value of a key, or that it has none, if that is known without the database.
+    /// Looks up a key in memory. Returns `Some(None)` if it was deleted, and `None` if the database
+    /// must be read.
     pub(super) fn get_applied(&self, group: u64, key: &[u8]) -> Option<Option<Bytes>> {
         let generation = lock(&self.groups).get(&group)?.state().generation;
         self.memtables.get(&data_key(group, generation, key))
     }
 
-    /// Of a key that [`Self::get_applied`] does not know.
+    /// Reads a key from the database. Use it when [`Self::get_applied`] returns `None`.
     pub(super) fn get(&self, group: u64, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let tx = self.read()?;
         let meta = tx
@@ -151,24 +154,24 @@ impl Inner {
         Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
     }
 
-    /// A view of everything that is committed now, synced or not.
+    /// Opens a view of everything committed so far, whether synced or not.
     pub(super) fn read(&self) -> Result<ReadTransaction, StoreError> {
         self.db
             .begin_read()
             .map_err(StoreError::database("begin reading"))
     }
 
-    /// The same where one entry must not be seen without those before it. Blocks while applied entries are written
-    /// behind, which happens in parts.
+    /// Like [`Self::read`], but never shows an entry without all earlier ones. Blocks during a
+    /// write-behind, which commits in several parts.
     pub(super) fn read_whole(&self) -> Result<ReadTransaction, StoreError> {
         let _whole = self.memtables.all_or_nothing();
         self.read()
     }
 
-    /// Waits for room in the queue. What is sent with it cannot fail any more, except when the
-    /// writer has ended; it is then dropped, and its waiter is told so.
+    /// Waits for space in the queue. Sending through the returned slot cannot fail. If the writer
+    /// has stopped, the operation is dropped and its waiter gets an error.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<Slot<'_>, StoreError> {
-        // An operation that is larger than the whole queue takes all of it.
+        // An operation larger than the whole budget takes the whole budget.
         let cost = u32::try_from((bytes / 1024 + 1).min(QUEUE_BYTES / 1024)).unwrap_or(u32::MAX);
         let wait = async {
             let permit = Arc::clone(&self.budget)
@@ -193,8 +196,8 @@ impl Inner {
             }))
     }
 
-    /// An error as openraft takes it, which ends the group that asked; and so the node must end, or
-    /// it would go on as a member that does nothing.
+    /// Records `error` as the store's failure and converts it for openraft. openraft stops the
+    /// calling group, so the node must stop too, or it would remain a member that does nothing.
     pub(super) fn fatal(&self, error: StoreError) -> io::Error {
         self.failure.note(&error);
         error.into()
@@ -217,8 +220,9 @@ impl Inner {
             .unwrap_or(Err(StoreError::Closed))
     }
 
-    /// Waits until the database has everything that `group` has applied: durable, or only to be seen there. Where it has
-    /// the logs, it always does.
+    /// Waits until everything that `group` has applied is visible in the database, and synced if
+    /// `durable` is set. Returns immediately if the logs are in the database, where applied entries
+    /// are always committed right away.
     pub(super) async fn flush(&self, group: &Arc<Group>, durable: bool) -> Result<(), StoreError> {
         if self.logs.is_none() {
             return Ok(());
@@ -228,7 +232,7 @@ impl Inner {
     }
 }
 
-/// Room for one operation in the queue.
+/// Reserved space for one operation in the queue.
 pub(super) struct Slot<'a> {
     place: mpsc::Permit<'a, Message>,
     permit: OwnedSemaphorePermit,
@@ -246,7 +250,7 @@ impl Slot<'_> {
     }
 }
 
-/// A reader must find every table, also in a database that was never written.
+/// Creates the tables, so that readers find them even in a new database.
 pub(super) fn create_tables(db: &Database) -> Result<(), StoreError> {
     let tx = db
         .begin_write()
@@ -263,7 +267,7 @@ pub(super) fn create_tables(db: &Database) -> Result<(), StoreError> {
     tx.commit().map_err(StoreError::database("commit"))
 }
 
-/// Removes the logs and votes from a database whose groups have them in files.
+/// Removes the logs and votes from the database after they have moved into files.
 pub(super) fn drop_logs(db: &Database) -> Result<(), StoreError> {
     let tx = db
         .begin_write()
@@ -280,7 +284,7 @@ pub(super) fn drop_logs(db: &Database) -> Result<(), StoreError> {
     tx.commit().map_err(StoreError::database("commit"))
 }
 
-/// Runs what blocks on the disk beside the runtime's threads.
+/// Runs blocking disk work on tokio's blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {

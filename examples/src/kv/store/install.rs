@@ -1,10 +1,11 @@
-//! Installing a snapshot: its rows go into a generation that nobody reads, then one transaction
-//! makes that the state. A crash before leaves the old state, one after it the new.
+//! Installs a snapshot. Its rows are loaded into a new generation that readers do not see, and one
+//! transaction then switches to that generation. A crash leaves either the old state or the new
+//! one.
 //!
-//! The received file is copied into the snapshot folder first, and checked to its last byte while
-//! it is copied: nothing is loaded from a file that is not whole, and the copy is what this node
-//! sends on when it leads. It is on the disk before the switch, so a node whose log was cut can
-//! always send a snapshot.
+//! The received file is first copied into the snapshot directory and fully validated along the way,
+//! so nothing is loaded from a corrupt file. This node sends that copy to followers when it is the
+//! leader. The copy is durable before the switch, so a node whose log was purged can always send a
+//! snapshot.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
@@ -25,13 +26,13 @@ use super::snapshot::{Header, ReadError, SnapshotReader};
 use super::sweep::Garbage;
 use crate::kv::types::SnapshotMeta;
 
-/// Batches that are read ahead of the one that is being written.
+/// The number of batches to read ahead of the batch being written.
 const READ_AHEAD: usize = 1;
 
 type Rows = Vec<(Bytes, Bytes)>;
 
 impl GroupMachine {
-    /// Replaces the state of this group by the one in `snapshot`.
+    /// Replaces the group's state with the contents of `snapshot`.
     pub(super) async fn install(
         &self,
         meta: &SnapshotMeta,
@@ -76,7 +77,8 @@ impl GroupMachine {
         Ok(())
     }
 
-    /// Reads on one thread, writes on the writer's; never more than a few batches in memory.
+    /// Loads the snapshot's rows into `generation`. One thread reads while the writer writes, with
+    /// only a few batches in memory.
     async fn load(&self, file: File, generation: u64) -> Result<(), StoreError> {
         let (sender, mut batches) = mpsc::channel(READ_AHEAD);
         let id = self.group.id;
@@ -94,7 +96,7 @@ impl GroupMachine {
     }
 }
 
-/// Copies `source` to `part` while it is checked.
+/// Copies `source` to `part` while validating it.
 fn copy(
     group: u64,
     meta: &SnapshotMeta,
@@ -115,11 +117,11 @@ fn copy(
     let mut reader = SnapshotReader::open(copying).map_err(refused)?;
     let header = reader.header.clone();
     if header.group != group {
-        let reason = format!("it is of group {}", header.group);
+        let reason = format!("it belongs to group {}", header.group);
         return Err(StoreError::Snapshot { group, reason });
     }
     if header.meta() != *meta {
-        let reason = format!("it holds {}, announced was {meta}", header.meta());
+        let reason = format!("it contains {}, but {meta} was announced", header.meta());
         return Err(StoreError::Snapshot { group, reason });
     }
     while reader.next_row().map_err(refused)?.is_some() {}
@@ -168,11 +170,11 @@ fn read_batches(
                 .blocking_send((std::mem::take(&mut rows), std::mem::take(&mut bytes)))
                 .is_err()
         {
-            // Nobody loads any more; whoever stopped knows why.
+            // The loader has stopped, and reports its own error.
             return Ok(());
         }
     }
-    // A closed channel: as above.
+    // As above, a closed channel means that the loader has stopped.
     drop(sender.blocking_send((rows, bytes)));
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! openraft's log storage of one group, wherever the layout of the data folder has it.
+//! A group's openraft log storage, backed by the database or by files according to the data
+//! directory's layout.
 //!
-//! A disk that fails for the log fails for the store: every error is noted, and the node ends.
+//! Every log error is recorded as a failure of the whole store, which stops the node.
 
 use std::fmt::Debug;
 use std::io;
@@ -44,7 +45,8 @@ impl GroupLog {
     }
 }
 
-/// Notes what ends the group, so that the node ends too.
+/// Returns a function that records a fatal log error as the store's failure, so that the node stops
+/// along with the group.
 fn noted(store: &Inner) -> impl Fn(io::Error) -> io::Error {
     |error| match error.downcast::<LogStoreError>() {
         Ok(error) => store.fatal(error.into()),

@@ -1,4 +1,5 @@
-//! openraft's state machine of one group: applies go to the writer, snapshots are files.
+//! A group's openraft state machine. It applies entries through the writer and stores snapshots as
+//! files.
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub struct GroupMachine {
     pub(super) group: Arc<Group>,
 }
 
-/// What openraft takes and gives as a snapshot of a group.
+/// The snapshot type that openraft exchanges with the state machine.
 pub(super) type GroupSnapshot =
     openraft::type_config::alias::SnapshotOf<TypeConfig, tokio::fs::File>;
 
@@ -38,14 +39,15 @@ impl GroupMachine {
         applied.map_err(|error| self.store.fatal(error))
     }
 
-    /// Applies one piece and answers whoever waits for its entries.
+    /// Applies one batch of entries and sends the responses to any waiting clients.
     async fn apply_piece(&self, piece: &mut Piece) -> Result<(), StoreError> {
         let entries = std::mem::take(&mut piece.entries);
         if entries.is_empty() {
             return Ok(());
         }
-        // Before they are: otherwise a snapshot that has them could be taken for one that lacks them. The next
-        // would be no newer then, and whoever waits for it would wait for ever.
+        // Count the entries before applying them. Otherwise they could be counted after a snapshot
+        // that already includes them. The next snapshot would then be no newer, and the task
+        // waiting for it would hang.
         self.group.growth.applied(entries.len(), piece.bytes);
         let is_awaited = piece.responders.iter().any(Option::is_some);
         let answers = self
@@ -57,7 +59,8 @@ impl GroupMachine {
                 done,
             })
             .await?;
-        // A node looks at the cluster before its log is read, so that is never behind.
+        // A starting node reads the cluster state before it replays the log, so the stored state
+        // must always be current.
         if std::mem::take(&mut piece.is_of_cluster) {
             self.store.flush(&self.group, true).await?;
         }
@@ -71,13 +74,13 @@ impl GroupMachine {
     }
 }
 
-/// Entries that are applied together.
+/// A batch of entries that are applied together.
 #[derive(Default)]
 struct Piece {
     entries: Vec<Entry>,
     responders: Vec<Option<ApplyResponder<TypeConfig>>>,
     bytes: usize,
-    /// Whether the cluster is changed by one of them.
+    /// Whether any of the entries changes the cluster state.
     is_of_cluster: bool,
 }
 
@@ -139,7 +142,8 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         let opened = with_descriptors(|| {
             let group = Arc::clone(&self.group);
             blocking(move || {
-                // Opened under the lock: a newer snapshot removes the file of the one before it.
+                // Open the file under the lock, because a newer snapshot deletes its predecessor's
+                // file.
                 lock(&group.snapshot)
                     .as_ref()
                     .map(super::snapshot::SnapshotFile::open)

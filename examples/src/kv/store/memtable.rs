@@ -1,7 +1,7 @@
-//! Rows that are applied and not in the database yet.
+//! Rows that have been applied but are not in the database yet.
 //!
-//! New ones go into one table while the one before it is written. A reader asks both first, and the database for what
-//! they do not know.
+//! New rows go into an active table while the previous, frozen table is being written. Readers
+//! check both tables before they fall back to the database.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,31 +13,32 @@ use super::limits::MEMTABLE_GROWTH;
 use super::schema::{CLUSTER, Machine, user_key};
 use crate::kv::lock::lock;
 
-/// What a row takes beside its key and value, about.
+/// The approximate memory overhead of a row, in addition to its key and value.
 const ROW_BYTES: usize = 96;
 
-/// What changing a row costs beside its value: the page that it lies in.
+/// The cost of changing a row, in addition to its value: the database page that contains it.
 const PAGE_BYTES: usize = 4096;
 
-/// Keys and values are copied into blocks of this size. Freeing them one by one would hold the writer up.
+/// Keys and values are copied into blocks of this size, because freeing them individually would
+/// slow down the writer.
 const BLOCK_BYTES: usize = 64 * 1024;
 
-/// `None` for a row that is to be removed.
+/// Rows by key. A value of `None` marks a deletion.
 type Rows = HashMap<Bytes, Option<Bytes>>;
 
-/// A table that does not change any more.
+/// An immutable table that is waiting to be written.
 #[derive(Debug, Default)]
 pub(super) struct Frozen {
     pub(super) rows: Rows,
-    /// The state machines of the groups that the rows are of, up to the last of them.
+    /// The state of each affected group's state machine after the last of these rows.
     pub(super) machines: BTreeMap<u64, Machine>,
 }
 
-/// A row, as the database is to have it.
+/// A row to write: its key, and its value or `None` to delete it.
 pub(super) type Row<'a> = (&'a [u8], Option<&'a Bytes>);
 
 impl Frozen {
-    /// All rows in their order, so that neighbours in a page are written one after the other.
+    /// Returns the rows in key order, so that rows on the same page are written consecutively.
     pub(super) fn sorted(&self) -> Vec<Row<'_>> {
         let rows = self.rows.iter();
         let mut rows: Vec<Row<'_>> = rows.map(|(row, value)| (&**row, value.as_ref())).collect();
@@ -45,10 +46,12 @@ impl Frozen {
         rows
     }
 
-    /// The same in parts of which each changes about so many bytes of pages; there is one at least.
+    /// Splits the sorted rows into one or more parts, each of which modifies about `bytes` bytes of
+    /// pages.
     ///
-    /// The cluster is in the last one, with up to where its group has applied. If the process ends between two parts,
-    /// entries are applied again to rows that have them already: keys and values become the same, the cluster would not.
+    /// The cluster state goes in the last part, which is committed with the applied index. After a
+    /// crash between two parts, entries are reapplied to rows that already reflect them. That is
+    /// harmless for puts and deletes, but cluster changes are not idempotent.
     pub(super) fn parts(&self, bytes: usize) -> Vec<Vec<Row<'_>>> {
         let (mut parts, mut part, mut filled) = (Vec::new(), Vec::new(), 0);
         let rows = self.sorted().into_iter();
@@ -71,20 +74,21 @@ impl Frozen {
 #[derive(Debug, Default)]
 struct Tables {
     rows: Rows,
-    /// What is left of the newest block.
+    /// The unused remainder of the current block.
     block: BytesMut,
     groups: BTreeMap<u64, Arc<Group>>,
-    /// Of all that was put, also under the same key: as much is applied again after a crash.
+    /// The total size of all puts, including overwritten ones, since all of them are reapplied
+    /// after a crash.
     bytes: usize,
     frozen: Option<Arc<Frozen>>,
-    /// How many rows the database had when it was last asked.
+    /// The last known number of rows in the database.
     stored: u64,
 }
 
 impl Tables {
-    /// A copy: the bytes may be a small part of what a client has sent, which would stay with them.
+    /// Copies `bytes`. Keeping a slice instead could keep a much larger client buffer alive.
     fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        // Large ones would leave much of each block unused.
+        // Large values get their own allocation, since they would leave much of each block unused.
         if bytes.len() > BLOCK_BYTES / 16 {
             return Bytes::copy_from_slice(bytes);
         }
@@ -95,21 +99,23 @@ impl Tables {
         self.block.split().freeze()
     }
 
-    /// Rows lie anywhere among those of the database, and nearly as many pages are written for few as for many. So
-    /// they may wait for more, while they are no fourth of what is there.
+    /// Returns whether the rows should be written now. Rows are scattered over the database, so a
+    /// small batch dirties almost as many pages as a large one. The table may therefore exceed
+    /// `limit` while it holds less than a quarter as many rows as the database.
     fn is_full(&self, limit: usize) -> bool {
         let are_many = self.rows.len() as u64 >= self.stored / 4;
         self.bytes >= limit && (are_many || self.bytes / MEMTABLE_GROWTH >= limit)
     }
 }
 
-/// The rows of all groups. Only the writer changes them.
+/// The in-memory rows of all groups. Only the writer modifies them.
 #[derive(Debug)]
 pub(super) struct MemTables {
     tables: Mutex<Tables>,
-    /// Bytes after which they are to be written; up to [`MEMTABLE_GROWTH`] times as many while the database is large.
+    /// The size, in bytes, at which the rows are written. A large database raises it by up to a
+    /// factor of [`MEMTABLE_GROWTH`].
     limit: usize,
-    /// Held while the database has some of the frozen rows and lacks others.
+    /// Held while the database contains only some of the frozen rows.
     partly: Mutex<()>,
 }
 
@@ -122,7 +128,8 @@ impl MemTables {
         }
     }
 
-    /// Sets or removes a row. Returns whether it had a value before, if that is known here.
+    /// Sets or removes a row. Returns whether it had a value before, or `None` if the row is not in
+    /// memory.
     pub(super) fn put(&self, row: &[u8], value: Option<&[u8]>) -> Option<bool> {
         let mut tables = lock(&self.tables);
         let bytes = row.len() + value.map_or(0, <[u8]>::len) + ROW_BYTES;
@@ -134,32 +141,33 @@ impl MemTables {
         }
     }
 
-    /// The state machine of `group` has gone on.
+    /// Records that the state machine of `group` has advanced and must be written.
     pub(super) fn note(&self, group: &Arc<Group>) {
         let mut tables = lock(&self.tables);
         let noted = tables.groups.entry(group.id);
         noted.or_insert_with(|| Arc::clone(group));
     }
 
-    /// The value of a row, or that it has none; `None` where only the database knows.
+    /// Looks up a row. Returns `Some(None)` if it was deleted, and `None` if it is not in memory.
     pub(super) fn get(&self, row: &[u8]) -> Option<Option<Bytes>> {
         let tables = lock(&self.tables);
         let frozen = || tables.frozen.as_ref()?.rows.get(row);
         tables.rows.get(row).or_else(frozen).cloned()
     }
 
-    /// Whether it is time to write them.
+    /// Returns whether the rows should be written now.
     pub(super) fn is_full(&self) -> bool {
         lock(&self.tables).is_full(self.limit)
     }
 
-    /// Whether the database has everything.
+    /// Returns whether everything has been written to the database.
     pub(super) fn is_empty(&self) -> bool {
         let tables = lock(&self.tables);
         tables.groups.is_empty() && tables.frozen.is_none()
     }
 
-    /// What is to be written next; the same again until it [is](Self::written).
+    /// Freezes the active table and returns it for writing. Returns the same table until
+    /// [`Self::written`] is called.
     pub(super) fn freeze(&self) -> Arc<Frozen> {
         let mut tables = lock(&self.tables);
         if let Some(frozen) = &tables.frozen {
@@ -175,21 +183,21 @@ impl MemTables {
         frozen
     }
 
-    /// Keeps the database from having a part of what is frozen, as long as this is held. Who reads single rows need not
-    /// ask for it: those are found here first.
+    /// Returns a guard that excludes partial writes of the frozen table. Single-row reads do not
+    /// need it, because they find frozen rows in memory first.
     pub(super) fn all_or_nothing(&self) -> MutexGuard<'_, ()> {
         lock(&self.partly)
     }
 
-    /// The database has so many rows.
+    /// Records the number of rows in the database.
     pub(super) fn are_stored(&self, rows: u64) {
         lock(&self.tables).stored = rows;
     }
 
-    /// The database has what was frozen.
+    /// Discards the frozen table after it has been written.
     pub(super) fn written(&self) {
         let written = lock(&self.tables).frozen.take();
-        // Its rows are given back without the lock.
+        // Free the rows without holding the lock.
         drop(written);
     }
 }
@@ -200,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_is_known_until_it_is_written() {
+    fn a_row_stays_in_memory_until_it_is_written() {
         let tables = MemTables::new(0);
         let value = |text: &'static str| Some(Bytes::from(text));
         assert_eq!(
@@ -215,8 +223,8 @@ mod tests {
         assert_eq!(tables.put(b"a", None), Some(true));
         assert_eq!(tables.put(b"a", Some(b"3")), Some(false));
         assert_eq!(tables.put(b"a", None), Some(true));
-        assert_eq!(tables.get(b"a"), Some(None), "the newer one counts");
-        assert!(Arc::ptr_eq(&tables.freeze(), &frozen), "it is not written");
+        assert_eq!(tables.get(b"a"), Some(None), "the active table wins");
+        assert!(Arc::ptr_eq(&tables.freeze(), &frozen), "still frozen");
 
         tables.written();
         assert_eq!(tables.freeze().rows.get(b"a".as_slice()), Some(&None));
@@ -225,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_whole_across_blocks_and_beside_them() {
+    fn values_stay_intact_inside_and_outside_blocks() {
         let tables = MemTables::new(0);
         let sizes = [0, 100, BLOCK_BYTES / 16, BLOCK_BYTES / 16 + 1];
         let value = |row: u8| vec![row; sizes[usize::from(row) % sizes.len()]];
@@ -238,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn more_rows_are_gathered_for_a_large_database() {
+    fn more_rows_are_buffered_for_a_large_database() {
         let tables = MemTables::new(4_000);
         tables.are_stored(1_000);
         let mut put = 0_u64;
@@ -253,15 +261,15 @@ mod tests {
             assert!(!tables.is_full());
             tables.put(&row.to_be_bytes(), Some(&[0; 1_000]));
         }
-        assert!(!tables.is_full(), "no fourth of the rows");
+        assert!(!tables.is_full(), "under a quarter of the stored rows");
         tables.put(b"one more", Some(b""));
         assert!(tables.is_full());
     }
 
     #[test]
-    fn parts_have_all_rows_in_their_order() {
+    fn parts_contain_all_rows_in_key_order() {
         let tables = MemTables::new(0);
-        assert_eq!(tables.freeze().parts(1).len(), 1, "one without rows");
+        assert_eq!(tables.freeze().parts(1).len(), 1, "one empty part");
         tables.written();
         for key in 0..=u8::MAX {
             let row = data_key(1, 1, &[key.reverse_bits()]);
@@ -277,7 +285,7 @@ mod tests {
         assert_eq!(
             last,
             Some(cluster),
-            "the cluster has its applied index beside it"
+            "the cluster state is committed with its applied index"
         );
         let keys = rows.into_iter().map(|(row, _)| user_key(row)[0]);
         assert!(keys.eq(0..=u8::MAX));
@@ -285,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_one_key_fill_it_too() {
+    fn overwrites_of_one_key_count_towards_the_limit() {
         let tables = MemTables::new(4_000);
         let value = [0; 1_000];
         for _ in 0..3 {

@@ -1,26 +1,26 @@
-//! The storage of a node: log, vote and state machine of all its Raft groups.
+//! A node's storage: the logs, votes and state machines of all its Raft groups.
 //!
 //! ```text
-//!  openraft --GroupLog------> quicraft_manager::log_store --> files (one fsync for all), IOFlushed
-//!  openraft --GroupMachine--> bounded queue --> writer -----> memory, answers --> redb, now and then
+//!  openraft --GroupLog------> quicraft_manager::log_store --> files (one shared fsync), IOFlushed
+//!  openraft --GroupMachine--> bounded queue --> writer -----> memory, responses --> redb, in batches
 //! ```
 //!
-//! The data may be behind after a crash: what the log has committed is applied again. A folder of the first release
-//! has the logs in the database too, until they are [moved](Store::move_logs).
+//! After a crash the database may lag behind the log, and the missing committed entries are applied
+//! again. A directory created by release `25a1ee9` also has its logs in the database, until they
+//! are [moved](Store::move_logs).
 //!
-//! | file | what |
+//! | Modules | Purpose |
 //! | --- | --- |
-//! | `log`, `in_database`, `moving` | openraft's log storage and log reader of a group, in both places, and from one to the other |
-//! | `machine`, `builder`, `install` | openraft's state machine, its snapshots out and in |
-//! | `snapshot`, `descriptors` | the snapshot file; patience when there is no descriptor for it |
-//! | `inner` | what all parts share: the database, the queue, the groups |
-//! | `group`, `growth` | what is known of a group in memory; when its next snapshot is due |
-//! | `writer`, `operation` | the one thread that writes, and what it can be asked for |
-//! | `apply`, `memtable` | applying entries; what is applied and not in the database yet |
-//! | `commits`, `behind`, `tables`, `sweep` | what is changed in the database, and when |
-//! | `schema`, `digest`, `limits`, `error`, `failure` | bytes, the digest, every bound, every failure, the first one |
-//!
-//! It knows no network and no HTTP.
+//! | `log`, `in_database`, `moving` | log storage in both layouts, and migration between them |
+//! | `machine`, `builder`, `install` | the state machine; building and installing snapshots |
+//! | `snapshot`, `descriptors` | the snapshot file; retries when file descriptors run out |
+//! | `inner` | shared state: the database, the write queue and the groups |
+//! | `group`, `growth` | a group's in-memory state; when its next snapshot is due |
+//! | `writer`, `operation` | the writer thread and the operations that it accepts |
+//! | `apply`, `memtable` | applying entries; applied rows that are not in the database yet |
+//! | `commits`, `behind`, `tables`, `sweep` | committing to the database and removing old rows |
+//! | `schema`, `digest`, `limits` | the storage format; the state digest; all limits |
+//! | `error`, `failure` | the error type; reporting the first failure |
 
 mod apply;
 mod behind;
@@ -82,15 +82,16 @@ pub use self::machine::GroupMachine;
 pub use self::schema::AppliedState;
 pub use self::snapshot::check_snapshot;
 
-/// What can be set when a store is opened.
+/// Options for opening a store.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct StoreOptions {
-    /// Memory that the database may use as its cache, in bytes; 32 MiB by default.
+    /// The size of the database cache, in bytes. Defaults to 32 MiB.
     pub cache_bytes: usize,
-    /// Bytes of applied entries, with what stands around them, after which they are written to the database; 16 MiB
-    /// by default, and up to four times as many while the database is large. As many may be on their way there. Of use
-    /// where the logs are in files.
+    /// The number of bytes of applied entries, including overhead, to buffer before writing them to
+    /// the database. Defaults to 16 MiB. A large database buffers up to four times as much, and the
+    /// same amount again may be in the process of being written. Applies only if the logs are in
+    /// files.
     pub memtable_bytes: usize,
 }
 
@@ -103,19 +104,20 @@ impl Default for StoreOptions {
     }
 }
 
-/// How much the store has written since it was opened.
+/// The store's write counters since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoreStats {
-    /// Writes that were synced to the disk.
+    /// The number of writes that were synced to disk.
     pub synced_commits: u64,
-    /// Commits that were not: entries that were applied, which are durable in the log.
+    /// The number of unsynced commits. These contain applied entries, which are already durable in
+    /// the log.
     pub unsynced_commits: u64,
-    /// Appends that are durable, over all groups.
+    /// The number of durable appends, summed over all groups.
     pub appends: u64,
 }
 
-/// Opens the logs of all groups where they are in files.
+/// Opens the log store, which holds the logs of all groups in files.
 fn open_logs(folder: &DataFolder) -> Result<LogStore, StoreError> {
     let mut options = LogStoreOptions::default();
     options.segment_bytes = LOG_SEGMENT_BYTES;
@@ -123,23 +125,25 @@ fn open_logs(folder: &DataFolder) -> Result<LogStore, StoreError> {
     Ok(LogStore::open(folder.logs(), options)?)
 }
 
-/// The storage of all groups of one node; cheap to clone, all clones are one store.
+/// The storage of all groups on one node. Clones are cheap and share the same store.
 ///
-/// When the last clone and the last group's parts are dropped, the writer finishes what is queued
-/// and ends by itself, and the data folder is free then; [`Store::close`] waits for the writer.
+/// Once all clones and all groups' logs and state machines are dropped, the writer finishes its
+/// queue, exits and unlocks the data directory. Use [`Store::close`] to wait for the writer.
 #[derive(Debug, Clone)]
 pub struct Store {
     inner: Arc<Inner>,
 }
 
 impl Store {
-    /// Opens the database in `folder`, and the logs where its layout has them; creates what is missing.
+    /// Opens the database and the logs in `folder`, creating them if necessary.
     ///
-    /// Blocks: after a crash redb checks the whole file, and logs in files are read whole.
+    /// Blocks, possibly for a long time: log files are read in full, and after a crash redb checks
+    /// its whole file.
     ///
     /// # Errors
     ///
-    /// [`StoreError`], when the database, the logs or a snapshot folder cannot be opened.
+    /// Returns a [`StoreError`] if the database, the logs or the snapshot directory cannot be
+    /// opened.
     pub fn open(folder: DataFolder, options: StoreOptions) -> Result<Self, StoreError> {
         let path = folder.database();
         let file = File::options()
@@ -153,11 +157,12 @@ impl Store {
         Self::open_on(folder, backend, options)
     }
 
-    /// Opens a database on `backend` instead of a file; logs in files and snapshots still go to `folder`.
+    /// Opens a store whose database is on `backend` instead of in a file. Log files and snapshots
+    /// are still stored in `folder`.
     ///
     /// # Errors
     ///
-    /// As [`Store::open`].
+    /// See [`Store::open`].
     pub fn open_on(
         folder: DataFolder,
         backend: impl StorageBackend,
@@ -198,7 +203,10 @@ impl Store {
         let thread = std::thread::Builder::new()
             .name("kv-writer".to_owned())
             .spawn(move || writer.run())
-            .map_err(StoreError::file("start the writer of", folder.path()))?;
+            .map_err(StoreError::file(
+                "start the writer thread for",
+                folder.path(),
+            ))?;
         Ok(Self {
             inner: Arc::new(Inner {
                 db,
@@ -219,14 +227,15 @@ impl Store {
         })
     }
 
-    /// Log and state machine of group `id`, as openraft wants them. Only one Raft may run on it.
+    /// Returns the openraft log storage and state machine of group `id`. Only one Raft instance may
+    /// use them.
     ///
     /// Blocks on the database.
     ///
     /// # Errors
     ///
-    /// [`StoreError::TooManyGroups`], the group has a log already that is not dropped, or the store failed or is
-    /// damaged.
+    /// Returns [`StoreError::TooManyGroups`] at the group limit. Also fails if the group's log is
+    /// still open, or if the store has failed or is corrupt.
     pub fn group(&self, id: u64) -> Result<(GroupLog, GroupMachine), StoreError> {
         let group = self.inner.group(id)?;
         let log = match &self.inner.logs {
@@ -238,15 +247,16 @@ impl Store {
         Ok((log, GroupMachine::new(Arc::clone(&self.inner), group)))
     }
 
-    /// The value of `key` in the state machine of `group` on this node, as it is now: a local read.
+    /// Reads `key` from this node's state machine for `group`. This is a local read, so it may be
+    /// stale.
     ///
     /// # Errors
     ///
-    /// [`StoreError`], when the database failed.
+    /// Returns a [`StoreError`] if the database fails.
     ///
     /// # Cancel safety
     ///
-    /// Nothing happens when it is dropped.
+    /// This method is cancel safe.
     pub async fn get(&self, group: u64, key: Bytes) -> Result<Option<Bytes>, StoreError> {
         if let Some(value) = self.inner.get_applied(group, &key) {
             return Ok(value);
@@ -255,11 +265,11 @@ impl Store {
         blocking(move || inner.get(group, &key)).await
     }
 
-    /// What `group` has applied, and the digest over it; both belong together.
+    /// Returns the last applied log ID of `group` and the matching digest.
     ///
     /// # Errors
     ///
-    /// [`StoreError`], when the group is not open yet and cannot be.
+    /// Returns a [`StoreError`] if the group is not open yet and cannot be loaded.
     pub fn state(&self, group: u64) -> Result<AppliedState, StoreError> {
         let state = self.inner.group(group)?.state();
         Ok(AppliedState {
@@ -268,41 +278,43 @@ impl Store {
         })
     }
 
-    /// The cluster, as `group` has applied it; only of use for the group that holds it.
+    /// Returns the cluster state that `group` has applied. This is only meaningful for the `meta`
+    /// group.
     ///
     /// Blocks on the database if the group is not open yet.
     ///
     /// # Errors
     ///
-    /// [`StoreError`], when the group is not open yet and cannot be.
+    /// Returns a [`StoreError`] if the group is not open yet and cannot be loaded.
     pub fn cluster(&self, group: u64) -> Result<Meta, StoreError> {
         Ok(self.inner.group(group)?.cluster.clone())
     }
 
-    /// Tells when `group` should make a snapshot.
+    /// Returns the tracker that signals when `group` should build a snapshot.
     ///
     /// # Errors
     ///
-    /// [`StoreError`], when the group is not open yet and cannot be.
+    /// Returns a [`StoreError`] if the group is not open yet and cannot be loaded.
     pub fn growth(&self, group: u64) -> Result<Arc<Growth>, StoreError> {
         Ok(Arc::clone(&self.inner.group(group)?.growth))
     }
 
-    /// Forgets log, vote, keys and snapshots of `group`, for good. Shut its Raft down before, and
-    /// do not open it until this is done. A group that there is not is forgotten already.
+    /// Permanently deletes the log, vote, keys and snapshots of `group`. Shut down its Raft
+    /// instance first, and do not open the group until this call returns. Erasing a group that does
+    /// not exist succeeds.
     ///
     /// # Errors
     ///
-    /// [`StoreError`]; whether the group is forgotten is not known then.
+    /// Returns a [`StoreError`] if the store fails. The group may or may not have been erased.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the group may be forgotten or not; call it again.
+    /// If the future is dropped, the group may or may not have been erased. Call this method again.
     pub async fn erase(&self, group: u64) -> Result<(), StoreError> {
         self.inner.erase(group).await
     }
 
-    /// How much was written since the store was opened.
+    /// Returns the write counters since the store was opened.
     pub fn stats(&self) -> StoreStats {
         let counters = &self.inner.counters;
         let logs = self.inner.logs.as_ref().map(LogStore::stats);
@@ -315,14 +327,15 @@ impl Store {
         }
     }
 
-    /// Waits until the store has failed, and says why. It never ends for one that has not: a disk that
-    /// is full or cannot be written, a damaged file, a panic, or descriptors that are used up. Nothing is
-    /// acknowledged from then on by the groups that it hit, after a failed commit by none; the node is
-    /// of no use any more and has to be ended.
+    /// Waits until the store fails, and returns the error. Never completes for a healthy store.
+    ///
+    /// Causes include a full or unwritable disk, a corrupt file, a panic and running out of file
+    /// descriptors. The affected groups acknowledge nothing afterwards, and a failed commit affects
+    /// all groups. The node must then be stopped.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn failed(&self) -> StoreError {
         let of_logs = async {
             match &self.inner.logs {
@@ -336,7 +349,7 @@ impl Store {
         }
     }
 
-    /// Where the logs of the groups are.
+    /// Returns where the logs are stored.
     pub fn layout(&self) -> Layout {
         match self.inner.logs {
             Some(_) => Layout::LogsInFiles,
@@ -344,25 +357,26 @@ impl Store {
         }
     }
 
-    /// The data folder.
+    /// Returns the data directory.
     pub fn folder(&self) -> &DataFolder {
         &self.inner.folder
     }
 
-    /// Writes what is queued, syncs, and ends the writer. Later operations are refused with
-    /// [`StoreError::Closed`]. Closing twice is no error. Shut every Raft down before.
+    /// Writes and syncs the queued operations, then stops the writer. Shut down every Raft instance
+    /// first. Later operations fail with [`StoreError::Closed`]. Closing the store again is not an
+    /// error.
     ///
     /// # Errors
     ///
-    /// [`StoreError::Stalled`], when the disk does not answer in time.
+    /// Returns [`StoreError::Stalled`] if the disk does not respond in time.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the writer may or may not have been told to end; close again.
+    /// If the future is dropped, the writer may still be running. Call this method again.
     pub async fn close(&self) -> Result<(), StoreError> {
         let stop = self.inner.sender.send(Message::Stop);
         match timeout(COMMIT_DEADLINE, stop).await {
-            // The writer has ended already.
+            // A send error means that the writer has already stopped.
             Ok(Ok(()) | Err(_)) => {}
             Err(_) => {
                 return Err(StoreError::Stalled {
@@ -371,7 +385,7 @@ impl Store {
             }
         }
         if let Some(logs) = &self.inner.logs {
-            // What failed in it was told to whoever runs the node.
+            // Log store errors are reported through `Store::failed`.
             drop(timeout(COMMIT_DEADLINE, logs.close()).await);
         }
         let thread = lock(&self.inner.writer).take();

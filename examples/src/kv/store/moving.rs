@@ -1,7 +1,7 @@
-//! From logs in the database to logs in files, before a node takes part in anything.
+//! Migrates the logs from the database into files, before the node starts any group.
 //!
-//! The files are written whole first, then the stamp of the folder says that they count. A crash before that leaves the
-//! folder as it was.
+//! The files are written in full before the directory's stamp is switched to the new layout. A
+//! crash before the switch leaves the old layout in effect.
 
 use std::fs;
 use std::io;
@@ -20,21 +20,22 @@ use super::{Arc, Store, open_logs};
 use crate::kv::types::TypeConfig;
 
 impl Store {
-    /// Copies the logs and votes of all groups from the database into files; returns how many groups there are. Do it
-    /// before any group is opened, then close the store and open it again: it has them there.
+    /// Copies the logs and votes of all groups from the database into files, and returns the number
+    /// of groups. Call it before opening any group, then close and reopen the store to use the
+    /// files.
     ///
     /// # Errors
     ///
-    /// [`StoreError`]; the logs count where they were.
+    /// Returns a [`StoreError`] if the migration fails. The logs in the database remain in effect.
     ///
     /// # Cancel safety
     ///
-    /// The logs count in one of the two places, whole.
+    /// If the future is dropped, either the old or the new layout is in effect, with complete logs.
     pub async fn move_logs(&self) -> Result<usize, StoreError> {
         let (inner, folder) = (Arc::clone(&self.inner), Arc::clone(&self.inner.folder));
         let path = folder.logs();
         let (groups, files) = blocking(move || {
-            // What an attempt has left that did not come to its end.
+            // Remove any files left by an interrupted attempt.
             match fs::remove_dir_all(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(StoreError::file("remove", &path)(error));
@@ -99,7 +100,7 @@ impl Store {
     }
 }
 
-/// All groups of which the database has something.
+/// Lists the groups that have records in the database.
 fn groups(store: &Inner) -> Result<Vec<u64>, StoreError> {
     let tx = store.read()?;
     let records = tx

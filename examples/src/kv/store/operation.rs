@@ -1,4 +1,4 @@
-//! What a group can ask the writer to do, and who waits for it.
+//! The operations that groups send to the writer, with their completion callbacks.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use super::schema::Machine;
 use super::sweep::Garbage;
 use crate::kv::types::{Applied, Entry, LogId, TypeConfig, Vote};
 
-/// Who waits for an operation.
+/// The channel on which an operation reports its result.
 pub(super) type Done<T> = oneshot::Sender<Result<T, StoreError>>;
 
-/// openraft's callback of an append. It is always called: with an error when it is dropped, so
-/// that a writer that dies does not leave a group waiting for ever.
+/// openraft's callback for an append. Dropping it reports an error, so that a group does not hang
+/// if the writer dies.
 pub(super) struct Flushed(Option<IOFlushed<TypeConfig>>);
 
 impl Flushed {
@@ -39,47 +39,47 @@ impl Drop for Flushed {
     }
 }
 
-/// One operation of one group.
+/// A write operation for one group.
 pub(super) enum Operation {
-    /// Adds encoded entries to the log; durable.
+    /// Appends encoded entries to the log. Durable.
     Append {
         entries: Vec<(u64, Vec<u8>)>,
         mark: u64,
         flushed: Flushed,
     },
-    /// Removes the entries from this index on; durable.
+    /// Removes the entries at and after the index `from`. Durable.
     Truncate { from: u64, done: Done<()> },
-    /// Lets the log begin after this entry; durable, nobody waits.
+    /// Removes the entries up to and including `upto`. Durable, but the caller does not wait.
     Purge { upto: LogId },
-    /// Saves a vote; durable.
+    /// Saves a vote. Durable.
     Vote { vote: Vote, done: Done<()> },
-    /// Applies entries; visible, not durable.
+    /// Applies entries. The result is visible but not durable.
     Apply {
         entries: Vec<Entry>,
-        /// Whether a client waits for one of them; otherwise there are no answers.
+        /// Whether a client is waiting for any of the entries. If not, no responses are produced.
         is_awaited: bool,
         answers: Vec<Applied>,
         done: Done<Vec<Applied>>,
     },
-    /// Adds rows to a generation that nobody reads yet; not durable.
+    /// Adds rows to a generation that is not visible yet. Not durable.
     Load {
         generation: u64,
         rows: Vec<(Bytes, Bytes)>,
         done: Done<()>,
     },
-    /// Makes a loaded generation the state; durable.
+    /// Makes a loaded generation the current state. Durable.
     Switch { machine: Machine, done: Done<()> },
-    /// Has what was applied before written to the database: durable, or only to be seen there.
+    /// Writes all previously applied entries to the database, and syncs them if `durable` is set.
     Flush { durable: bool, done: Done<()> },
-    /// Removes rows that nobody reads; nobody waits.
+    /// Removes obsolete rows. The caller does not wait.
     Remove { garbage: Garbage },
-    /// Forgets log, vote and state of a group that nobody runs; its rows from now on are of another
+    /// Deletes the log, vote and state of a stopped group, and switches it to a new, empty
     /// generation. Durable.
     Erase { generation: u64, done: Done<()> },
 }
 
 impl Operation {
-    /// Whether somebody relies on it after a crash.
+    /// Returns whether the operation must survive a crash.
     pub(super) const fn is_durable(&self) -> bool {
         match self {
             Self::Append { .. }
@@ -93,7 +93,7 @@ impl Operation {
         }
     }
 
-    /// Rows that it adds at most.
+    /// Returns the maximum number of rows that the operation adds.
     pub(super) fn rows(&self) -> usize {
         match self {
             Self::Append { entries, .. } => entries.len(),
@@ -109,7 +109,7 @@ impl Operation {
         }
     }
 
-    /// Tells the waiter, if there is one. A waiter that is gone does not matter.
+    /// Sends `result` to the waiting caller, if there still is one.
     pub(super) fn complete(self, result: Result<(), StoreError>) {
         match self {
             Self::Append { flushed, .. } => flushed.complete(result),
@@ -127,7 +127,7 @@ impl Operation {
     }
 }
 
-/// An operation in the queue, with the bytes that it holds of the queue's budget.
+/// A queued operation with its share of the queue's byte budget.
 pub(super) struct Queued {
     pub(super) group: Arc<Group>,
     pub(super) operation: Operation,
@@ -135,10 +135,10 @@ pub(super) struct Queued {
     pub(super) _permit: OwnedSemaphorePermit,
 }
 
-/// What goes through the queue.
+/// A message to the writer.
 pub(super) enum Message {
     /// An operation.
     Work(Queued),
-    /// Everything before this is to be done, then the writer ends.
+    /// Stops the writer after it has finished all earlier operations.
     Stop,
 }

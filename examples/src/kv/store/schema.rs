@@ -1,7 +1,6 @@
-//! What lies in the database: tables, keys and records, and how they become bytes.
+//! The database schema: tables, keys, records and their encoding.
 //!
-//! Every key begins with its group in big-endian, so that a group is one range. It knows no
-//! transaction and no thread.
+//! Every key starts with the big-endian group ID, so each group occupies one contiguous range.
 
 use bincode::config;
 use redb::{ReadOnlyTable, TableDefinition};
@@ -13,41 +12,41 @@ use crate::kv::types::{LogId, StoredMembership};
 
 /// The logs of all groups: (group, index) -> entry.
 pub(super) const LOG: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("log");
-/// Single records of all groups: (group, field) -> record.
+/// The metadata records of all groups: (group, field) -> record.
 pub(super) const META: TableDefinition<'static, (u64, u8), &[u8]> = TableDefinition::new("meta");
 /// The keys and values of all groups: group, generation, key -> value.
 pub(super) const DATA: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("data");
 
 /// [`META`]: the last saved vote.
 pub(super) const VOTE: u8 = 1;
-/// [`META`]: the log id up to which the log was purged.
+/// [`META`]: the log ID up to which the log was purged.
 pub(super) const PURGED: u8 = 2;
 /// [`META`]: the [`MachineState`].
 pub(super) const MACHINE: u8 = 3;
 /// [`META`]: the last applied membership.
 pub(super) const MEMBERSHIP: u8 = 4;
 
-/// What a group has applied, and the digest over it; both are of the same moment.
+/// A group's last applied log ID and its digest at that point.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AppliedState {
-    /// The last applied log id.
+    /// The last applied log ID.
     pub applied: Option<LogId>,
-    /// The digest over everything that was applied: replicas with equal `applied` have equal ones.
+    /// The digest of all applied entries. Replicas with the same `applied` have the same digest.
     pub digest: [u8; 32],
 }
 
-/// What is known of a group's state machine beside its keys and its membership. It is written in
-/// the transaction that applies, so it is never older or newer than they are.
+/// A state machine's metadata, other than its membership. It is written in the same transaction as
+/// the applied rows, so the two are always consistent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MachineState {
     pub(super) applied: Option<LogId>,
     pub(super) digest: [u8; 32],
-    /// The generation of [`DATA`] that is the state; an installed snapshot is a new one.
+    /// The current generation of [`DATA`]. Installing a snapshot starts a new generation.
     pub(super) generation: u64,
 }
 
-/// State, membership: the whole small part of a state machine.
+/// All of a state machine except its keys and values.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Machine {
     pub(super) state: MachineState,
@@ -55,7 +54,7 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// That of `group`, from [`META`].
+    /// Reads the records of `group` from [`META`].
     pub(super) fn read(
         records: &ReadOnlyTable<(u64, u8), &'static [u8]>,
         group: u64,
@@ -69,11 +68,11 @@ impl Machine {
     }
 }
 
-/// The key under which [`DATA`] has the cluster, in the group that holds it. No client has a key of
-/// no bytes; so the cluster goes with the snapshots and generations as every other row does.
+/// The key in [`DATA`] under which the `meta` group stores the cluster state. Clients cannot use
+/// the empty key. As an ordinary row, the cluster state is included in snapshots and generations.
 pub(super) const CLUSTER: &[u8] = &[];
 
-/// The key of a row of [`DATA`].
+/// Builds the key of a row in [`DATA`].
 pub(super) fn data_key(group: u64, generation: u64, key: &[u8]) -> Vec<u8> {
     let mut row = Vec::with_capacity(16 + key.len());
     row.extend_from_slice(&group.to_be_bytes());
@@ -82,26 +81,27 @@ pub(super) fn data_key(group: u64, generation: u64, key: &[u8]) -> Vec<u8> {
     row
 }
 
-/// The host's key inside a key of [`DATA`].
+/// Extracts the client's key from a [`DATA`] key.
 pub(super) fn user_key(row: &[u8]) -> &[u8] {
     row.get(16..).unwrap_or_default()
 }
 
-/// The generation inside a key of [`DATA`].
+/// Extracts the generation from a [`DATA`] key.
 pub(super) fn generation_of(row: &[u8]) -> u64 {
     row.get(8..16)
         .and_then(|bytes| bytes.try_into().ok())
         .map_or(0, u64::from_be_bytes)
 }
 
-/// What comes after all keys of a generation, or of a group when `generation` is `None`.
+/// Returns the exclusive upper bound of a generation's keys, or of the group's keys if `generation`
+/// is `None`.
 pub(super) fn data_end(group: u64, generation: Option<u64>) -> Vec<u8> {
     if let Some(next) = generation.and_then(|generation| generation.checked_add(1)) {
         return data_key(group, next, &[]);
     }
     match group.checked_add(1) {
         Some(next) => data_key(next, 0, &[]),
-        // Nothing can follow the last group; a key that is longer than any does.
+        // The highest group ID has no successor, so use a key that sorts after every valid key.
         None => vec![u8::MAX; 16 + KEY_BYTES + 1],
     }
 }
@@ -131,7 +131,7 @@ pub(super) fn encode<T: Serialize>(
     })
 }
 
-/// Decodes a record of `group`; it must use up all bytes.
+/// Decodes a record of `group`. Fails if any bytes are left over.
 pub(super) fn decode<T: DeserializeOwned>(
     group: u64,
     what: &'static str,

@@ -1,4 +1,4 @@
-//! The snapshot file of a group, and which one is the current.
+//! The snapshot file format, and tracking of each group's current snapshot.
 //!
 //! ```text
 //!  magic "QCKVSN01" | header length u32 LE | header (bincode) |
@@ -6,8 +6,8 @@
 //!  0xFFFF_FFFF u32 | number of rows u64 LE | blake3 of all bytes before the hash
 //! ```
 //!
-//! A file is written beside, synced and renamed, so one with a final name is whole. Lengths are
-//! checked before a byte is allocated: the file may come from another node.
+//! A file is written under a temporary name, synced and renamed, so a file with a final name is
+//! complete. Lengths are checked before allocating, because the file may come from another node.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,12 +22,12 @@ use super::schema::{decode, encode};
 use crate::kv::types::{LogId, SnapshotMeta, StoredMembership};
 
 const MAGIC: &[u8; 8] = b"QCKVSN01";
-/// Stands where a key's length would: no key is so long.
+/// The end marker, written in place of a key length. No key can be this long.
 const END: u32 = u32::MAX;
 const SUFFIX: &str = ".snapshot";
 const TEMPORARY: &str = ".part";
 
-/// What stands before the rows.
+/// The header that precedes the rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) group: u64,
@@ -45,7 +45,7 @@ impl Header {
     }
 }
 
-/// A whole snapshot file with its final name.
+/// A complete snapshot file under its final name.
 #[derive(Debug, Clone)]
 pub(super) struct SnapshotFile {
     pub(super) meta: SnapshotMeta,
@@ -53,25 +53,25 @@ pub(super) struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Opens it for reading, from its start.
+    /// Opens the file for reading.
     pub(super) fn open(&self) -> Result<(SnapshotMeta, File), StoreError> {
         let file = File::open(&self.path).map_err(StoreError::file("open", &self.path))?;
         Ok((self.meta.clone(), file))
     }
 }
 
-/// The final name of the snapshot of `group` at `applied`.
+/// Returns the final path of the snapshot of `group` at `applied`.
 pub(super) fn final_path(folder: &Path, group: u64, applied: Option<LogId>) -> PathBuf {
     let (index, term) = applied.map_or((0, 0), |applied| (applied.index, applied.leader_id.term));
     folder.join(format!("group-{group}-index-{index}-term-{term}{SUFFIX}"))
 }
 
-/// A name that no other snapshot of this run has.
+/// Returns a temporary path. `number` makes it unique within this process.
 pub(super) fn temporary_path(folder: &Path, group: u64, number: u64) -> PathBuf {
     folder.join(format!("group-{group}-{number}{TEMPORARY}"))
 }
 
-/// Gives a written and synced file its final name, for good.
+/// Durably renames a synced file to its final name.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
     fs::rename(from, to).map_err(StoreError::file("rename", from))?;
     let folder = to.parent().unwrap_or_else(|| Path::new("."));
@@ -80,7 +80,7 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
         .map_err(StoreError::file("sync", folder))
 }
 
-/// Makes `new` the current one if it is newer, and removes the file of the other.
+/// Keeps the newer of `current` and `new` in `current`, and deletes the other snapshot's file.
 pub(super) fn replace(current: &mut Option<SnapshotFile>, new: SnapshotFile) {
     let old = match current.take() {
         Some(old) if old.meta.last_log_id > new.meta.last_log_id => {
@@ -99,7 +99,7 @@ pub(super) fn replace(current: &mut Option<SnapshotFile>, new: SnapshotFile) {
     }
 }
 
-/// A file that cannot be removed costs space and nothing else.
+/// Deletes a snapshot file. A failure is only logged, since it merely wastes space.
 pub(super) fn remove(path: &Path) {
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
@@ -111,8 +111,8 @@ pub(super) fn remove(path: &Path) {
     }
 }
 
-/// The newest snapshot of every group in the folder. Older ones and unfinished ones are removed; a
-/// file that is not a snapshot is left alone.
+/// Finds each group's newest snapshot in the directory. Deletes older and unfinished snapshots, and
+/// ignores other files.
 pub(super) fn find_all(folder: &Path) -> Result<BTreeMap<u64, SnapshotFile>, StoreError> {
     let mut found = BTreeMap::<u64, Option<SnapshotFile>>::new();
     let failed = || StoreError::file("read", folder);
@@ -137,7 +137,7 @@ pub(super) fn find_all(folder: &Path) -> Result<BTreeMap<u64, SnapshotFile>, Sto
                 }
                 Err(error) => tracing::warn!(
                     target: "quicraft::kv", path = %path.display(), error = %error,
-                    "a damaged snapshot is left alone"
+                    "ignoring a damaged snapshot file"
                 ),
             }
         }
@@ -148,11 +148,13 @@ pub(super) fn find_all(folder: &Path) -> Result<BTreeMap<u64, SnapshotFile>, Sto
         .collect())
 }
 
-/// Reads a snapshot of another node from its first byte to its last, and rewinds it. It blocks.
+/// Validates a whole snapshot received from another node, then rewinds the file. Blocks on the
+/// disk.
 ///
 /// # Errors
 ///
-/// [`io::ErrorKind::InvalidData`] if the other node has damaged it; any other kind is of the own disk.
+/// Returns [`io::ErrorKind::InvalidData`] if the sender's snapshot is corrupt. Any other error
+/// comes from the local disk.
 pub fn check_snapshot(mut file: &File) -> io::Result<()> {
     let refused = |error: ReadError| match error {
         ReadError::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => error,
@@ -218,7 +220,7 @@ impl<W: Write> SnapshotWriter<W> {
     }
 }
 
-/// Why a snapshot could not be written.
+/// An error from writing a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WriteError {
     #[error(transparent)]
@@ -230,7 +232,7 @@ pub(super) enum WriteError {
 /// A key and its value.
 pub(super) type Row = (Vec<u8>, Vec<u8>);
 
-/// Reads a snapshot, row by row; the last row is only trusted when `next_row` has returned `None`.
+/// Reads a snapshot row by row. The rows are not verified until `next_row` has returned `None`.
 pub(super) struct SnapshotReader<R> {
     input: R,
     hasher: blake3::Hasher,
@@ -238,12 +240,12 @@ pub(super) struct SnapshotReader<R> {
     pub(super) header: Header,
 }
 
-/// Why a file is not a whole snapshot.
+/// The reason why a file is not an intact snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadError {
-    #[error("it ends too early or cannot be read: {0}")]
+    #[error("it is truncated or cannot be read: {0}")]
     Io(#[from] io::Error),
-    #[error("it does not begin as a snapshot")]
+    #[error("it does not start with the snapshot magic number")]
     Magic,
     #[error("its {what} of {length} bytes is over the limit of {limit}")]
     TooLong {
@@ -253,11 +255,11 @@ pub(super) enum ReadError {
     },
     #[error("its header is damaged: {0}")]
     Header(StoreError),
-    #[error("it says {said} rows and has {rows}")]
-    Rows { said: u64, rows: u64 },
-    #[error("its hash is wrong")]
+    #[error("it declares {declared} rows but contains {rows}")]
+    Rows { declared: u64, rows: u64 },
+    #[error("its hash does not match its contents")]
     Hash,
-    #[error("there are bytes after its end")]
+    #[error("it has trailing bytes")]
     Longer,
 }
 
@@ -284,7 +286,7 @@ impl<R: Read> SnapshotReader<R> {
         Ok(reader)
     }
 
-    /// The next row, or `None` after the last, when the whole file was checked.
+    /// Returns the next row, or `None` once the end is reached and the whole file is verified.
     pub(super) fn next_row(&mut self) -> Result<Option<Row>, ReadError> {
         let key = u32::from_le_bytes(self.take()?);
         if key == END {
@@ -299,10 +301,10 @@ impl<R: Read> SnapshotReader<R> {
     }
 
     fn check_end(&mut self) -> Result<(), ReadError> {
-        let said = u64::from_le_bytes(self.take()?);
-        if said != self.rows {
+        let declared = u64::from_le_bytes(self.take()?);
+        if declared != self.rows {
             return Err(ReadError::Rows {
-                said,
+                declared,
                 rows: self.rows,
             });
         }
@@ -345,7 +347,7 @@ impl<R: Read> SnapshotReader<R> {
 }
 
 impl<R> SnapshotReader<R> {
-    /// What was read from.
+    /// Returns the underlying reader.
     pub(super) fn into_input(self) -> R {
         self.input
     }
@@ -384,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn rows_round_trip() {
         assert_eq!(read(&written(&[])).unwrap(), []);
         let rows = read(&written(&[(b"a", b""), (b"bc", b"value")])).unwrap();
         assert_eq!(
@@ -419,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn every_single_flipped_bit_and_every_cut_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let whole = written(&[(b"key", b"value"), (b"other", b"another value")]);
         for at in 0..whole.len() {
             for bit in 0..8 {
@@ -431,7 +433,7 @@ mod tests {
                 });
                 assert!(same.is_err(), "byte {at}, bit {bit}");
             }
-            assert!(read(&whole[..at]).is_err(), "cut after {at} bytes");
+            assert!(read(&whole[..at]).is_err(), "truncated after {at} bytes");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Removing rows that nobody reads any more: purged entries and replaced generations.
+//! Removes obsolete rows: purged log entries and replaced generations.
 //!
-//! They are hidden at once, by the purged log id and by the current generation, and removed a few
-//! at a time with later commits. After a crash the store finds them again when it is opened.
+//! The purged log ID and the current generation hide these rows immediately, and later commits
+//! remove them a few at a time. After a crash, the store finds the remaining rows when it is
+//! opened.
 
 use std::collections::VecDeque;
 
@@ -21,8 +22,8 @@ pub(super) enum Garbage {
 }
 
 impl Tables<'_> {
-    /// Removes at most `rows` rows, of the oldest garbage first; takes off the queue what nothing is
-    /// left of. Values are not looked at.
+    /// Removes at most `rows` rows, starting with the oldest garbage, and dequeues each item that
+    /// is finished. Does not read any values.
     pub(super) fn sweep(
         &mut self,
         garbage: &mut VecDeque<Garbage>,
@@ -44,7 +45,8 @@ impl Tables<'_> {
         Ok(())
     }
 
-    /// Takes what it removes off `rows`; returns whether there are more.
+    /// Removes up to `rows` purged entries and subtracts their number from `rows`. Returns whether
+    /// more remain.
     fn sweep_log(&mut self, group: u64, upto: u64, rows: &mut usize) -> Result<bool, StoreError> {
         let first = {
             let mut range = self
@@ -61,7 +63,7 @@ impl Tables<'_> {
                 }
             }
         };
-        // So many indexes are not more rows.
+        // A range of `rows` indexes contains at most `rows` rows.
         let last = upto.min(first.saturating_add(*rows as u64 - 1));
         self.log
             .retain_in((group, first)..=(group, last), |_, _| {
@@ -72,7 +74,8 @@ impl Tables<'_> {
         Ok(last < upto)
     }
 
-    /// Takes what it removes off `rows`; returns whether there are more.
+    /// Removes up to `rows` keys of a generation and subtracts their number from `rows`. Returns
+    /// whether more remain.
     fn sweep_generation(
         &mut self,
         group: u64,
@@ -128,7 +131,8 @@ mod tests {
         db
     }
 
-    /// Sweeps in as many transactions as it takes; returns how many rows each of them removed.
+    /// Sweeps until no garbage is left, and returns the number of rows that each transaction
+    /// removed.
     fn sweep_all<const N: usize>(db: &Database, garbage: [Garbage; N]) -> Vec<u64> {
         let mut garbage = VecDeque::from(garbage);
         let mut removed = Vec::new();
@@ -150,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn purged_entries_are_removed_a_few_at_a_time_and_no_others() {
+    fn only_purged_entries_are_removed_in_bounded_batches() {
         let db = database();
         let limit = SWEEP_ROWS as u64;
         let tx = db.begin_write().unwrap();
@@ -168,13 +172,13 @@ mod tests {
         assert_eq!(sweep_all(&db, purged), [limit, 1]);
         assert_eq!(rows(&db), 3 * (limit + 5) - limit - 1);
         assert_eq!(sweep_all(&db, purged), [0]);
-        // What a commit has left after one log goes to the next.
+        // A commit that finishes one log spends its remaining budget on the next.
         let purged = [4, 5, 6].map(|group| Garbage::Log { group, upto: 11 });
         assert_eq!(sweep_all(&db, purged), [4]);
     }
 
     #[test]
-    fn a_replaced_generation_is_removed_a_few_keys_at_a_time_and_no_other() {
+    fn only_the_replaced_generation_is_removed_in_bounded_batches() {
         let db = database();
         let limit = SWEEP_ROWS as u64;
         let owners = [(5, 0), (5, 1), (5, 2), (6, 1), (u64::MAX, u64::MAX)];
@@ -186,7 +190,7 @@ mod tests {
                     let row = data_key(group, generation, &key.to_be_bytes());
                     tables.data.insert(row.as_slice(), [1].as_slice()).unwrap();
                 }
-                // The longest key there is, of the largest bytes.
+                // The key that sorts last: maximum length, all bytes 0xFF.
                 let last = data_key(group, generation, &[u8::MAX; 1024]);
                 tables.data.insert(last.as_slice(), [1].as_slice()).unwrap();
             }
@@ -208,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_comes_back_keeps_entries_that_were_purged_before() {
+    fn a_recreated_group_keeps_new_entries_at_previously_purged_indexes() {
         let db = database();
         let (group, _) = Group::load(&db, 5, None).unwrap();
         let (done, _erased) = oneshot::channel();
@@ -222,7 +226,7 @@ mod tests {
             bytes: 0,
             _permit: place.unwrap(),
         };
-        // What is older is swept first, so the purge of the erased group still waits.
+        // Older garbage is swept first, so the erased group's purge is still queued.
         let purged = [4, 5].map(|group| Garbage::Log { group, upto: 9 });
         let mut garbage = VecDeque::from(purged);
         let tx = db.begin_write().unwrap();

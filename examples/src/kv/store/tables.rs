@@ -1,4 +1,4 @@
-//! What each operation does to the tables, inside one write transaction.
+//! Executes operations on the tables within one write transaction.
 
 use std::collections::VecDeque;
 
@@ -34,7 +34,8 @@ impl<'tx> Tables<'tx> {
         })
     }
 
-    /// Does one operation. What is removed only becomes garbage here; sweeping removes it.
+    /// Executes one operation. Purged and replaced rows are only added to `garbage`, for a later
+    /// sweep.
     pub(super) fn execute(
         &mut self,
         queued: &mut Queued,
@@ -80,11 +81,12 @@ impl<'tx> Tables<'tx> {
                     generation: old,
                 });
             }
-            // What was applied is here already.
+            // The applied rows were written earlier in this transaction.
             Operation::Apply { .. } | Operation::Flush { .. } => {}
             Operation::Remove { garbage: rows } => garbage.push_back(*rows),
             Operation::Erase { generation, .. } => {
-                // If the group comes back, its log begins at indexes that were purged before.
+                // Cancel pending purges: if the group is recreated, its new log reuses the purged
+                // indexes.
                 garbage
                     .retain(|rows| !matches!(rows, Garbage::Log { group: of, .. } if *of == group));
                 garbage.push_back(Garbage::Generation {
@@ -109,7 +111,7 @@ impl<'tx> Tables<'tx> {
         Ok(())
     }
 
-    /// Stores up to where the groups have applied, when their rows are there.
+    /// Stores the groups' applied state. Call it after their rows have been written.
     pub(super) fn record_machines(&mut self, applied: &Frozen) -> Result<(), StoreError> {
         for (&group, machine) in &applied.machines {
             self.record_machine(group, machine)?;
@@ -117,14 +119,14 @@ impl<'tx> Tables<'tx> {
         Ok(())
     }
 
-    /// How many keys there are, of all groups.
+    /// Returns the total number of keys in all groups.
     pub(super) fn rows(&self) -> Result<u64, StoreError> {
         self.data
             .len()
             .map_err(StoreError::database("count the data"))
     }
 
-    /// Leaves nothing of a group but the number of a generation that has no rows.
+    /// Deletes a group's log and records, keeping only the number of a new, empty generation.
     fn erase(&mut self, group: u64, generation: u64) -> Result<(), StoreError> {
         self.log
             .retain_in((group, 0)..=(group, u64::MAX), |_, _| false)

@@ -1,8 +1,8 @@
-//! The one thread that writes. It takes what all groups wait for and does it together, so that any
-//! number of appends share one fsync; then it tells everybody who waited.
+//! The writer thread. It batches the operations of all groups, so that any number of appends share
+//! one fsync, and then notifies the waiting callers.
 //!
-//! Of each batch the entries are applied first: a client need not wait for the fsync of the next appends. Then
-//! everything that must survive is committed in the order in which it came, with one fsync.
+//! Within a batch, entries are applied first, so that clients do not wait for the fsync of later
+//! appends. All other operations are then committed in arrival order with one fsync.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -51,9 +51,10 @@ impl Batch {
 }
 
 impl Writer {
-    /// Writes until it is told to stop, nobody can ask any more, a commit fails or something panics.
+    /// Processes operations until the writer is stopped, all senders are dropped, a commit fails or
+    /// a panic occurs.
     pub(super) fn run(mut self) {
-        // After a panic nothing of the writer is used but its queue.
+        // After a panic, only the writer's queue is used.
         let ended = catch_unwind(AssertUnwindSafe(|| self.work()));
         if let Err(error) = ended.unwrap_or(Err(StoreError::Panicked)) {
             self.commits.failure.note(&error);
@@ -73,11 +74,11 @@ impl Writer {
             }
             let stop = batch.stop;
             if stop {
-                // Whoever closes the store waits for the writer, also if it fails now.
+                // `Store::close` waits for this thread, so it must exit even if this batch fails.
                 self.receiver.close();
             }
             self.commit_all(batch)?;
-            self.commits.look_behind()?;
+            self.commits.poll_write_behind()?;
             if stop {
                 break;
             }
@@ -86,7 +87,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The next message; while there is none, garbage is removed.
+    /// Returns the next message, removing obsolete rows while the queue is empty.
     fn next(&mut self) -> Option<Message> {
         while self.commits.has_garbage() {
             match self.receiver.try_recv() {
@@ -95,7 +96,7 @@ impl Writer {
                 Err(TryRecvError::Empty) => {}
             }
             if let Err(error) = self.commits.write(&mut [], Durability::None) {
-                // The next commit fails as well, and then somebody is there to be told.
+                // The next commit will fail too, and its caller will get the error.
                 tracing::error!(target: "quicraft::kv", error = %error, "cannot remove old rows");
                 break;
             }
@@ -103,9 +104,9 @@ impl Writer {
         self.receiver.blocking_recv()
     }
 
-    /// Applies, then commits everything else.
+    /// Applies the batch's entries, then commits its other operations.
     fn commit_all(&mut self, batch: Batch) -> Result<(), StoreError> {
-        // An applied index must not be durable before the entries: they may be in the rest.
+        // The applied index must not become durable before its entries, which may be in `rest`.
         let may_sync = batch.rest.is_empty();
         if let Err(error) = self.apply(batch.applies, may_sync) {
             refuse(batch.rest, &error);
@@ -118,7 +119,8 @@ impl Writer {
         self.commit(batch.rest)
     }
 
-    /// Applies entries and tells everybody. If it `may_sync`, a long row of unsynced commits ends with it.
+    /// Applies entries and notifies the callers. If `may_sync` is set, also syncs after a long run
+    /// of unsynced commits.
     fn apply(&mut self, mut work: Vec<Queued>, may_sync: bool) -> Result<(), StoreError> {
         if work.is_empty() {
             return Ok(());
@@ -142,11 +144,11 @@ impl Writer {
         }
         let bytes = work.iter().map(|queued| queued.bytes).sum();
         let kept = applied.and_then(|()| self.commits.keep(bytes, may_sync));
-        tell(work, &kept);
+        complete_all(work, &kept);
         kept
     }
 
-    /// Commits `work` in one transaction and tells everybody.
+    /// Commits `work` in one transaction and notifies the callers.
     fn commit(&mut self, mut work: Vec<Queued>) -> Result<(), StoreError> {
         if work.is_empty() {
             return Ok(());
@@ -160,11 +162,12 @@ impl Writer {
         if written.is_ok() {
             work.iter().for_each(publish);
         }
-        tell(work, &written);
+        complete_all(work, &written);
         written
     }
 
-    /// After a failed commit or a panic nobody knows what is durable, so nothing is written any more.
+    /// Fails all further operations. After a failed commit or a panic the durable state is unknown,
+    /// so nothing more may be written.
     fn refuse_all(&mut self, error: &StoreError) {
         while let Some(message) = self.receiver.blocking_recv() {
             match message {
@@ -176,16 +179,16 @@ impl Writer {
 }
 
 pub(super) fn refuse(work: Vec<Queued>, error: &StoreError) {
-    tell(work, &Err(error.clone()));
+    complete_all(work, &Err(error.clone()));
 }
 
-pub(super) fn tell(work: Vec<Queued>, result: &Result<(), StoreError>) {
+pub(super) fn complete_all(work: Vec<Queued>, result: &Result<(), StoreError>) {
     for queued in work {
         queued.operation.complete(result.clone());
     }
 }
 
-/// Shows readers what is committed, before the waiter is told.
+/// Makes a committed operation visible to readers. Must run before its caller is notified.
 fn publish(queued: &Queued) {
     match &queued.operation {
         Operation::Append { mark, .. } => queued.group.tail.durable(*mark),

@@ -1,8 +1,9 @@
-//! The log of one group in the database, where the first release has it: appends, truncation, purge and
-//! votes go to the writer.
+//! A group's log stored in the database, as in release `25a1ee9`. Appends, truncations, purges and
+//! votes go through the writer.
 //!
-//! A vote and a truncation are waited for. An append is readable at once, from the tail, and its
-//! callback comes with the commit; a purge is seen at once and is committed in order with the rest.
+//! Votes and truncations wait for their commit. An append is immediately readable from the
+//! in-memory tail, and its callback runs after the commit. A purge is visible immediately and is
+//! committed in order with the other operations.
 
 pub(super) mod reader;
 pub(super) mod tail;
@@ -81,7 +82,7 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
             encoded.push((entry.log_id.index, bytes));
         }
         let slot = self.reserve(total).await?;
-        // From here nothing waits, so an entry that can be read is also in the queue.
+        // There is no await from here on, so every readable entry is also queued.
         let mark = self.group.tail.push(held);
         let flushed = Flushed::new(callback);
         slot.send(
@@ -97,8 +98,9 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |last| last.index + 1);
-        // openraft may install a snapshot next, whose file is durable without this queue. Beside
-        // entries that it replaces, no later start would take it.
+        // Wait for the commit. openraft may install a snapshot next, and that file becomes durable
+        // independently of this queue. If the entries that it replaces survived a crash, the node
+        // could not use the snapshot on restart.
         let cut = self.store.call(&self.group, 0, |done| {
             self.group.tail.truncate(last_log_id);
             Operation::Truncate { from, done }

@@ -1,4 +1,4 @@
-//! openraft's log reader of one group: the tail in memory first, the disk for what is older.
+//! A group's log reader. It reads recent entries from the in-memory tail and older ones from disk.
 
 use std::fmt::Debug;
 use std::io;
@@ -31,7 +31,8 @@ impl DatabaseLogReader {
         Self { store, group }
     }
 
-    /// The entries of `start..end` that the log has, up to `limit` bytes but at least one.
+    /// Reads the entries of `start..end` that the log contains, up to `limit` bytes but at least
+    /// one entry.
     async fn read(&self, start: u64, end: u64, limit: usize) -> Result<Vec<Entry>, StoreError> {
         let found = self.group.tail.find(start, end, limit);
         if !found.needs_disk() {
@@ -42,14 +43,16 @@ impl DatabaseLogReader {
     }
 
     fn read_disk(&self, start: u64, end: u64, limit: usize) -> Result<Vec<Entry>, StoreError> {
-        // Not under the tail's lock: redb may be in an fsync, and the group must go on appending.
+        // Do not hold the tail's lock here: redb may be in an fsync, and the group must keep
+        // appending.
         let (found, tx) = loop {
             let found = self.group.tail.find(start, end, limit);
             let tx = self.store.read()?;
             if self.group.tail.truncations() == found.truncations {
                 break (found, tx);
             }
-            // The log was cut in between, so the two are not of the same log; that is rare.
+            // A truncation happened in between, so the tail and the transaction disagree. This is
+            // rare; retry.
         };
         let mut taken = Taken {
             group: self.group.id,
@@ -68,7 +71,7 @@ impl DatabaseLogReader {
     }
 }
 
-/// What a read has collected so far.
+/// The entries that a read has collected so far.
 struct Taken {
     group: u64,
     limit: usize,
@@ -77,7 +80,7 @@ struct Taken {
 }
 
 impl Taken {
-    /// Whether there is room for more after it.
+    /// Collects the entries that are only on disk. Returns whether there is room for more.
     fn take_disk(&mut self, tx: &ReadTransaction, found: &Found) -> Result<bool, StoreError> {
         let log = tx
             .open_table(LOG)
@@ -101,7 +104,8 @@ impl Taken {
         self.entries.is_empty() || self.bytes.saturating_add(bytes) <= self.limit
     }
 
-    /// Takes one more, if there is room for it; entries must follow each other.
+    /// Adds an entry if it fits, and returns whether it did. Fails if the indexes are not
+    /// consecutive.
     fn take(&mut self, entry: Entry, bytes: usize) -> Result<bool, StoreError> {
         if !self.has_room(bytes) {
             return Ok(false);
@@ -143,7 +147,7 @@ impl RaftLogReader<TypeConfig> for DatabaseLogReader {
         read.map_err(|error| self.store.fatal(error))
     }
 
-    /// In pieces, so that a group that applies a long log does not hold all of it in memory.
+    /// Reads in chunks, so that applying a long log does not load all of it into memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

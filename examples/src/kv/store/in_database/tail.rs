@@ -1,8 +1,8 @@
-//! The newest part of a group's log in memory, and where the log begins and ends.
+//! The newest entries of a group's log, kept in memory, and the log's first and last positions.
 //!
-//! openraft may read an entry as soon as `append` returned, long before it is durable; until then
-//! it is only here. Entries stay some time longer, so that replication and applying seldom go to
-//! the disk. What is on the disk is not known here; every answer is taken under one lock.
+//! openraft may read an entry as soon as `append` returns, long before it is durable. Until then
+//! the entry exists only here. Entries are kept a while longer, so that replication and applying
+//! rarely read the disk. Each method takes a single lock, so its result is consistent.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,7 +15,8 @@ use crate::kv::types::{Entry, LogId};
 struct Held {
     entry: Entry,
     bytes: usize,
-    /// Which append brought it; it may be let go when that one is durable.
+    /// The sequence number of the append that added the entry. The entry can be evicted once that
+    /// append is durable.
     mark: u64,
 }
 
@@ -26,25 +27,25 @@ struct Ends {
     last: Option<LogId>,
     purged: Option<LogId>,
     next_mark: u64,
-    /// Appends up to this mark, exclusive, are durable.
+    /// All appends with a mark below this value are durable.
     durable: u64,
     truncations: u64,
 }
 
-/// The newest entries of one group, and the log's ends.
+/// A group's newest entries and the bounds of its log.
 #[derive(Debug)]
 pub(in crate::kv::store) struct Tail {
     ends: Mutex<Ends>,
 }
 
-/// What of a range is in memory, and what has to be read from the disk.
+/// A range of the log, split into the part on disk and the part in memory.
 #[derive(Debug, Default)]
 pub(in crate::kv::store) struct Found {
-    /// The part of the range that only the disk has; empty when `start >= end`.
+    /// The part of the range that is only on disk. Empty if `start >= end`.
     pub(in crate::kv::store) disk: (u64, u64),
-    /// The entries after it, with the length of their encoding.
+    /// The in-memory entries that follow, each with its encoded length.
     pub(in crate::kv::store) held: Vec<(Entry, usize)>,
-    /// How often the log had been truncated; see [`Tail::truncations`].
+    /// The truncation count at the time of the lookup. See [`Tail::truncations`].
     pub(in crate::kv::store) truncations: u64,
 }
 
@@ -55,7 +56,7 @@ impl Found {
 }
 
 impl Tail {
-    /// The tail of a log that was just opened: everything is on the disk.
+    /// Creates the tail of a newly opened log, whose entries are all on disk.
     pub(in crate::kv::store) fn new(last: Option<LogId>, purged: Option<LogId>) -> Self {
         let last = last.max(purged);
         Self {
@@ -67,7 +68,8 @@ impl Tail {
         }
     }
 
-    /// Adds entries with the length of their encoding; returns the mark of this append.
+    /// Adds entries, each with its encoded length, and returns the mark that identifies this
+    /// append.
     pub(in crate::kv::store) fn push(&self, entries: Vec<(Entry, usize)>) -> u64 {
         let mut ends = lock(&self.ends);
         let mark = ends.next_mark;
@@ -83,7 +85,8 @@ impl Tail {
         mark
     }
 
-    /// The append with this mark is durable, and so is every one before it.
+    /// Records that all appends up to and including `mark` are durable, and evicts entries over the
+    /// size limit.
     pub(in crate::kv::store) fn durable(&self, mark: u64) {
         let mut ends = lock(&self.ends);
         let durable = ends.durable.max(mark + 1);
@@ -100,7 +103,8 @@ impl Tail {
         }
     }
 
-    /// The log ends after `last` now, or is empty; one that is shorter stays as it is.
+    /// Removes the entries after `last`, or all entries if it is `None`. A shorter log is
+    /// unchanged.
     pub(in crate::kv::store) fn truncate(&self, last: Option<LogId>) {
         let mut ends = lock(&self.ends);
         ends.truncations += 1;
@@ -112,7 +116,7 @@ impl Tail {
         }
     }
 
-    /// The log begins after `upto` now.
+    /// Removes the entries up to and including `upto`.
     pub(in crate::kv::store) fn purge(&self, upto: LogId) {
         let mut ends = lock(&self.ends);
         let kept = ends.held.split_off(&(upto.index + 1));
@@ -122,20 +126,20 @@ impl Tail {
         ends.last = ends.last.max(Some(upto));
     }
 
-    /// The log ids of the last purged and the last present entry.
+    /// Returns the log IDs of the last purged entry and the last entry.
     pub(in crate::kv::store) fn ends(&self) -> (Option<LogId>, Option<LogId>) {
         let ends = lock(&self.ends);
         (ends.purged, ends.last)
     }
 
-    /// How often the log was truncated since it was opened. An entry that [`Tail::find`] expects on
-    /// the disk is in every view of the disk that is opened later, unless this has changed.
+    /// Returns the number of truncations since the log was opened. As long as it is unchanged, any
+    /// entry that [`Tail::find`] reported as on disk is visible to read transactions opened later.
     pub(in crate::kv::store) fn truncations(&self) -> u64 {
         lock(&self.ends).truncations
     }
 
-    /// The part of `start..end` that the log contains. Held entries beyond `limit` bytes are left
-    /// out, but never the first.
+    /// Looks up the part of `start..end` that the log contains. Returns in-memory entries up to
+    /// `limit` bytes, but always includes the first.
     pub(in crate::kv::store) fn find(&self, start: u64, end: u64, limit: usize) -> Found {
         let ends = lock(&self.ends);
         let start = start.max(ends.purged.map_or(0, |purged| purged.index + 1));

@@ -1,5 +1,4 @@
-//! Where connections of clients come in, and what is said when none can be taken. Nothing here knows
-//! what they ask for.
+//! The TCP listener for client connections. It logs accept errors and batches writes.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -13,61 +12,62 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-/// Before it is tried again: a connection that ends gives its descriptor back.
+/// The delay before retrying a failed accept, so that closing connections can free file
+/// descriptors.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a connection may be silent before the system asks whether the client is still there. A
-/// machine that has lost its power never says that it is gone; its descriptor is free after this and
-/// the system's own patience, on Linux 11 minutes.
-const SILENCE: Duration = Duration::from_secs(60);
+/// The idle time before TCP keep-alive probes start. A client that loses power never closes its
+/// connection. Its file descriptor is freed after this time plus the system's probe timeout, which
+/// is 11 minutes on Linux.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
-/// A listener that tells an operator when it cannot take a connection, once for each time that it
-/// lasts. axum's own tells nobody.
-pub(super) struct Door {
+/// A listener that logs a warning once for each run of consecutive accept errors. axum's own
+/// listener does not report them.
+pub(super) struct ClientListener {
     listener: TcpListener,
-    told: bool,
+    warned: bool,
 }
 
-impl Door {
+impl ClientListener {
     pub(super) const fn new(listener: TcpListener) -> Self {
         Self {
             listener,
-            told: false,
+            warned: false,
         }
     }
 
     async fn refused(&mut self, error: io::Error) {
         let kind = error.kind();
-        // The client has gone away meanwhile.
+        // The client disconnected before it was accepted.
         if kind == io::ErrorKind::ConnectionAborted || kind == io::ErrorKind::ConnectionReset {
             return;
         }
-        if !std::mem::replace(&mut self.told, true) {
+        if !std::mem::replace(&mut self.warned, true) {
             tracing::warn!(
                 target: "quicraft::kv", error = %error,
-                "no connection of a client can be taken; raise the limit of descriptors (ulimit -n)"
+                "cannot accept client connections; raise the file descriptor limit (ulimit -n)"
             );
         }
         sleep(PAUSE).await;
     }
 }
 
-impl Listener for Door {
-    type Io = Joined;
+impl Listener for ClientListener {
+    type Io = BatchingStream;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Joined, SocketAddr) {
+    async fn accept(&mut self) -> (BatchingStream, SocketAddr) {
         loop {
             match self.listener.accept().await {
                 Ok((stream, client)) => {
-                    self.told = false;
-                    let asked = TcpKeepalive::new().with_time(SILENCE);
-                    // Only a connection that has ended refuses these, and whoever reads it learns that.
+                    self.warned = false;
+                    let asked = TcpKeepalive::new().with_time(KEEPALIVE_IDLE);
+                    // These options fail only on a closed connection, which the first read detects.
                     drop(SockRef::from(&stream).set_tcp_keepalive(&asked));
-                    // An answer in two pieces would wait 40 ms for the client's acknowledgement of the first.
+                    // Otherwise a response written in two parts would wait 40 ms for a delayed ACK.
                     drop(stream.set_nodelay(true));
                     let waited = false;
-                    return (Joined { stream, waited }, client);
+                    return (BatchingStream { stream, waited }, client);
                 }
                 Err(error) => self.refused(error).await,
             }
@@ -79,14 +79,14 @@ impl Listener for Door {
     }
 }
 
-/// A connection that writes after the tasks that are ready have run. Writes that were committed together are answered
-/// at the same moment, and with HTTP/2 these answers leave in one piece.
-pub(super) struct Joined {
+/// A connection that yields to other ready tasks before each write. Writes that commit together get
+/// their responses at the same moment, and HTTP/2 can then send them in a single write.
+pub(super) struct BatchingStream {
     stream: TcpStream,
     waited: bool,
 }
 
-impl Joined {
+impl BatchingStream {
     fn poll_turn(&mut self, cx: &Context<'_>) -> Poll<()> {
         self.waited = !self.waited;
         if self.waited {
@@ -97,7 +97,7 @@ impl Joined {
     }
 }
 
-impl AsyncRead for Joined {
+impl AsyncRead for BatchingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -107,7 +107,7 @@ impl AsyncRead for Joined {
     }
 }
 
-impl AsyncWrite for Joined {
+impl AsyncWrite for BatchingStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -146,21 +146,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_client_is_asked_whether_it_is_there_and_no_answer_waits() {
+    async fn accepted_connections_have_keepalive_and_nodelay() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut door = Door::new(listener);
-        let address = door.local_addr().unwrap();
-        let (_client, (taken, _)) = tokio::join!(TcpStream::connect(address), door.accept());
+        let mut listener = ClientListener::new(listener);
+        let address = listener.local_addr().unwrap();
+        let (_client, (taken, _)) = tokio::join!(TcpStream::connect(address), listener.accept());
         assert!(SockRef::from(&taken.stream).keepalive().unwrap());
         assert!(taken.stream.nodelay().unwrap());
     }
 
     #[tokio::test]
-    async fn an_answer_leaves_after_the_tasks_that_are_ready() {
+    async fn a_write_yields_to_ready_tasks_first() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut door = Door::new(listener);
-        let address = door.local_addr().unwrap();
-        let (client, (mut taken, _)) = tokio::join!(TcpStream::connect(address), door.accept());
+        let mut listener = ClientListener::new(listener);
+        let address = listener.local_addr().unwrap();
+        let (client, (mut taken, _)) = tokio::join!(TcpStream::connect(address), listener.accept());
         for _ in 0..2 {
             let another = tokio::spawn(async {});
             taken.write_all(b"answer").await.unwrap();
