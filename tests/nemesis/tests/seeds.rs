@@ -24,7 +24,7 @@ fn small_runs_have_no_violations() {
     holds("--seeds 1-40 --nodes 3 --groups 2 --seconds 10 --jobs 2 --shrink 0");
 }
 
-/// The same check on a full-size run: five nodes, eight groups and a minute of faults.
+/// Checks a full-size run: five nodes, eight groups and a minute of faults.
 #[test]
 #[ignore = "takes minutes without optimisation; use `make seeds` instead"]
 fn full_size_run_has_no_violations() {

@@ -34,7 +34,7 @@ MC4CAQAwBQYDK2VwBCIEIByHX1hycZPKMUgPT7X+XYk7yrYcX3/x043O2N84OPmy
 
 /// The default lifetime of certificates and CRLs.
 const LIFE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// How far certificates are backdated, to tolerate clocks that are behind.
+/// The time by which certificates are backdated, to tolerate clocks that are behind.
 const BEFORE: Duration = Duration::from_secs(5 * 60);
 
 /// A node's certificate and private key.

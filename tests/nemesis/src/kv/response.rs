@@ -52,7 +52,7 @@ impl KvResponse {
         }
     }
 
-    /// What was applied.
+    /// Returns the applied operation and its result.
     pub const fn applied(&self) -> Applied {
         match self {
             Self::Plain(applied) | Self::Noted(NotedResponse { applied, .. }) => *applied,
