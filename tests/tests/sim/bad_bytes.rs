@@ -1,5 +1,5 @@
-//! What a peer with a valid certificate may send, and what it gets for it. Its hello has a table of
-//! its own (`wrong/hellos.rs`).
+//! How a node responds to malformed input from a peer with a valid certificate. Invalid `Hello`
+//! messages are covered in `wrong/hellos.rs`.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 const CONTROL_LIMIT: usize = 64 << 10;
 const FRAME_LIMIT: usize = 8 << 20;
-/// The node whose certificate the stranger has. It is in the roster and does not run.
+/// The node whose certificate the scripted peer uses. It is in the roster but not running.
 const STRANGER: u64 = 2;
 
-/// Node 1 of two, which serves an echo, and a stranger with the certificate of the other.
+/// Node 1, which runs an echo service, and a scripted peer with the certificate of node 2.
 struct Victim {
     cluster: SimCluster,
     stranger: Stranger,
@@ -48,13 +48,13 @@ impl Victim {
         self.cluster.node(1)
     }
 
-    /// A connection on which `bytes` were said first, and the code that it ended with.
+    /// Opens a connection, sends `bytes` as its first message, and returns the close code.
     async fn refused(&self, bytes: &[u8]) -> Option<CloseCode> {
         let (connection, _send, _recv) = self.stranger.say(address(1), bytes).await;
         code(&connection).await
     }
 
-    /// A link that was let in.
+    /// Completes a handshake and returns the admitted connection.
     async fn link(&self) -> (Connection, SendStream, RecvStream) {
         let link = self
             .stranger
@@ -81,20 +81,20 @@ fn echo(lane: Lane, size: usize) -> Bytes {
     bytes_of(&Frame::new(FrameKind::Call, lane, 0, 1, body).for_group(ECHO))
 }
 
-/// Only the header of a frame whose body would have `size` bytes.
+/// Returns only the header of a frame with a body of `size` bytes.
 fn announced(lane: Lane, size: usize) -> Bytes {
     echo(lane, size).slice(..HEADER_BYTES)
 }
 
-/// A stream of its own, on which `bytes` were sent.
+/// Opens a new stream and sends `bytes` on it.
 async fn stream(connection: &Connection, bytes: &[u8]) -> (SendStream, RecvStream) {
     let (mut send, recv) = connection.open_bi().await.expect("a stream");
     send.write_all(bytes).await.expect("sent");
     (send, recv)
 }
 
-/// The link carries a call all the same.
-async fn lives_on(connection: &Connection) {
+/// Asserts that the link still serves calls.
+async fn assert_alive(connection: &Connection) {
     let (_send, mut recv) = stream(connection, &echo(Lane::Call, 10)).await;
     let answer = Stranger::frame(&mut recv).await;
     assert_eq!(
@@ -104,12 +104,12 @@ async fn lives_on(connection: &Connection) {
     assert!(connection.close_reason().is_none());
 }
 
-/// H5: each message has its limit.
+/// H5: each handshake message has a timeout.
 #[tokio::test(start_paused = true)]
-async fn silence_is_refused_after_its_limit() {
+async fn stalled_handshake_times_out() {
     let victim = Victim::new().await;
     let hello = RawHello::new(STRANGER, 1).encode();
-    // No stream at all; half a hello; a hello without a confirm.
+    // Three cases: no stream, half a `Hello`, and a `Hello` without a `Confirm`.
     let start = Instant::now();
     let mute = victim.stranger.connect(address(1)).await.expect("TLS");
     assert_eq!(code(&mute).await, Some(CloseCode::HelloTimeout));
@@ -119,15 +119,15 @@ async fn silence_is_refused_after_its_limit() {
     );
     assert_eq!(victim.refused(&hello).await, Some(CloseCode::HelloTimeout));
     let took = start.elapsed();
-    // Two seconds each, and some round trips.
+    // Each case takes two seconds plus a few round trips.
     assert!((6_000 * MS..6_300 * MS).contains(&took), "{took:?}");
     assert_eq!(victim.node().link(STRANGER).links_total, 0);
 }
 
-/// Before it is proven, a peer has one stream: another one waits, and its bytes are not sent.
-/// T5, H6: little before the peer is proven.
+/// A peer cannot open a second stream until it is admitted.
+/// T5, H6: a peer gets few resources before it is authenticated.
 #[tokio::test(start_paused = true)]
-async fn a_second_stream_before_confirm_is_not_to_be_had() {
+async fn second_stream_is_blocked_until_confirm() {
     let victim = Victim::new().await;
     let hello = RawHello::new(STRANGER, 1);
     let (connection, mut send, _recv) = victim.stranger.say(address(1), &hello.encode()).await;
@@ -138,11 +138,11 @@ async fn a_second_stream_before_confirm_is_not_to_be_had() {
         .expect("sent");
     let later = timeout(Duration::from_secs(1), connection.open_bi()).await;
     later.expect("a stream after confirm").expect("a stream");
-    lives_on(&connection).await;
+    assert_alive(&connection).await;
 }
 
-/// Control is shared by all groups and answers nothing that it cannot read: the link ends.
-/// L2, F4, F5: what ends Control ends the link.
+/// All groups share the Control lane, so a malformed frame on it closes the link.
+/// L2, F4, F5: an error that ends the Control stream ends the link.
 #[tokio::test(start_paused = true)]
 async fn bad_bytes_on_control_end_the_link() {
     let victim = Victim::new().await;
@@ -175,7 +175,7 @@ async fn bad_bytes_on_control_end_the_link() {
             ..RawHello::new(STRANGER, 1)
         };
         let (connection, mut send, mut recv) = victim.stranger.enter(address(1), &hello).await;
-        // At the limit it is answered.
+        // A frame exactly at the limit gets a response.
         send.write_all(&echo(Lane::Control, CONTROL_LIMIT))
             .await
             .expect("sent");
@@ -193,8 +193,8 @@ async fn bad_bytes_on_control_end_the_link() {
     }
 }
 
-/// On the other lanes only the stream ends, with a refusal where the header could be read.
-/// L5, L11, S1, S2: the stream ends, the link lives on.
+/// On other lanes, malformed input ends only the stream, with a refusal if the header was readable.
+/// L5, L11, S1, S2: the stream ends and the link stays up.
 #[tokio::test(start_paused = true)]
 async fn bad_bytes_on_other_lanes_end_their_stream() {
     let victim = Victim::new().await;
@@ -214,7 +214,7 @@ async fn bad_bytes_on_other_lanes_end_their_stream() {
         assert_eq!(answer.header.kind, FrameKind::Refusal, "{lane:?}");
         let refusal = RefusalCode::from_wire(answer.header.method);
         assert_eq!(refusal, RefusalCode::TooLarge, "{lane:?}");
-        lives_on(&connection).await;
+        assert_alive(&connection).await;
 
         let mut unknown_kind = echo(lane, 1).to_vec();
         unknown_kind[0] = 200;
@@ -223,20 +223,20 @@ async fn bad_bytes_on_other_lanes_end_their_stream() {
         for bytes in [unknown_kind, unknown_flags] {
             let (send, _recv) = stream(&connection, &bytes).await;
             assert_eq!(stop_code(&send).await, 0x201, "{lane:?}: malformed");
-            lives_on(&connection).await;
+            assert_alive(&connection).await;
         }
     }
-    // A stream of Control's own, beside Control.
+    // Open a second stream that claims to be the Control lane.
     let (send, _recv) = stream(&connection, &echo(Lane::Control, 1)).await;
     let stopped = timeout(LIMIT, send.stopped()).await.expect("a stop");
-    assert!(stopped.expect("the link lives").is_some());
-    lives_on(&connection).await;
+    assert!(stopped.expect("the link is up").is_some());
+    assert_alive(&connection).await;
     let link = victim.node().link(STRANGER);
     assert_eq!((link.links_total, link.state), (1, LinkState::Up));
 }
 
-/// The same behind the first request of a session.
-/// L7, L11, S2: the stream ends, the link lives on.
+/// Malformed input after the first request of an append session ends that session.
+/// L7, L11, S2: the stream ends and the link stays up.
 #[tokio::test(start_paused = true)]
 async fn bad_bytes_inside_a_session_end_it() {
     let victim = Victim::new().await;
@@ -262,7 +262,7 @@ async fn bad_bytes_inside_a_session_end_it() {
     let refusal = RefusalCode::from_wire(answer.header.method);
     assert_eq!(refusal, RefusalCode::TooLarge);
     assert_eq!(stop_code(&send).await, 0x202, "too large");
-    lives_on(&connection).await;
+    assert_alive(&connection).await;
 
     let mut unknown_kind = next(1).to_vec();
     unknown_kind[0] = 200;
@@ -274,10 +274,10 @@ async fn bad_bytes_inside_a_session_end_it() {
     let read = timeout(LIMIT, recv.read_to_end(0)).await.expect("an end");
     let reset = quinn::ReadToEndError::Read(quinn::ReadError::Reset(0x201_u32.into()));
     assert_eq!(read, Err(reset));
-    lives_on(&connection).await;
+    assert_alive(&connection).await;
 }
 
-/// S1: who announces more bytes than it sends is refused, and who sends more is not listened to.
+/// S1: a transfer shorter than its announced length is refused, and excess bytes are ignored.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_that_lies_about_its_length_is_refused() {
     let victim = Victim::new().await;
@@ -318,26 +318,30 @@ async fn a_transfer_that_lies_about_its_length_is_refused() {
         }
     };
     assert_eq!(answer.header.kind, FrameKind::Reply);
-    assert_eq!(answer.body, &length[..], "the service had as many bytes");
-    lives_on(&connection).await;
+    assert_eq!(
+        answer.body,
+        &length[..],
+        "the service received exactly the announced length"
+    );
+    assert_alive(&connection).await;
 }
 
-/// With which code the other end stops a stream.
+/// Returns the code with which the peer stops the stream.
 async fn stop_code(send: &SendStream) -> u64 {
     let stopped = timeout(LIMIT, send.stopped()).await.expect("a stop");
-    let code = stopped.expect("the link lives").expect("a code");
+    let code = stopped.expect("the link is up").expect("a code");
     code.into_inner()
 }
 
-/// What a node does that is told NOT_MEMBER: it says so, and comes back.
+/// A node that is refused with `NOT_MEMBER` emits an event and retries.
 /// A2, C2, C4: retry-after.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_no_member_yet_is_let_in_when_it_is() {
+async fn non_member_is_admitted_once_added_to_the_roster() {
     let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
     cluster.linked().await;
     cluster.crash(1).await;
     let id = |node| quicraft_transport::NodeId::new(node).expect("not 0");
-    // Node 1 under another address, and a third node that does not know it.
+    // Start node 1 afresh, along with a third node whose roster does not list it.
     let alone = Transport::builder(cluster.credentials(3))
         .roster(Roster::closed())
         .abstract_socket(cluster.switch.socket(address(3)), cluster.switch.runtime())
@@ -346,7 +350,7 @@ async fn a_node_that_is_no_member_yet_is_let_in_when_it_is() {
     let knows = Roster::closed();
     knows
         .insert(RosterEntry::new(id(3), vec![address(3).into()]))
-        .expect("a place");
+        .expect("the roster has room");
     let mut refused = alone.events();
     let joining = Transport::builder(cluster.credentials(1))
         .roster(knows)
@@ -378,7 +382,7 @@ async fn a_node_that_is_no_member_yet_is_let_in_when_it_is() {
     alone
         .roster()
         .insert(RosterEntry::new(id(1), Vec::new()))
-        .expect("a place");
+        .expect("the roster has room");
     let start = Instant::now();
     while joining.peer(id(3)).status().state != LinkState::Up {
         timeout(LIMIT, told.recv())
@@ -386,7 +390,7 @@ async fn a_node_that_is_no_member_yet_is_let_in_when_it_is() {
             .expect("an event")
             .expect("events");
     }
-    // The wait that the code asks for is a second.
+    // The close code asks for a one-second delay.
     assert!(
         start.elapsed() < Duration::from_secs(2),
         "{:?}",
@@ -404,10 +408,10 @@ async fn a_node_that_is_no_member_yet_is_let_in_when_it_is() {
     );
 }
 
-/// A peer that only asks would make the other end keep all answers. It loses the link instead.
-/// L2: Control.
+/// A peer that never reads would force the node to buffer every response, so its link is closed.
+/// L2: the Control lane.
 #[tokio::test(start_paused = true)]
-async fn who_asks_and_does_not_read_loses_the_link() {
+async fn peer_that_does_not_read_responses_loses_the_link() {
     let victim = Victim::new().await;
     let (connection, mut send, _unread) = victim.link().await;
     let asked = async {
@@ -418,11 +422,11 @@ async fn who_asks_and_does_not_read_loses_the_link() {
     assert_eq!(code(&connection).await, Some(CloseCode::Overloaded));
 }
 
-/// Frames that never become whole would cost as much memory as there are streams, because what has
-/// been read no longer counts against the window. At the bound the link lives on, one past it not.
-/// L9: what a peer has on its way.
+/// Bytes that have been read no longer count against the flow-control window, so incomplete frames
+/// could use memory on every stream. The link survives at the limit and closes one byte past it.
+/// L9: the limit on a peer's bytes in flight.
 #[tokio::test(start_paused = true)]
-async fn who_leaves_too_much_unfinished_loses_the_link() {
+async fn peer_with_too_many_incomplete_frames_loses_the_link() {
     let victim = Victim::new().await;
     let (connection, _send, _recv) = victim.link().await;
     let unfinished = |lane| echo(lane, FRAME_LIMIT).slice(..HEADER_BYTES + FRAME_LIMIT - 1);
@@ -433,14 +437,14 @@ async fn who_leaves_too_much_unfinished_loses_the_link() {
         held.push(stream(&connection, &unfinished(lane)).await);
     }
     held.push(stream(&connection, &unfinished(Lane::Append)).await);
-    // One of the eight becomes whole, and makes room for another.
+    // Completing one of the eight frames makes room for another.
     send.write_all(&[7]).await.expect("sent");
     assert_eq!(Stranger::frame(&mut recv).await.body.len(), FRAME_LIMIT);
     held.push(stream(&connection, &unfinished(Lane::Append)).await);
-    // Each lacks a byte, so there is room for eight.
+    // Each frame is one byte short, so eight more bytes fit.
     let (mut last, _recv) = stream(&connection, &unfinished(Lane::Call)[..HEADER_BYTES + 8]).await;
     sleep(Duration::from_secs(1)).await;
-    lives_on(&connection).await;
+    assert_alive(&connection).await;
     last.write_all(&[7]).await.expect("sent");
     assert_eq!(code(&connection).await, Some(CloseCode::Overloaded));
 }

@@ -1,4 +1,5 @@
-//! Bad days, one per seed: faults of all kinds, calls the whole time, and one link per pair at the end.
+//! Randomized fault simulations, one per seed. Calls run throughout, and each pair of nodes must
+//! end up with exactly one link.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,18 +13,18 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 const NODES: u64 = 3;
 const FAULTS: usize = 15;
-/// The deadline of each call.
+/// The timeout of each call.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
-/// Within this time after the last fault both ends of each pair mean the same single link.
+/// Both ends of each pair must agree on a single link within this time after the last fault.
 const SETTLED: Duration = Duration::from_secs(10);
-/// quinn keeps a closed connection for three of its probe timeouts, and a pause of five seconds is a
-/// round trip of five seconds to it.
+/// How long to wait for tasks to end. quinn keeps a closed connection for three probe timeouts, and
+/// measures a five-second pause as a five-second round trip.
 const DRAINED: Duration = Duration::from_secs(60);
-/// How many of the seeds the gate runs.
-const GATE_SEEDS: u64 = 12;
+/// The number of seeds to run by default.
+const DEFAULT_SEEDS: u64 = 12;
 
-/// The day of a seed; what went wrong, if something did.
-async fn day(seed: u64, schedule: &Schedule) -> Result<(), String> {
+/// Runs the simulation for one seed. An error describes what went wrong.
+async fn simulate(seed: u64, schedule: &Schedule) -> Result<(), String> {
     let conditions = Conditions {
         loss: 0.05,
         jitter: 10 * MS,
@@ -38,20 +39,20 @@ async fn day(seed: u64, schedule: &Schedule) -> Result<(), String> {
         named: true,
         ..spec
     };
-    // Without a grace every loss of a link makes two dials that cross.
+    // Without a grace period, both ends dial simultaneously whenever a link is lost.
     if seed.is_multiple_of(2) {
         spec.transport.dial_grace = Duration::ZERO;
     }
     spec.transport.migration = seed.is_multiple_of(3);
-    // Without epochs and keys that last, every restart is told from a duplicate by a probe.
+    // Without persisted epochs and keys, only a probe can tell a restart from a duplicate.
     spec.persisted = !seed.is_multiple_of(5);
     if seed.is_multiple_of(11) {
-        // Links that end between two calls, and first calls that dial.
+        // Links close between calls, so calls have to dial.
         spec.dial = Dial::ByNeed;
         spec.transport.idle_link_timeout = Some(40 * MS);
     }
     if seed.is_multiple_of(7) {
-        // Only the larger id can open.
+        // Firewalls let only the node with the larger ID connect.
         spec.guarded = vec![(2, 1), (3, 1), (3, 2)];
     }
     let mut cluster = SimCluster::start_unlinked(spec).await;
@@ -69,7 +70,7 @@ async fn day(seed: u64, schedule: &Schedule) -> Result<(), String> {
     if let Some(broken) = calls.broken(|node| cluster.sink(node).clone()) {
         return Err(broken);
     }
-    // A day on which hardly anything was answered would show nothing.
+    // A run in which almost every call failed would prove nothing.
     if answered * 4 < calls.all().len() {
         return Err(format!("{answered} of {} answered", calls.all().len()));
     }
@@ -78,7 +79,7 @@ async fn day(seed: u64, schedule: &Schedule) -> Result<(), String> {
     settled
 }
 
-/// Where nobody calls any more, no link is kept.
+/// Checks that no link remains after the calls have stopped.
 fn no_link_left(cluster: &SimCluster) -> Result<(), String> {
     for node in cluster.nodes() {
         for link in node.transport.status() {
@@ -90,7 +91,7 @@ fn no_link_left(cluster: &SimCluster) -> Result<(), String> {
     Ok(())
 }
 
-/// All that the nodes of the day have started ends with them.
+/// Checks that all tasks end after their nodes are dropped.
 async fn nothing_runs() -> Result<(), String> {
     let alive = || Handle::current().metrics().num_alive_tasks();
     let ended = async {
@@ -102,7 +103,8 @@ async fn nothing_runs() -> Result<(), String> {
     ended.map_err(|_| format!("{} tasks outlive their nodes", alive()))
 }
 
-/// Both ends of each pair mean the same link, there never were two at once, and none drains.
+/// Checks that both ends of each pair agree on one link, never had two, and have no draining
+/// connection.
 fn one_link_each(cluster: &SimCluster) -> Result<(), String> {
     for (one, two) in [(1, 2), (1, 3), (2, 3)] {
         let (there, back) = (cluster.node(one).link(two), cluster.node(two).link(one));
@@ -119,9 +121,10 @@ fn one_link_each(cluster: &SimCluster) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs the day of a seed under a clock of its own, and says how it can be played again.
+/// Runs one seed on its own paused runtime. An error includes the setting that reproduces it.
 fn replay(seed: u64) -> Result<(), String> {
-    // Every fourth day its faults are about as long as a handshake, so that they hit the middle of it.
+    // For every fourth seed, faults last about as long as a handshake, so that they interrupt
+    // handshakes.
     let schedule = if seed.is_multiple_of(4) {
         Schedule::draw(seed, NODES, 3 * FAULTS, 20)
     } else {
@@ -132,7 +135,7 @@ fn replay(seed: u64) -> Result<(), String> {
         .start_paused(true)
         .build()
         .expect("a runtime");
-    let run = || runtime.block_on(day(seed, &schedule));
+    let run = || runtime.block_on(simulate(seed, &schedule));
     let outcome = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| Err(text_of(&*panic)));
     outcome.map_err(|problem| format!("QUICRAFT_SEEDS={seed}\n{schedule:?}{problem}"))
 }
@@ -143,10 +146,10 @@ fn text_of(panic: &(dyn Any + Send)) -> String {
     text.unwrap_or_else(|| "a panic".to_owned())
 }
 
-/// `QUICRAFT_SEEDS` is one seed, or a range of them: `17`, `1-200`.
+/// Returns the seeds to run. `QUICRAFT_SEEDS` selects one seed (`17`) or a range (`1-200`).
 fn seeds() -> Vec<u64> {
     let Ok(text) = std::env::var("QUICRAFT_SEEDS") else {
-        return (1..=GATE_SEEDS).collect();
+        return (1..=DEFAULT_SEEDS).collect();
     };
     let number = |text: &str| text.parse::<u64>().expect("a seed");
     match text.split_once('-') {
@@ -155,9 +158,9 @@ fn seeds() -> Vec<u64> {
     }
 }
 
-/// Each call is answered exactly once or fails with an error within its deadline, and 10 s after
-/// the last fault both ends of each pair name the same single link.
-/// A6, A7, A8, A11: whatever happens.
+/// Each call gets exactly one response or fails by its deadline. Ten seconds after the last fault,
+/// both ends of each pair agree on a single link.
+/// A6, A7, A8, A11: under any faults.
 #[test]
 fn one_link_and_no_call_twice_whatever_happens() {
     let seeds = seeds();

@@ -1,4 +1,4 @@
-//! Before a peer is proven: no service sees a byte of it, and whoever is refused learns why.
+//! No service sees data from a peer before it is authenticated, and a refused peer learns why.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use quicraft_transport::{Event, Registration};
 use tokio::time::timeout;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
-/// The node whose certificate the stranger has. It is in the roster and does not run.
+/// The node whose certificate the scripted peer uses. It is in the roster but not running.
 const STRANGER: u64 = 2;
 const BODY: Bytes = Bytes::from_static(b"too early");
 
-/// Node 1 of two, with a service that counts what it was given.
+/// Node 1 of two, with a service that counts the requests that it receives.
 struct Victim {
     cluster: SimCluster,
     stranger: Stranger,
@@ -42,14 +42,14 @@ impl Victim {
         }
     }
 
-    /// Says everything at once, and returns the code that the connection ends with.
-    async fn told(&self, parts: &[&[u8]]) -> Option<CloseCode> {
+    /// Sends all `parts` in one write, and returns the connection's close code.
+    async fn close_code_after(&self, parts: &[&[u8]]) -> Option<CloseCode> {
         let (connection, _send, _recv) = self.stranger.say(address(1), &parts.concat()).await;
         CloseCode::from_wire(Stranger::closed(&connection).await)
     }
 }
 
-/// A call on Control, as it would follow the handshake.
+/// Returns a Control call like one that would follow the handshake.
 fn call() -> Bytes {
     let frame = Frame::new(FrameKind::Call, Lane::Control, 0, 1, BODY).for_group(ECHO);
     let mut bytes = BytesMut::new();
@@ -58,9 +58,9 @@ fn call() -> Bytes {
     bytes.freeze()
 }
 
-/// A call that comes before its peer is proven lies on the stream until that is settled: it reaches
-/// no service where the peer is refused, and its service once where it is let in.
-/// H6: no byte is served before Confirm.
+/// A call sent before admission stays unread on the stream. It reaches no service if the peer is
+/// refused, and reaches its service once if the peer is admitted.
+/// H6: nothing is served before `Confirm`.
 #[tokio::test(start_paused = true)]
 async fn no_service_sees_a_byte_before_confirm() {
     let victim = Victim::new().await;
@@ -81,7 +81,11 @@ async fn no_service_sees_a_byte_before_confirm() {
         ),
     ];
     for (what, parts, expected) in refused {
-        assert_eq!(victim.told(parts).await, Some(expected), "{what}");
+        assert_eq!(
+            victim.close_code_after(parts).await,
+            Some(expected),
+            "{what}"
+        );
         assert_eq!(victim.sink.given(&BODY), 0, "{what}");
     }
     let early = [&good[..], &confirm(1), &call()].concat();
@@ -101,7 +105,7 @@ async fn no_service_sees_a_byte_before_confirm() {
     assert_eq!(victim.sink.given(&BODY), 1);
 }
 
-/// A random number from a seed (splitmix64).
+/// Returns the next pseudorandom number (splitmix64).
 fn random(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut word = *state;
@@ -110,8 +114,8 @@ fn random(state: &mut u64) -> u64 {
     word ^ (word >> 31)
 }
 
-/// Whatever a dialer says, it is not left without an answer: the connection ends with one of our
-/// codes, which the other end tells as well where it refused the peer.
+/// However a `Hello` is corrupted, the connection closes with a Quicraft close code, and the
+/// acceptor emits an event with the same code.
 /// C1: a link ends with a code.
 #[tokio::test(start_paused = true)]
 async fn a_refused_dialer_always_learns_a_code() {
@@ -125,7 +129,7 @@ async fn a_refused_dialer_always_learns_a_code() {
             let place = usize::try_from(random(&mut state)).expect("64 bits") % bytes.len();
             bytes[place] ^= 1 << (random(&mut state) % 8);
         }
-        let code = victim.told(&[&bytes]).await;
+        let code = victim.close_code_after(&[&bytes]).await;
         let code = code.unwrap_or_else(|| panic!("round {round}: no code for {bytes:02x?}"));
         let raised = async {
             loop {
@@ -135,7 +139,10 @@ async fn a_refused_dialer_always_learns_a_code() {
             }
         };
         let raised = timeout(LIMIT, raised).await.expect("an event");
-        assert_eq!(raised, code, "round {round}: both ends tell the same");
+        assert_eq!(
+            raised, code,
+            "round {round}: both ends report the same code"
+        );
     }
     assert_eq!(victim.sink.given(&BODY), 0);
 }

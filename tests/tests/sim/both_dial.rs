@@ -1,4 +1,5 @@
-//! Both ends dial: one direction of reachability is enough, and two dials at once make one link.
+//! Either end may dial. Reachability in one direction is enough, and simultaneous dials produce one
+//! link.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const PAIRS: [(u64, u64); 3] = [(1, 2), (1, 3), (2, 3)];
 
-/// Both ends of a pair name the same link, and there was never another one beside it.
+/// Asserts that both ends of a pair agree on the link and never had two at the same time.
 fn assert_one_link(cluster: &SimCluster, one: u64, two: u64, when: &str) {
     let (there, back) = (cluster.node(one).link(two), cluster.node(two).link(one));
     for link in [&there, &back] {
@@ -23,7 +24,7 @@ fn assert_one_link(cluster: &SimCluster, one: u64, two: u64, when: &str) {
     assert_ne!(there.dialled, back.dialled, "{when}");
 }
 
-/// Commits through each node as leader in turn, so that each link carries appends and votes in both
+/// Commits with each node as leader in turn, so that every link carries appends and votes in both
 /// directions.
 async fn lead_in_turn(cluster: &SimCluster) {
     for next in 1..=3 {
@@ -38,8 +39,8 @@ async fn lead_in_turn(cluster: &SimCluster) {
     }
 }
 
-/// Every node is behind a firewall that those with a smaller id cannot open: the larger id has to
-/// dial. Raft works all the same, from the start, after a loss of the links, and after crashes.
+/// Firewalls let only the node with the larger ID connect. Raft still works at startup, after the
+/// links are lost, and after crashes.
 /// A11: either end may dial.
 #[tokio::test(start_paused = true)]
 async fn raft_works_where_only_the_larger_id_can_open() {
@@ -57,7 +58,7 @@ async fn raft_works_where_only_the_larger_id_can_open() {
         assert!(refused.dropped.guarded > 0, "{refused:?}");
     }
 
-    // The links are lost while all nodes live.
+    // Break the links while all nodes keep running.
     for (one, two) in PAIRS {
         cluster.cut(one, two);
     }
@@ -87,7 +88,8 @@ async fn raft_works_where_only_the_larger_id_can_open() {
     }
 }
 
-/// Where both ends are behind firewalls, both dials are needed: each opens the way for the other.
+/// If both ends are behind firewalls, both must dial: each dial opens its own firewall for the
+/// other.
 #[tokio::test(start_paused = true)]
 async fn two_firewalls_open_for_each_other() {
     let spec = SimSpec {
@@ -103,13 +105,14 @@ async fn two_firewalls_open_for_each_other() {
     assert_one_link(&cluster, 1, 2, "at the start");
 }
 
-/// Both ends dial at the same instant, and call each other from the first moment. Nothing is lost,
-/// so no call may fail, whichever dial wins, and however the two directions differ.
-/// H6, A6, A8, A11: crossing dials.
+/// Both ends dial at the same instant and immediately start making calls. No packets are lost, so
+/// no call may fail, whichever dial wins and however asymmetric the path is.
+/// H6, A6, A8, A11: simultaneous dials.
 #[tokio::test(start_paused = true)]
-async fn dials_that_cross_make_one_link_and_cost_no_call() {
+async fn simultaneous_dials_make_one_link_and_fail_no_call() {
     let crossing = (0..=40).step_by(5).map(|ms| (20, ms, 0));
-    // And once with a grace, in which the calls of the larger id wait for the dial of the other.
+    // The last case has a grace period, during which calls from the larger ID wait for the other
+    // end's dial.
     for (there, back, grace) in crossing.chain([(10, 10, 250)]) {
         let mut spec = SimSpec::new(2, 0, ROUND_TRIP).echoing();
         spec.transport.dial_grace = grace * MS;
@@ -128,13 +131,13 @@ async fn dials_that_cross_make_one_link_and_cost_no_call() {
         assert!(failed.is_empty(), "{when}: {failed:?}");
         assert_eq!(broken, None, "{when}");
         assert!(calls.all().len() > 600, "{when}: {}", calls.all().len());
-        // The loser, if there was one, has nothing to wait for.
+        // The losing connection, if any, has nothing to drain.
         assert_one_link(&cluster, 1, 2, &when);
     }
 }
 
-/// One end closes the link and the other never hears of it. The half-open connection must not stand
-/// in the way of a new one, whichever end closed.
+/// One end closes the link and the close is lost. The half-open connection must not block a new
+/// one, whichever end closed.
 /// A6: a half-open connection loses.
 #[tokio::test(start_paused = true)]
 async fn a_stranded_close_does_not_block_the_next_link() {
@@ -165,32 +168,32 @@ async fn a_stranded_close_does_not_block_the_next_link() {
         };
         let again = timeout(LIMIT, again).await;
         again.expect("a new link");
-        // The larger id waits for its grace; nothing else is waited for.
+        // The only delay is the dial grace period of the larger ID.
         let limit = cluster.spec().transport.dial_grace + 10 * ROUND_TRIP;
         let took = start.elapsed();
         assert!(took < limit, "{closing} closed: {took:?}");
-        // The half-open one may drain at the deaf end for as long as any may.
+        // The end that missed the close may drain the half-open connection for up to `DRAIN_LIMIT`.
         sleep(DRAIN_LIMIT).await;
         assert_one_link(&cluster, 1, 2, "after the drain");
     }
 }
 
-/// A drill costs one handshake, not one for each thing that the end of it changes. Only the end that
-/// drills dials, so no other dial can cross its own.
+/// Suspending and resuming a peer costs one handshake, although resuming changes several pieces of
+/// state. Only the suspending end dials, so the dials cannot cross.
 #[tokio::test(start_paused = true)]
 async fn a_resumed_peer_is_dialled_once() {
-    for (drilling, drilled) in [(1, 2), (2, 1)] {
+    for (suspending, suspended) in [(1, 2), (2, 1)] {
         let mut spec = SimSpec::new(2, 0, ROUND_TRIP);
-        spec.advertised.insert(drilling, Vec::new());
+        spec.advertised.insert(suspending, Vec::new());
         let cluster = SimCluster::start_unlinked(spec).await;
         cluster.linked().await;
-        let peer = cluster.node(drilling).peer(drilled).id();
-        let node = cluster.node(drilling);
+        let peer = cluster.node(suspending).peer(suspended).id();
+        let node = cluster.node(suspending);
         let waiting = RosterEntry::new(node.transport.node_id(), Vec::new()).by_need();
-        let roster = cluster.node(drilled).transport.roster();
+        let roster = cluster.node(suspended).transport.roster();
         roster.insert(waiting).expect("there is room");
         assert!(node.transport.suspend_peer(peer));
-        node.link_until(drilled, |link| link.links == 0).await;
+        node.link_until(suspended, |link| link.links == 0).await;
         sleep(Duration::from_secs(1)).await;
         assert!(node.transport.resume_peer(peer));
         cluster.linked().await;
@@ -199,16 +202,16 @@ async fn a_resumed_peer_is_dialled_once() {
             let link = cluster.node(node).link(peer);
             assert_eq!(
                 link.links_total, 2,
-                "{drilling} drills, at {node}: {link:?}"
+                "{suspending} suspends, at {node}: {link:?}"
             );
         }
     }
 }
 
-/// Packets pass in one direction only: no link can be, and none is made for a moment. Dials have
-/// their pauses, and the link is there soon after the other direction is.
+/// If packets flow in only one direction, no link comes up, not even briefly. Dials back off, and
+/// the link returns soon after the path is repaired.
 #[tokio::test(start_paused = true)]
-async fn a_path_of_one_direction_makes_no_link() {
+async fn one_way_path_makes_no_link() {
     const LASTS: Duration = Duration::from_secs(60);
     for (from, to) in [(1, 2), (2, 1)] {
         let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
@@ -222,8 +225,8 @@ async fn a_path_of_one_direction_makes_no_link() {
         for (node, peer) in [(1, 2), (2, 1)] {
             let link = cluster.node(node).link(peer);
             assert_eq!((link.links_total, link.links), (1, 0), "{link:?}");
-            // Each dial waits a second for an answer, and then at least half of the longest wait;
-            // the first few wait less.
+            // Each dial waits a second for a response, then backs off for at least half of the
+            // maximum delay. The first few delays are shorter.
             assert!(link.handshakes < 60, "{from} to {to}: {link:?}");
         }
         cluster.switch.heal();
@@ -237,10 +240,10 @@ async fn a_path_of_one_direction_makes_no_link() {
     }
 }
 
-/// A node that has said that it goes, and comes back, is there as soon as it can dial: nobody has
-/// to wait for anything that its former run has left behind.
+/// After a graceful shutdown, a restarted node has its links as soon as it can dial. Peers do not
+/// have to wait for state left by its previous incarnation.
 #[tokio::test(start_paused = true)]
-async fn an_orderly_restart_is_back_at_once() {
+async fn node_reconnects_immediately_after_a_graceful_restart() {
     for id in [1, 2, 3] {
         for away in [0, 20, 1_000, 20_000] {
             let mut cluster = SimCluster::start_unlinked(SimSpec::new(3, 0, ROUND_TRIP)).await;

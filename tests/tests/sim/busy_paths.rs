@@ -1,4 +1,4 @@
-//! What else passes on a slow path that one end fills with appends.
+//! Other traffic still gets through a slow path that one end saturates with appends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// The largest log entry. The path takes more than three seconds for one, and the windows let two of them
-/// wait.
+/// The size of the largest log entry. One entry takes over three seconds to send, and the windows
+/// allow two in flight.
 const ENTRY_BYTES: usize = 4 << 20;
 const BYTES_PER_SECOND: u64 = megabits(10);
 
-/// Two nodes on a path of ten megabits a second each way, with services that are faster than it.
+/// Two nodes on a path of 10 Mbit/s in each direction, with services that are faster than the path.
 struct Pair {
     cluster: SimCluster,
     _serving: [Registration; 2],
@@ -48,8 +48,8 @@ impl Pair {
     }
 }
 
-/// Does something once the appends of a node have filled its side of the path, and while they do.
-async fn beside_appends<T>(from: &SimNode, to: u64, doing: impl Future<Output = T>) -> T {
+/// Saturates the path from `from` to `to` with appends, and runs `doing` while they continue.
+async fn during_appends<T>(from: &SimNode, to: u64, doing: impl Future<Output = T>) -> T {
     let (mut sender, mut receiver) = from.peer(to).append_stream(ECHO, STORE, LIMIT);
     let (fills, filled) = oneshot::channel();
     let appends = async {
@@ -59,25 +59,25 @@ async fn beside_appends<T>(from: &SimNode, to: u64, doing: impl Future<Output = 
         }
     };
     let answers = async {
-        let first = receiver.next().await.expect("it goes on");
-        first.expect("an answer");
-        fills.send(()).expect("somebody waits");
+        let first = receiver.next().await.expect("the stream stays open");
+        first.expect("a response");
+        fills.send(()).expect("the receiver is alive");
         while let Some(answer) = receiver.next().await {
-            answer.expect("an answer");
+            answer.expect("a response");
         }
     };
     let done = async {
-        filled.await.expect("an answer");
+        filled.await.expect("a response");
         doing.await
     };
     tokio::select! {
         done = done => done,
-        () = appends => unreachable!("they never end"),
+        () = appends => unreachable!("this future never completes"),
         () = answers => panic!("the appends have ended"),
     }
 }
 
-/// Sends a snapshot of zeros.
+/// Sends a snapshot that consists of zeros.
 async fn snapshot(from: &SimNode, to: u64, bytes: u64) -> Result<Bytes, CallError> {
     let request = Request::new(ECHO, 0, Bytes::new());
     let zeros = tokio::io::repeat(0).take(bytes);
@@ -86,60 +86,62 @@ async fn snapshot(from: &SimNode, to: u64, bytes: u64) -> Result<Bytes, CallErro
         .await
 }
 
-/// L1: calls take turns with appends, the small ones on their shared stream and a large one on its own.
+/// L1: calls share bandwidth with appends, both on the shared stream (small calls) and on a
+/// dedicated one (large calls).
 #[tokio::test(start_paused = true)]
-async fn calls_pass_beside_appends() {
+async fn calls_progress_during_appends() {
     let pair = Pair::new().await;
     let (one, _) = pair.nodes();
     let calls = async {
         for (size, limit) in [(100, 250 * MS), (1 << 20, 4_000 * MS)] {
             let (start, body) = (Instant::now(), vec![7; size]);
             let answer = one.call(2, CallLane::Call, ECHO, 0, body, LIMIT).await;
-            assert_eq!(answer.expect("an answer").len(), size);
+            assert_eq!(answer.expect("a response").len(), size);
             let took = start.elapsed();
             assert!(took < limit, "{size} bytes: {took:?}");
         }
     };
-    beside_appends(one, 2, calls).await;
+    during_appends(one, 2, calls).await;
 }
 
-/// L1: a snapshot takes turns with appends that never end. Its follower would never catch up otherwise.
+/// L1: a snapshot shares bandwidth with continuous appends. Otherwise the follower would never
+/// catch up.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_passes_beside_appends() {
+async fn snapshot_progresses_during_appends() {
     let pair = Pair::new().await;
     let (one, _) = pair.nodes();
     let bytes = 2 << 20;
-    let sent = beside_appends(one, 2, async {
+    let sent = during_appends(one, 2, async {
         let start = Instant::now();
         (snapshot(one, 2, bytes).await, start.elapsed())
     });
     let (answer, took) = sent.await;
-    assert_eq!(answer.expect("an answer"), bytes.to_be_bytes()[..]);
+    assert_eq!(answer.expect("a response"), bytes.to_be_bytes()[..]);
     let alone = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND as f64);
     assert!((alone..alone * 3).contains(&took), "{took:?}");
 }
 
-/// L1: a snapshot goes on while its receiver fills the way back; its reports do not wait there.
+/// L1: a snapshot's progress reports are not delayed when its receiver saturates the return path.
 #[tokio::test(start_paused = true)]
-async fn reports_of_a_snapshot_pass_beside_appends() {
+async fn snapshot_progress_reports_are_not_blocked_by_appends() {
     let pair = Pair::new().await;
     let (one, two) = pair.nodes();
-    // Twice what may be under way without a report.
+    // Twice the amount that may be in flight without a progress report.
     let bytes = 8 << 20;
-    let sent = beside_appends(two, 1, async {
+    let sent = during_appends(two, 1, async {
         let start = Instant::now();
         (snapshot(one, 2, bytes).await, start.elapsed())
     });
     let (answer, took) = sent.await;
-    assert_eq!(answer.expect("an answer"), bytes.to_be_bytes()[..]);
+    assert_eq!(answer.expect("a response"), bytes.to_be_bytes()[..]);
     let alone = Duration::from_secs(bytes / BYTES_PER_SECOND);
     assert!(took < alone * 2, "{took:?}");
 }
 
-/// L1, L5: the head of a snapshot does not wait behind appends. A stream that is opened after it and
-/// comes through first makes the other end wait for the head, and for no longer than 2 s.
+/// L1, L5: a snapshot's head is not queued behind appends. If a later stream arrives first, the
+/// receiver waits at most 2 s for the head.
 #[tokio::test(start_paused = true)]
-async fn the_head_of_a_snapshot_passes_beside_appends() {
+async fn snapshot_head_is_not_blocked_by_appends() {
     let pair = Pair::new().await;
     let (one, _) = pair.nodes();
     let later = async {
@@ -148,16 +150,16 @@ async fn the_head_of_a_snapshot_passes_beside_appends() {
         receiver
             .next()
             .await
-            .expect("it goes on")
-            .expect("an answer");
+            .expect("the stream stays open")
+            .expect("a response");
     };
     let both = async {
         let start = Instant::now();
-        // One without a byte is answered when its head is there.
+        // An empty snapshot gets its response as soon as its head arrives.
         let (answer, ()) = join!(snapshot(one, 2, 0), later);
         (answer, start.elapsed())
     };
-    let (answer, took) = beside_appends(one, 2, both).await;
-    assert_eq!(answer.expect("an answer"), 0_u64.to_be_bytes()[..]);
+    let (answer, took) = during_appends(one, 2, both).await;
+    assert_eq!(answer.expect("a response"), 0_u64.to_be_bytes()[..]);
     assert!(took < 500 * MS, "{took:?}");
 }

@@ -1,4 +1,4 @@
-//! Peers that are dialled only when a call needs them, and many that are dialled at once.
+//! Dialling peers on demand, and dialling many peers concurrently.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const IDLE: Duration = Duration::from_secs(10);
-/// TLS, hello and welcome, and the call itself; a round trip each, and one for what comes between.
+/// One round trip each for TLS, `Hello` and `Welcome`, and the call, plus one to spare.
 const FIRST_CALL: Duration = Duration::from_millis(80);
 
 fn spec(nodes: u64, dial: Dial) -> SimSpec {
@@ -28,19 +28,19 @@ async fn call(from: &SimNode, to: u64) -> Result<Bytes, CallError> {
     from.call(to, CallLane::Call, ECHO, 0, "x", LIMIT).await
 }
 
-/// The first call dials, from whichever end, and waits for the link. Nothing is sent before it.
+/// The first call from either end dials and waits for the link. No packet is sent before that call.
 #[tokio::test(start_paused = true)]
 async fn the_first_call_dials() {
     for (from, to) in [(1, 2), (2, 1)] {
         let cluster = SimCluster::start_unlinked(spec(2, Dial::ByNeed)).await;
         sleep(Duration::from_secs(5)).await;
-        assert_eq!(cluster.switch.total().sent, 0, "nobody has called");
+        assert_eq!(cluster.switch.total().sent, 0, "no call has been made");
         let start = Instant::now();
-        call(cluster.node(from), to).await.expect("an answer");
+        call(cluster.node(from), to).await.expect("a response");
         assert!(start.elapsed() <= FIRST_CALL, "{:?}", start.elapsed());
-        // The other end uses the same link, at once.
+        // The other end can use the same link immediately.
         let start = Instant::now();
-        call(cluster.node(to), from).await.expect("an answer");
+        call(cluster.node(to), from).await.expect("a response");
         assert!(start.elapsed() <= ROUND_TRIP + MS, "{:?}", start.elapsed());
         for (node, peer) in [(from, to), (to, from)] {
             let link = cluster.node(node).link(peer);
@@ -49,23 +49,23 @@ async fn the_first_call_dials() {
     }
 }
 
-/// Both ends call for the first time at the same moment: both dial, one link remains.
+/// If both ends make their first call simultaneously, both dial and one link remains.
 #[tokio::test(start_paused = true)]
 async fn first_calls_of_both_ends_make_one_link() {
     let cluster = SimCluster::start_unlinked(spec(2, Dial::ByNeed)).await;
     sleep(Duration::from_secs(1)).await;
     let (there, back) = tokio::join!(call(cluster.node(1), 2), call(cluster.node(2), 1));
-    there.expect("an answer");
-    back.expect("an answer");
+    there.expect("a response");
+    back.expect("a response");
     sleep(Duration::from_secs(1)).await;
     let (there, back) = (cluster.node(1).link(2), cluster.node(2).link(1));
     assert!(there.link_id.is_some() && there.link_id == back.link_id);
     assert_eq!((there.links_max, back.links_max), (1, 1));
 }
 
-/// A call to a peer that is not there fails when its dial has, and does not hang.
+/// A call to a peer that is down fails when the dial fails, instead of hanging.
 #[tokio::test(start_paused = true)]
-async fn a_first_call_to_nobody_fails_with_its_dial() {
+async fn first_call_to_a_dead_peer_fails_with_its_dial() {
     let mut cluster = SimCluster::start_unlinked(spec(2, Dial::ByNeed)).await;
     cluster.crash(2).await;
     let start = Instant::now();
@@ -76,22 +76,22 @@ async fn a_first_call_to_nobody_fails_with_its_dial() {
     );
     let limit = cluster.spec().transport.dial_limit;
     assert!(start.elapsed() <= limit + 10 * MS, "{:?}", start.elapsed());
-    // It comes back, and so does the link, when somebody calls.
+    // After the peer restarts, the next call brings the link up.
     cluster.restart(2).await;
     sleep(Duration::from_secs(5)).await;
-    call(cluster.node(1), 2).await.expect("an answer");
+    call(cluster.node(1), 2).await.expect("a response");
 }
 
-/// Calls keep a link; without them it is closed after the setting and at most a quarter of it, by
-/// one end, with a code that the other understands. Nobody dials again before the next call.
+/// Calls keep a link open. Without calls, one end closes it with `IDLE` after 1 to 1.25 times
+/// `idle_link_timeout`. Neither end dials again until the next call.
 #[tokio::test(start_paused = true)]
 async fn a_link_that_is_not_used_is_closed_and_not_dialled_again() {
     let cluster = SimCluster::start_unlinked(spec(2, Dial::ByNeed)).await;
-    call(cluster.node(1), 2).await.expect("an answer");
-    // Calls of the other end count as well.
+    call(cluster.node(1), 2).await.expect("a response");
+    // Calls from the other end also count as activity.
     for _ in 0..5 {
         sleep(IDLE - 100 * MS).await;
-        call(cluster.node(2), 1).await.expect("an answer");
+        call(cluster.node(2), 1).await.expect("a response");
     }
     let mut events = [1, 2].map(|node| cluster.node(node).transport.events());
     let start = Instant::now();
@@ -116,22 +116,22 @@ async fn a_link_that_is_not_used_is_closed_and_not_dialled_again() {
         }
         assert_eq!(ended, [Some(CloseCode::Idle)], "node {node}");
         let link = cluster.node(node).link(3 - node);
-        assert_eq!(link.links_total, 1, "nobody dialled: {link:?}");
+        assert_eq!(link.links_total, 1, "no end dialled again: {link:?}");
     }
-    call(cluster.node(2), 1).await.expect("an answer");
+    call(cluster.node(2), 1).await.expect("a response");
     assert_eq!(cluster.node(1).link(2).links_total, 2);
 }
 
-/// A call may begin at any moment of the end of an idle link, at either end. It is answered, on the
-/// old link or on a new one.
+/// A call from either end succeeds at any point while an idle link is closing, on the old link or
+/// on a new one.
 #[tokio::test(start_paused = true)]
-async fn a_call_that_meets_the_end_of_an_idle_link_is_answered() {
+async fn call_succeeds_while_an_idle_link_closes() {
     const SHORT: Duration = Duration::from_millis(200);
     let mut spec = spec(2, Dial::ByNeed);
     spec.transport.idle_link_timeout = Some(SHORT);
     let cluster = SimCluster::start_unlinked(spec).await;
-    // From before the first look at the link to after the last message of its end, which waits a
-    // second for a link in its place; from the end that dialled it, and from the other.
+    // The gaps range from before the first idle check to after the end of the close, which waits a
+    // second for a replacement link. Calls come from both the dialer and the acceptor.
     let turns = [(1, 2), (1, 2), (2, 1), (2, 1)].into_iter().cycle();
     let gaps = (150..1_500).step_by(10).flat_map(|gap| [gap, gap]);
     for ((from, to), gap) in turns.zip(gaps) {
@@ -140,11 +140,14 @@ async fn a_call_that_meets_the_end_of_an_idle_link_is_answered() {
         answer.unwrap_or_else(|error| panic!("{from}, after {gap} ms: {error}"));
     }
     let link = cluster.node(1).link(2);
-    assert!(link.links_total > 100, "it ends again and again: {link:?}");
+    assert!(
+        link.links_total > 100,
+        "the link closes repeatedly: {link:?}"
+    );
     assert_eq!(link.links_max, 1);
 }
 
-/// A link that one of its ends wants to have is kept, however little it carries.
+/// An idle link stays open if either end is configured to dial eagerly.
 #[tokio::test(start_paused = true)]
 async fn a_link_that_one_end_wants_is_kept() {
     for eager in [vec![1], vec![2], vec![1, 2]] {
@@ -154,12 +157,12 @@ async fn a_link_that_one_end_wants_is_kept() {
             let id = NodeId::new(peer).expect("not 0");
             let entry = RosterEntry::new(id, vec![cluster.address(peer).into()]);
             let roster = cluster.node(node).transport.roster();
-            roster.insert(entry).expect("a place");
+            roster.insert(entry).expect("the roster has room");
         }
         cluster.linked().await;
-        // The other end has used it, too.
+        // Use the link from both ends.
         for (from, to) in [(1, 2), (2, 1)] {
-            call(cluster.node(from), to).await.expect("an answer");
+            call(cluster.node(from), to).await.expect("a response");
         }
         sleep(6 * IDLE).await;
         for (node, peer) in [(1, 2), (2, 1)] {
@@ -173,16 +176,17 @@ async fn a_link_that_one_end_wants_is_kept() {
     }
 }
 
-/// More nodes than a node takes handshakes from before it asks for validated addresses.
+/// More nodes than the number of handshakes that a node accepts before it requires address
+/// validation.
 const STORM: u64 = HANDSHAKES_SOFT_MAX as u64 + 8;
 
-/// Waits until the mesh is complete, and returns how long that took and how many handshakes began.
+/// Waits for a full mesh, and returns the time taken and the number of handshakes started.
 async fn mesh(cluster: &SimCluster) -> (Duration, u64) {
     let start = Instant::now();
     let before = handshakes(cluster);
     cluster.linked().await;
     let took = start.elapsed();
-    // What crossed comes to its end.
+    // Let the losers of simultaneous dials close.
     sleep(Duration::from_secs(10)).await;
     for node in cluster.nodes() {
         for link in node.transport.status() {
@@ -198,9 +202,9 @@ fn handshakes(cluster: &SimCluster) -> u64 {
     links.map(|link| link.handshakes).sum()
 }
 
-/// All nodes of a large cluster are powered on at the same instant. Measured: 90 ms, of which a
-/// Retry is 20 ms; one handshake per pair.
-/// T6: the limits on handshakes do not get in the way.
+/// All nodes of a large cluster start at the same instant and form a mesh, with about one handshake
+/// per pair.
+/// T6: the handshake limits do not prevent this.
 #[tokio::test(start_paused = true)]
 async fn a_storm_of_dials_makes_a_mesh() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(STORM, 0, ROUND_TRIP)).await;
@@ -210,7 +214,7 @@ async fn a_storm_of_dials_makes_a_mesh() {
         .collect();
     let (took, begun) = mesh(&cluster).await;
     assert!(took < Duration::from_secs(1), "{took:?}");
-    // Whoever finds a node at its limit gets no answer, and its dial fails.
+    // A node at its handshake limit does not respond, which would show up as a failed dial.
     for mut events in events {
         while let Ok(event) = events.try_recv() {
             let failed = matches!(
@@ -220,16 +224,15 @@ async fn a_storm_of_dials_makes_a_mesh() {
             assert!(!failed, "{event:?}");
         }
     }
-    // Both ends count.
+    // Both ends count each handshake.
     let pairs = STORM * (STORM - 1) / 2;
     assert!(begun <= 2 * pairs * 5 / 4, "{begun} for {pairs} pairs");
 }
 
-/// All nodes but one lose power, for so long that the one has given all of them up, and come back
-/// at the same instant, while the turns of its dials are taken by those that get no answer. Measured:
-/// 300 ms, 146 handshakes at both ends of 66 pairs.
+/// All nodes but one lose power for long enough that the survivor drops all its links. They then
+/// restart simultaneously, while unanswered dials occupy all of the survivor's dial slots.
 #[tokio::test(start_paused = true)]
-async fn a_power_cut_of_all_but_one_is_mended_at_once() {
+async fn mesh_recovers_quickly_after_all_but_one_node_lose_power() {
     const NODES: u64 = 12;
     for survivor in [1, NODES] {
         let mut spec = SimSpec::new(NODES, 0, ROUND_TRIP);

@@ -1,5 +1,5 @@
-//! The Call lane at both of its ends: what a caller sends and learns, what is answered, and what a
-//! stream with many calls takes. A stranger is the other end and says what the test says.
+//! Both ends of the Call lane: what a caller sends and receives, how a node responds, and the
+//! limits of a shared stream. A scripted peer plays the other end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,32 +22,32 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
-/// The node whose certificate the stranger has.
+/// The node whose certificate the scripted peer uses.
 const STRANGER: u64 = 2;
 
-/// The methods of [`Answers`].
+/// The method IDs of [`TestService`].
 const ECHOES: u16 = 0;
 const NEVER: u16 = 1;
 const LARGE: u16 = 2;
 const LATER: u16 = 3;
-/// After so long `LATER` answers.
+/// The delay before `LATER` responds.
 const LATER_AFTER: Duration = Duration::from_millis(500);
 
-/// Echoes, never answers, answers with as many bytes as it is asked for, or answers later; and tells
-/// which handlers were dropped.
-struct Answers {
+/// A service that, depending on the method, echoes, never responds, returns the requested number of
+/// bytes, or responds after a delay. It reports each handler that is dropped.
+struct TestService {
     dropped: mpsc::Sender<Bytes>,
 }
 
-struct TellDrop(mpsc::Sender<Bytes>, Bytes);
+struct NotifyOnDrop(mpsc::Sender<Bytes>, Bytes);
 
-impl Drop for TellDrop {
+impl Drop for NotifyOnDrop {
     fn drop(&mut self) {
         drop(self.0.try_send(self.1.clone()));
     }
 }
 
-impl Service for Answers {
+impl Service for TestService {
     fn call(
         &self,
         context: CallContext,
@@ -57,7 +57,7 @@ impl Service for Answers {
         async move {
             match context.method {
                 NEVER => {
-                    let _told = TellDrop(dropped, body);
+                    let _guard = NotifyOnDrop(dropped, body);
                     std::future::pending().await
                 }
                 LARGE => {
@@ -75,8 +75,8 @@ impl Service for Answers {
     }
 }
 
-/// Node 1, which answers, and a stranger with the certificate of the other node.
-struct Faced {
+/// Node 1, which runs the test service, and a scripted peer with the certificate of node 2.
+struct Fixture {
     cluster: SimCluster,
     _stranger: Stranger,
     connection: Connection,
@@ -85,12 +85,12 @@ struct Faced {
     _serving: Registration,
 }
 
-impl Faced {
+impl Fixture {
     async fn new() -> Self {
         let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
         cluster.crash(STRANGER).await;
         let (tell, dropped) = mpsc::channel(4 * CALLS_IN_FLIGHT_MAX);
-        let service = Arc::new(Answers { dropped: tell });
+        let service = Arc::new(TestService { dropped: tell });
         let serving = cluster.node(1).transport.register(ECHO, service);
         let stranger = Stranger::new(&cluster.switch, address(99), &cluster.credentials(STRANGER));
         let hello = RawHello::new(STRANGER, 1);
@@ -116,29 +116,29 @@ impl Faced {
             .await
     }
 
-    /// A stream that the stranger opens.
+    /// Opens a stream from the scripted peer.
     async fn open(&self) -> Wire {
         let (send, recv) = self.connection.open_bi().await.expect("a stream");
         Wire::new(send, recv)
     }
 
-    /// The next stream that the node opens.
+    /// Accepts the next stream that the node opens.
     async fn accept(&self) -> Wire {
         let accepted = timeout(LIMIT, self.connection.accept_bi()).await;
         let (send, recv) = accepted.expect("a stream").expect("a stream");
         Wire::new(send, recv)
     }
 
-    /// The next handler that was dropped.
+    /// Returns the request body of the next handler that was dropped.
     async fn dropped(&mut self) -> Bytes {
         let dropped = timeout(LIMIT, self.dropped.recv()).await;
         dropped.expect("a dropped handler").expect("the service")
     }
 
-    /// The link carries calls all the same.
-    async fn lives_on(&self) {
+    /// Asserts that the link still serves calls.
+    async fn assert_alive(&self) {
         let mut wire = self.open().await;
-        wire.say(&[call(1, ECHOES, "alive")]).await;
+        wire.write(&[call(1, ECHOES, "alive")]).await;
         assert_eq!(wire.frame().await.body, "alive");
     }
 
@@ -149,7 +149,7 @@ impl Faced {
     }
 }
 
-/// The stranger's end of a stream.
+/// The scripted peer's end of a stream.
 struct Wire {
     send: SendStream,
     recv: RecvStream,
@@ -162,7 +162,7 @@ impl Wire {
         Self { send, recv, frames }
     }
 
-    async fn say(&mut self, frames: &[Frame]) {
+    async fn write(&mut self, frames: &[Frame]) {
         let mut bytes = BytesMut::new();
         for frame in frames {
             frame.header.encode(&mut bytes);
@@ -171,7 +171,7 @@ impl Wire {
         self.send.write_all(&bytes).await.expect("sent");
     }
 
-    /// The next frame; `None` at the end of the stream.
+    /// Returns the next frame, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Frame> {
         loop {
             if let Some(frame) = self.frames.next_frame().expect("a frame") {
@@ -187,15 +187,15 @@ impl Wire {
         self.next().await.expect("a frame")
     }
 
-    /// Whether nothing comes for a while.
+    /// Returns whether no frame arrives for 20 round trips.
     async fn is_silent(&mut self) -> bool {
         timeout(20 * ROUND_TRIP, self.frame()).await.is_err()
     }
 
-    /// With which code the node stops what the stranger sends here.
+    /// Returns the code with which the node stops this stream.
     async fn stop_code(&self) -> u64 {
         let stopped = timeout(LIMIT, self.send.stopped()).await;
-        let code = stopped.expect("a stop").expect("the link lives");
+        let code = stopped.expect("a stop").expect("the link is up");
         code.expect("a code").into_inner()
     }
 }
@@ -209,7 +209,7 @@ fn large(id: u64, size: usize) -> Frame {
     call(id, LARGE, size.to_be_bytes().to_vec())
 }
 
-fn word(kind: FrameKind, id: u64) -> Frame {
+fn bare(kind: FrameKind, id: u64) -> Frame {
     Frame::bare(kind, Lane::Call, id)
 }
 
@@ -223,12 +223,12 @@ fn is_refused(frame: &Frame, id: u64, code: RefusalCode) -> bool {
         && (frame.header.id, RefusalCode::from_wire(frame.header.method)) == (id, code)
 }
 
-/// L6: answers come when they are ready, whatever was asked before.
+/// L6: responses are sent when they are ready, regardless of the order of the requests.
 #[tokio::test(start_paused = true)]
-async fn a_slow_call_holds_up_nobody_and_a_cancel_stops_it() {
-    let mut faced = Faced::new().await;
-    let mut wire = faced.open().await;
-    wire.say(&[
+async fn slow_call_does_not_block_others_and_can_be_cancelled() {
+    let mut fixture = Fixture::new().await;
+    let mut wire = fixture.open().await;
+    wire.write(&[
         call(1, NEVER, "never"),
         call(2, LATER, "later"),
         call(3, ECHOES, "first"),
@@ -236,27 +236,27 @@ async fn a_slow_call_holds_up_nobody_and_a_cancel_stops_it() {
     .await;
     assert_eq!(wire.frame().await.body, "first");
     assert_eq!(wire.frame().await.body, "later");
-    // One that is answered, one that nobody knows, and the one that runs.
-    let cancels = [3, 77, 1].map(|id| word(FrameKind::Cancel, id));
-    wire.say(&cancels).await;
-    wire.say(&[word(FrameKind::Taken, 3), call(4, ECHOES, "last")])
+    // Cancel a completed call, an unknown call and the running call.
+    let cancels = [3, 77, 1].map(|id| bare(FrameKind::Cancel, id));
+    wire.write(&cancels).await;
+    wire.write(&[bare(FrameKind::Taken, 3), call(4, ECHOES, "last")])
         .await;
-    assert_eq!(faced.dropped().await, "never");
+    assert_eq!(fixture.dropped().await, "never");
     let last = wire.frame().await;
     assert_eq!((last.header.id, &last.body[..]), (4, &b"last"[..]));
     assert!(wire.is_silent().await, "a cancelled call is not answered");
-    assert_eq!(faced.node().link(STRANGER).peer_streams, 1);
+    assert_eq!(fixture.node().link(STRANGER).peer_streams, 1);
 }
 
-/// L6: a reset stops all handlers of its stream, and so does a stop.
+/// L6: resetting or stopping a stream cancels all of its handlers.
 #[tokio::test(start_paused = true)]
 async fn the_end_of_a_stream_stops_its_handlers() {
-    let mut faced = Faced::new().await;
+    let mut fixture = Fixture::new().await;
     for reset in [true, false] {
-        let mut wire = faced.open().await;
-        wire.say(&[call(1, NEVER, "one"), call(2, NEVER, "two")])
+        let mut wire = fixture.open().await;
+        wire.write(&[call(1, NEVER, "one"), call(2, NEVER, "two")])
             .await;
-        wire.say(&[call(3, ECHOES, "there")]).await;
+        wire.write(&[call(3, ECHOES, "there")]).await;
         assert_eq!(wire.frame().await.body, "there");
         let code = VarInt::from_u32(0x200);
         if reset {
@@ -264,19 +264,19 @@ async fn the_end_of_a_stream_stops_its_handlers() {
         } else {
             wire.recv.stop(code).expect("open");
         }
-        let mut dropped = [faced.dropped().await, faced.dropped().await];
+        let mut dropped = [fixture.dropped().await, fixture.dropped().await];
         dropped.sort();
         assert_eq!(dropped, ["one", "two"], "reset: {reset}");
-        faced.lives_on().await;
+        fixture.assert_alive().await;
     }
 }
 
-/// L6: an end of the caller's side is no end of the calls.
+/// L6: finishing the caller's side of the stream does not cancel its calls.
 #[tokio::test(start_paused = true)]
-async fn who_asks_no_more_is_answered() {
-    let faced = Faced::new().await;
-    let mut wire = faced.open().await;
-    wire.say(&[call(1, LATER, "later"), call(2, ECHOES, "now")])
+async fn calls_complete_after_the_caller_finishes_the_stream() {
+    let fixture = Fixture::new().await;
+    let mut wire = fixture.open().await;
+    wire.write(&[call(1, LATER, "later"), call(2, ECHOES, "now")])
         .await;
     wire.send.finish().expect("open");
     assert_eq!(wire.frame().await.body, "now");
@@ -284,35 +284,35 @@ async fn who_asks_no_more_is_answered() {
     assert_eq!(wire.next().await, None);
 }
 
-/// L12: a handler is stopped at its deadline, and the others go on.
+/// L12: a handler is cancelled at its deadline, and the others continue.
 #[tokio::test(start_paused = true)]
 async fn a_handler_is_stopped_at_its_deadline() {
-    let mut faced = Faced::new().await;
-    let mut wire = faced.open().await;
+    let mut fixture = Fixture::new().await;
+    let mut wire = fixture.open().await;
     let mut short = call(1, NEVER, "short");
     short.header.deadline_ms = 100;
     let start = Instant::now();
-    wire.say(&[short, call(2, LATER, "later")]).await;
+    wire.write(&[short, call(2, LATER, "later")]).await;
     let answer = wire.frame().await;
     assert!(is_refused(&answer, 1, RefusalCode::DeadlinePassed));
     let took = start.elapsed();
     let expected = Duration::from_millis(100) + ROUND_TRIP;
     assert!(took >= expected && took < 2 * expected, "{took:?}");
-    assert_eq!(faced.dropped().await, "short");
+    assert_eq!(fixture.dropped().await, "short");
     assert_eq!(wire.frame().await.body, "later");
 }
 
-/// L5, L12: a small frame that is not whole at its deadline is refused when it is, and holds up
-/// nobody; a large one ends its stream.
+/// L5, L12: a small frame that is incomplete at its deadline is refused once it is complete, and
+/// blocks no other call. A large one ends its stream.
 #[tokio::test(start_paused = true)]
 async fn a_body_that_comes_too_late_is_refused() {
-    let faced = Faced::new().await;
+    let fixture = Fixture::new().await;
     for (size, ends) in [
         (CALL_SHARED_BYTES_MAX, false),
         (CALL_SHARED_BYTES_MAX + 1, true),
     ] {
-        let mut wire = faced.open().await;
-        wire.say(&[call(1, LATER, "before")]).await;
+        let mut wire = fixture.open().await;
+        wire.write(&[call(1, LATER, "before")]).await;
         let mut late = call(2, ECHOES, vec![7; size]);
         late.header.deadline_ms = 100;
         let mut bytes = BytesMut::new();
@@ -327,19 +327,20 @@ async fn a_body_that_comes_too_late_is_refused() {
             wire.send.write_all(&late.body).await.expect("sent");
             let answer = wire.frame().await;
             assert!(is_refused(&answer, 2, RefusalCode::DeadlinePassed));
-            wire.say(&[call(3, ECHOES, "behind")]).await;
+            wire.write(&[call(3, ECHOES, "behind")]).await;
             assert_eq!(wire.frame().await.body, "behind");
         }
-        faced.lives_on().await;
+        fixture.assert_alive().await;
     }
 }
 
-/// L9: a large reply takes budget until it is taken, and one that waits holds up no small one.
+/// L9: a large reply holds budget until the caller acknowledges it. Small replies overtake a large
+/// one that is waiting for budget.
 #[tokio::test(start_paused = true)]
-async fn a_large_reply_that_waits_holds_up_no_small_one() {
-    let mut faced = Faced::new().await;
-    let mut wire = faced.open().await;
-    wire.say(&[
+async fn waiting_large_reply_does_not_block_small_replies() {
+    let mut fixture = Fixture::new().await;
+    let mut wire = fixture.open().await;
+    wire.write(&[
         large(1, REPLY_BUDGET_BYTES),
         large(2, REPLY_FREE_BYTES_MAX + 1),
         large(3, REPLY_FREE_BYTES_MAX + 1),
@@ -354,89 +355,92 @@ async fn a_large_reply_that_waits_holds_up_no_small_one() {
     ];
     assert_eq!(ids, [1, 4, 5]);
     assert!(wire.is_silent().await, "a reply over the budget");
-    wire.say(&[word(FrameKind::Cancel, 2), word(FrameKind::Taken, 1)])
+    wire.write(&[bare(FrameKind::Cancel, 2), bare(FrameKind::Taken, 1)])
         .await;
     assert_eq!(wire.frame().await.header.id, 3);
-    assert!(
-        wire.is_silent().await,
-        "a reply to a call that was given up"
-    );
-    // Two more of the whole budget, of which the first is taken: the other one gets it.
-    wire.say(&[word(FrameKind::Taken, 3), large(6, REPLY_BUDGET_BYTES)])
+    assert!(wire.is_silent().await, "a reply to a cancelled call");
+    // Request two more replies that each need the whole budget. Acknowledging the first releases
+    // the second.
+    wire.write(&[bare(FrameKind::Taken, 3), large(6, REPLY_BUDGET_BYTES)])
         .await;
     assert_eq!(wire.frame().await.header.id, 6);
-    wire.say(&[word(FrameKind::Taken, 6), large(7, REPLY_BUDGET_BYTES)])
+    wire.write(&[bare(FrameKind::Taken, 6), large(7, REPLY_BUDGET_BYTES)])
         .await;
     assert_eq!(wire.frame().await.header.id, 7);
-    assert!(faced.dropped.try_recv().is_err());
+    assert!(fixture.dropped.try_recv().is_err());
 }
 
-/// L9: a caller has a minute to take a large reply.
+/// L9: a caller has one minute to acknowledge a large reply.
 #[tokio::test(start_paused = true)]
-async fn a_reply_that_is_not_taken_ends_its_stream() {
-    let faced = Faced::new().await;
-    let mut wire = faced.open().await;
+async fn unacknowledged_reply_ends_its_stream() {
+    let fixture = Fixture::new().await;
+    let mut wire = fixture.open().await;
     let start = Instant::now();
-    wire.say(&[large(1, REPLY_FREE_BYTES_MAX + 1)]).await;
+    wire.write(&[large(1, REPLY_FREE_BYTES_MAX + 1)]).await;
     assert_eq!(wire.frame().await.header.id, 1);
     let stopped = timeout(2 * REPLY_TAKEN_LIMIT, wire.send.stopped()).await;
     assert_eq!(stopped.expect("a stop"), Ok(Some(VarInt::from_u32(0x200))));
     let took = start.elapsed();
     assert!(took >= REPLY_TAKEN_LIMIT, "{took:?}");
-    faced.lives_on().await;
+    fixture.assert_alive().await;
 }
 
-/// L6: so many calls of a peer may run, over all its streams, and one more is refused.
+/// L6: a peer may have `CALLS_IN_FLIGHT_MAX` calls running across all its streams. Further calls
+/// are refused.
 #[tokio::test(start_paused = true)]
-async fn one_call_more_than_may_run_is_refused() {
-    let mut faced = Faced::new().await;
-    let (mut wire, mut other) = (faced.open().await, faced.open().await);
+async fn call_beyond_the_in_flight_limit_is_refused() {
+    let mut fixture = Fixture::new().await;
+    let (mut wire, mut other) = (fixture.open().await, fixture.open().await);
     let ids = 1..=CALLS_IN_FLIGHT_MAX as u64;
     let calls: Vec<_> = ids.map(|id| call(id, NEVER, "never")).collect();
     let (most, last) = calls.split_at(calls.len() - 1);
-    wire.say(most).await;
-    wire.say(&[call(5_000, ECHOES, "there")]).await;
+    wire.write(most).await;
+    wire.write(&[call(5_000, ECHOES, "there")]).await;
     assert_eq!(wire.frame().await.body, "there");
-    // The last one that may run is taken, and what does not have to wait is answered meanwhile.
-    other.say(last).await;
+    // Fill the last slot. The echo above did not have to wait, so it does not hold one.
+    other.write(last).await;
     assert!(other.is_silent().await);
-    other.say(&[call(5_001, NEVER, "one more")]).await;
+    other.write(&[call(5_001, NEVER, "one more")]).await;
     let answer = other.frame().await;
     assert!(is_refused(&answer, 5_001, RefusalCode::Busy), "{answer:?}");
-    wire.say(&[word(FrameKind::Cancel, 1)]).await;
-    assert_eq!(faced.dropped().await, "never");
-    other.say(&[call(5_002, LATER, "in its place")]).await;
+    wire.write(&[bare(FrameKind::Cancel, 1)]).await;
+    assert_eq!(fixture.dropped().await, "never");
+    other.write(&[call(5_002, LATER, "in its place")]).await;
     assert_eq!(other.frame().await.body, "in its place");
 }
 
-/// L6: a peer that does not read its answers is not read, and neither is lost.
+/// L6: a node stops reading from a peer that does not read its responses, and loses no request or
+/// response.
 #[tokio::test(start_paused = true)]
-async fn who_does_not_read_is_not_read() {
+async fn unread_responses_apply_backpressure() {
     const CALLS: u64 = 4 * CALL_ANSWERS_MAX as u64;
-    let faced = Faced::new().await;
+    let fixture = Fixture::new().await;
     let Wire {
         send,
         recv,
         frames: _,
-    } = faced.open().await;
-    let (unused, mut unread) = faced.connection.open_bi().await.expect("a stream");
+    } = fixture.open().await;
+    let (unused, mut unread) = fixture.connection.open_bi().await.expect("a stream");
     drop(unread.stop(VarInt::from_u32(0)));
     let (mut asking, mut reading) = (Wire::new(send, unread), Wire::new(unused, recv));
     let body = Bytes::from(vec![7; REPLY_FREE_BYTES_MAX]);
     let asked = async {
         for id in 1..=CALLS {
-            asking.say(&[call(id, ECHOES, body.clone())]).await;
+            asking.write(&[call(id, ECHOES, body.clone())]).await;
         }
     };
     tokio::pin!(asked);
-    assert!(timeout(LIMIT / 2, &mut asked).await.is_err(), "all is read");
-    // What the stranger's window has taken was written, and made room for more.
+    assert!(
+        timeout(LIMIT / 2, &mut asked).await.is_err(),
+        "the node read every request"
+    );
+    // Responses that fit in the peer's receive window were written, which made room for more.
     let window = 1_250_000 / REPLY_FREE_BYTES_MAX as u64;
     let (least, most) = (
         CALL_ANSWERS_MAX as u64,
         CALL_ANSWERS_MAX as u64 + 2 * window,
     );
-    let served = faced.served();
+    let served = fixture.served();
     assert!((least..=most).contains(&served), "{served} served");
     let read = async {
         for id in 1..=CALLS {
@@ -444,13 +448,14 @@ async fn who_does_not_read_is_not_read() {
         }
     };
     tokio::join!(asked, read);
-    faced.lives_on().await;
+    fixture.assert_alive().await;
 }
 
-/// L6, L11: what is wrong on a stream ends it, behind the answers that are ready where it can be told.
+/// L6, L11: a protocol error ends the stream. If a refusal can be sent, it follows the responses
+/// that are already ready.
 #[tokio::test(start_paused = true)]
-async fn what_is_wrong_behind_a_call_ends_the_stream_and_its_calls() {
-    let mut faced = Faced::new().await;
+async fn malformed_frame_after_a_call_ends_the_stream_and_its_calls() {
+    let mut fixture = Fixture::new().await;
     let mut unknown_kind = BytesMut::new();
     call(2, ECHOES, "").header.encode(&mut unknown_kind);
     unknown_kind[0] = 200;
@@ -458,121 +463,124 @@ async fn what_is_wrong_behind_a_call_ends_the_stream_and_its_calls() {
     let append = Frame::bare(FrameKind::Call, Lane::Append, 2);
     append.header.encode(&mut of_append);
     let mut reply = BytesMut::new();
-    word(FrameKind::Reply, 2).header.encode(&mut reply);
+    bare(FrameKind::Reply, 2).header.encode(&mut reply);
     let mut again = BytesMut::new();
     call(1, ECHOES, "").header.encode(&mut again);
     for (what, wrong) in [
         ("an unknown kind", unknown_kind),
         ("another lane", of_append),
-        ("an answer", reply),
+        ("a response", reply),
         ("an id that is in use", again),
     ] {
-        let mut wire = faced.open().await;
-        wire.say(&[call(1, NEVER, what)]).await;
+        let mut wire = fixture.open().await;
+        wire.write(&[call(1, NEVER, what)]).await;
         wire.send.write_all(&wrong).await.expect("sent");
         assert_eq!(wire.stop_code().await, 0x201, "{what}");
-        assert_eq!(faced.dropped().await, what);
-        faced.lives_on().await;
+        assert_eq!(fixture.dropped().await, what);
+        fixture.assert_alive().await;
     }
 
-    let mut wire = faced.open().await;
+    let mut wire = fixture.open().await;
     let mut past = call(2, ECHOES, "");
     past.header.body_bytes = u32::try_from(FRAME_BODY_BYTES_MAX).expect("fits") + 1;
-    wire.say(&[call(1, ECHOES, "ready"), past]).await;
+    wire.write(&[call(1, ECHOES, "ready"), past]).await;
     assert_eq!(wire.frame().await.body, "ready");
     let answer = wire.frame().await;
     assert!(is_refused(&answer, 2, RefusalCode::TooLarge));
     assert_eq!(wire.next().await, None);
     assert_eq!(wire.stop_code().await, 0x202);
-    faced.lives_on().await;
+    fixture.assert_alive().await;
 }
 
-/// L6: calls share a stream up to a size, and answers find their calls in any order.
+/// L6: calls up to a size limit share a stream, and responses may arrive in any order.
 #[tokio::test(start_paused = true)]
 async fn small_calls_share_a_stream_and_a_large_one_has_its_own() {
-    let faced = Faced::new().await;
+    let fixture = Fixture::new().await;
     let bodies = [
         Bytes::from_static(b"small"),
         Bytes::from(vec![7; CALL_SHARED_BYTES_MAX]),
         Bytes::new(),
     ];
-    let calls = join_all(bodies.iter().map(|body| faced.call(body.clone())));
+    let calls = join_all(bodies.iter().map(|body| fixture.call(body.clone())));
     let too_large = Bytes::from(vec![8; CALL_SHARED_BYTES_MAX + 1]);
-    let large = faced.call(too_large.clone());
+    let large = fixture.call(too_large.clone());
     let answering = async {
-        let (one, other) = (faced.accept().await, faced.accept().await);
+        let (one, other) = (fixture.accept().await, fixture.accept().await);
         let (mut alone, mut shared) = (one, other);
         let first = alone.frame().await;
-        // Streams come in any order.
+        // The streams may arrive in either order.
         let first = if first.body == too_large {
-            alone.say(&[reply_to(&first)]).await;
+            alone.write(&[reply_to(&first)]).await;
             shared.frame().await
         } else {
             std::mem::swap(&mut alone, &mut shared);
             let large = alone.frame().await;
-            alone.say(&[reply_to(&large)]).await;
+            alone.write(&[reply_to(&large)]).await;
             first
         };
         let asked = [first, shared.frame().await, shared.frame().await];
         for asked in asked.iter().rev() {
-            shared.say(&[reply_to(asked)]).await;
+            shared.write(&[reply_to(asked)]).await;
         }
-        assert!(faced.connection.accept_bi().now_or_never().is_none());
+        assert!(fixture.connection.accept_bi().now_or_never().is_none());
         (alone, shared)
     };
     let (answers, large, _open) = tokio::join!(calls, large, answering);
     for (answer, body) in answers.into_iter().zip(bodies) {
-        assert_eq!(answer.expect("an answer"), body);
+        assert_eq!(answer.expect("a response"), body);
     }
-    assert_eq!(large.expect("an answer"), too_large);
+    assert_eq!(large.expect("a response"), too_large);
 }
 
-/// L5, L12: a large call that is refused before all of its body has come costs the next one nothing.
+/// L5, L12: refusing a large call before its whole body has arrived does not affect the next call.
 #[tokio::test(start_paused = true)]
-async fn a_stream_on_which_a_call_was_refused_carries_no_other() {
-    let faced = Faced::new().await;
-    // More than the stranger's window takes.
+async fn stream_of_a_refused_large_call_is_not_reused() {
+    let fixture = Fixture::new().await;
+    // Larger than the scripted peer's receive window.
     let body = Bytes::from(vec![7; 4 << 20]);
     let refusing = async {
-        let mut wire = faced.accept().await;
+        let mut wire = fixture.accept().await;
         let begun = wire.recv.read_chunk(1, true).await;
         assert!(begun.expect("readable").is_some());
         let code = RefusalCode::DeadlinePassed.to_wire();
         let refusal = Frame::new(FrameKind::Refusal, Lane::Call, code, 1, Bytes::new());
-        wire.say(&[refusal]).await;
+        wire.write(&[refusal]).await;
         wire.send.finish().expect("open");
         wire.recv.stop(VarInt::from_u32(0x200)).expect("open");
         wire
     };
     let start = Instant::now();
-    let (refused, _ended) = tokio::join!(faced.call(body.clone()), refusing);
+    let (refused, _ended) = tokio::join!(fixture.call(body.clone()), refusing);
     let error = refused.expect_err("a refusal");
     assert!(matches!(error, CallError::Timeout { .. }), "{error}");
-    assert!(start.elapsed() < LIMIT, "it was not refused but given up");
+    assert!(
+        start.elapsed() < LIMIT,
+        "the call timed out instead of being refused"
+    );
     let answering = async {
-        let mut wire = faced.accept().await;
+        let mut wire = fixture.accept().await;
         let asked = wire.frame().await;
-        wire.say(&[reply_to(&asked)]).await;
+        wire.write(&[reply_to(&asked)]).await;
         wire
     };
-    let answered = async { faced.call(body.clone()).await.expect("an answer") };
+    let answered = async { fixture.call(body.clone()).await.expect("a response") };
     let (answer, _open) = tokio::join!(answered, answering);
     assert_eq!(answer, body);
 }
 
-/// L6: who drops a call says so if it has left, and says nothing at all if it has not.
+/// L6: dropping a call sends a `Cancel` if the request was sent, and nothing otherwise.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_dropped_is_cancelled() {
-    let faced = Faced::new().await;
+    let fixture = Fixture::new().await;
     {
         // The link's tasks do not run between this poll and the drop.
-        let mut unsent = Box::pin(faced.call("unsent"));
+        let mut unsent = Box::pin(fixture.call("unsent"));
         assert!(futures_util::poll!(unsent.as_mut()).is_pending());
     }
-    let mut dropped = Box::pin(faced.call("dropped"));
+    let mut dropped = Box::pin(fixture.call("dropped"));
     let mut wire = tokio::select! {
-        wire = faced.accept() => wire,
-        _ = &mut dropped => unreachable!("nobody answers"),
+        wire = fixture.accept() => wire,
+        _ = &mut dropped => unreachable!("the peer never responds"),
     };
     let sent = wire.frame().await;
     assert_eq!(sent.body, "dropped");
@@ -580,51 +588,51 @@ async fn a_call_that_is_dropped_is_cancelled() {
     let cancel = wire.frame().await;
     let expected = (FrameKind::Cancel, sent.header.id);
     assert_eq!((cancel.header.kind, cancel.header.id), expected);
-    // One that was answered is not cancelled.
-    let (answer, asked) = tokio::join!(faced.call("answered"), async {
+    // A completed call is not cancelled.
+    let (answer, asked) = tokio::join!(fixture.call("answered"), async {
         let asked = wire.frame().await;
-        wire.say(&[reply_to(&asked)]).await;
+        wire.write(&[reply_to(&asked)]).await;
         asked
     });
-    assert_eq!(answer.expect("an answer"), asked.body);
+    assert_eq!(answer.expect("a response"), asked.body);
     assert!(wire.is_silent().await);
 }
 
-/// L6: an old answer never settles a newer call.
+/// L6: a response to an old call never completes a newer call.
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_comes_too_late_is_nobodys() {
-    let faced = Faced::new().await;
-    let node = faced.node();
+async fn late_response_is_discarded() {
+    let fixture = Fixture::new().await;
+    let node = fixture.node();
     let limit = Duration::from_millis(300);
     let start = Instant::now();
     let late = node.call(STRANGER, CallLane::Call, ECHO, ECHOES, "late", limit);
-    let (late, mut wire) = tokio::join!(late, faced.accept());
+    let (late, mut wire) = tokio::join!(late, fixture.accept());
     assert!(matches!(late, Err(CallError::Timeout { .. })), "{late:?}");
     assert_eq!(start.elapsed(), limit);
     let late = wire.frame().await;
     assert_eq!(wire.frame().await.header.kind, FrameKind::Cancel);
-    let (newer, asked) = tokio::join!(faced.call("newer"), async {
+    let (newer, asked) = tokio::join!(fixture.call("newer"), async {
         let asked = wire.frame().await;
-        wire.say(&[reply_to(&late), reply_to(&late), reply_to(&asked)])
+        wire.write(&[reply_to(&late), reply_to(&late), reply_to(&asked)])
             .await;
         asked
     });
-    assert_eq!(newer.expect("an answer"), "newer");
+    assert_eq!(newer.expect("a response"), "newer");
     assert!(asked.header.id > late.header.id, "ids rise");
 }
 
-/// L9: a caller says that it took a reply over the limit.
+/// L9: a caller acknowledges replies larger than `REPLY_FREE_BYTES_MAX`.
 #[tokio::test(start_paused = true)]
 async fn a_large_reply_is_acknowledged() {
-    let faced = Faced::new().await;
+    let fixture = Fixture::new().await;
     for (size, large) in [
         (REPLY_FREE_BYTES_MAX, false),
         (REPLY_FREE_BYTES_MAX + 1, true),
     ] {
-        let asking = faced.call("x");
+        let asking = fixture.call("x");
         let mut shared = None;
         let answering = async {
-            let mut wire = faced.accept().await;
+            let mut wire = fixture.accept().await;
             let mut reply = reply_to(&wire.frame().await);
             reply = Frame::new(
                 FrameKind::Reply,
@@ -633,7 +641,7 @@ async fn a_large_reply_is_acknowledged() {
                 reply.header.id,
                 vec![7; size].into(),
             );
-            wire.say(&[reply.clone()]).await;
+            wire.write(&[reply.clone()]).await;
             if large {
                 let taken = wire.frame().await;
                 let expected = (FrameKind::Taken, reply.header.id);
@@ -643,22 +651,23 @@ async fn a_large_reply_is_acknowledged() {
             shared = Some(wire);
         };
         let (answer, ()) = tokio::join!(asking, answering);
-        assert_eq!(answer.expect("an answer").len(), size);
-        // The next call opens another stream.
+        assert_eq!(answer.expect("a response").len(), size);
+        // Drop the stream so that the next call opens a new one.
         drop(shared);
         sleep(20 * ROUND_TRIP).await;
     }
 }
 
-/// How a peer may spoil the shared stream.
+/// A way for the peer to break the shared stream.
 type Spoil = fn(Wire, Frame) -> BoxFuture<'static, Wire>;
 
-/// S2, L6: what is wrong on the shared stream ends it and the calls that have left, and nothing else.
+/// S2, L6: an error on the shared stream ends that stream and the calls already sent on it, but not
+/// the link.
 #[tokio::test(start_paused = true)]
-async fn what_is_wrong_on_the_shared_stream_ends_only_that() {
-    let faced = Faced::new().await;
+async fn error_on_the_shared_stream_ends_only_that_stream() {
+    let fixture = Fixture::new().await;
     let table: [(&str, Spoil); 6] = [
-        ("a frame that is none", |mut wire, asked| {
+        ("an invalid frame", |mut wire, asked| {
             async move {
                 let mut bytes = BytesMut::new();
                 reply_to(&asked).header.encode(&mut bytes);
@@ -673,14 +682,14 @@ async fn what_is_wrong_on_the_shared_stream_ends_only_that() {
                 let mut reply = reply_to(&asked);
                 reply.header.body_bytes = u32::MAX;
                 reply.body = Bytes::new();
-                wire.say(&[reply]).await;
+                wire.write(&[reply]).await;
                 wire
             }
             .boxed()
         }),
         ("a call", |mut wire, asked| {
             async move {
-                wire.say(&[asked]).await;
+                wire.write(&[asked]).await;
                 wire
             }
             .boxed()
@@ -714,9 +723,9 @@ async fn what_is_wrong_on_the_shared_stream_ends_only_that() {
         }),
     ];
     for (what, spoil) in table {
-        let calls = join_all([faced.call("one"), faced.call("two")]);
+        let calls = join_all([fixture.call("one"), fixture.call("two")]);
         let spoiling = async {
-            let mut wire = faced.accept().await;
+            let mut wire = fixture.accept().await;
             let (_, second) = (wire.frame().await, wire.frame().await);
             spoil(wire, second).await
         };
@@ -728,76 +737,77 @@ async fn what_is_wrong_on_the_shared_stream_ends_only_that() {
             };
             assert_eq!(end, LinkEnd::StreamOnly, "{what}");
         }
-        let (answer, mut wire) = tokio::join!(faced.call("next"), async {
-            let mut wire = faced.accept().await;
+        let (answer, mut wire) = tokio::join!(fixture.call("next"), async {
+            let mut wire = fixture.accept().await;
             let asked = wire.frame().await;
-            wire.say(&[reply_to(&asked)]).await;
+            wire.write(&[reply_to(&asked)]).await;
             wire
         });
-        assert_eq!(answer.expect("an answer"), "next", "{what}");
+        assert_eq!(answer.expect("a response"), "next", "{what}");
         wire.send.finish().expect("open");
         sleep(20 * ROUND_TRIP).await;
-        assert_eq!(faced.node().link(STRANGER).links_total, 1, "{what}");
+        assert_eq!(fixture.node().link(STRANGER).links_total, 1, "{what}");
     }
 }
 
-/// L6: a peer that stops the shared stream still gets its answers heard, and then has another one.
+/// L6: if the peer stops the shared stream, its responses are still read, and later calls use a new
+/// stream.
 #[tokio::test(start_paused = true)]
-async fn answers_on_a_stopped_stream_are_heard() {
-    let faced = Faced::new().await;
-    let (answer, mut stopped) = tokio::join!(faced.call("first"), async {
-        let mut wire = faced.accept().await;
+async fn responses_on_a_stopped_stream_are_received() {
+    let fixture = Fixture::new().await;
+    let (answer, mut stopped) = tokio::join!(fixture.call("first"), async {
+        let mut wire = fixture.accept().await;
         let asked = wire.frame().await;
         wire.recv.stop(VarInt::from_u32(0x202)).expect("open");
         sleep(2 * ROUND_TRIP).await;
-        wire.say(&[reply_to(&asked)]).await;
+        wire.write(&[reply_to(&asked)]).await;
         wire
     });
-    assert_eq!(answer.expect("an answer"), "first");
+    assert_eq!(answer.expect("a response"), "first");
     stopped.send.finish().expect("open");
     sleep(2 * ROUND_TRIP).await;
-    let (answer, _open) = tokio::join!(faced.call("second"), async {
-        let mut wire = faced.accept().await;
+    let (answer, _open) = tokio::join!(fixture.call("second"), async {
+        let mut wire = fixture.accept().await;
         let asked = wire.frame().await;
-        wire.say(&[reply_to(&asked)]).await;
+        wire.write(&[reply_to(&asked)]).await;
         wire
     });
-    assert_eq!(answer.expect("an answer"), "second");
+    assert_eq!(answer.expect("a response"), "second");
 }
 
-/// L6: calls that are ready together leave together, and so do their answers.
+/// L6: calls that are ready together share datagrams, and so do their responses.
 #[tokio::test(start_paused = true)]
-async fn what_is_ready_together_leaves_together() {
+async fn concurrent_calls_and_responses_are_coalesced() {
     const CALLS: usize = 200;
-    let faced = Faced::new().await;
+    let fixture = Fixture::new().await;
     let frames: Vec<_> = (1..=CALLS as u64)
         .map(|id| call(id, ECHOES, "answered"))
         .collect();
-    let datagrams = || faced.connection.stats().udp_rx.datagrams;
+    let datagrams = || fixture.connection.stats().udp_rx.datagrams;
 
-    let mut wire = faced.open().await;
+    let mut wire = fixture.open().await;
     let before = datagrams();
-    wire.say(&frames).await;
+    wire.write(&frames).await;
     for id in 1..=CALLS as u64 {
         assert_eq!(wire.frame().await.header.id, id);
     }
     let answers = datagrams() - before;
 
     let before = datagrams();
-    let calls = join_all((0..CALLS).map(|_| faced.call("answered")));
+    let calls = join_all((0..CALLS).map(|_| fixture.call("answered")));
     let answering = async {
-        let mut wire = faced.accept().await;
+        let mut wire = fixture.accept().await;
         let mut asked = Vec::new();
         while asked.len() < CALLS {
             asked.push(reply_to(&wire.frame().await));
         }
         let sent = datagrams() - before;
-        wire.say(&asked).await;
+        wire.write(&asked).await;
         (sent, wire)
     };
     let (answered, (sent, _open)) = tokio::join!(calls, answering);
     assert!(answered.iter().all(Result::is_ok));
-    // 40 bytes each: 8,000 in all.
+    // Each frame is 40 bytes, for 8,000 bytes in total.
     let most = CALLS as u64 / 8;
     assert!(
         answers < most && sent < most,

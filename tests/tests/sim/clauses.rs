@@ -1,4 +1,4 @@
-//! Clauses of PROTOCOL.md about what a peer is granted, before and after it is proven.
+//! The clauses of PROTOCOL.md on what a peer may do before and after it is authenticated.
 
 use std::future::poll_fn;
 use std::io::IoSliceMut;
@@ -14,10 +14,10 @@ use quinn::udp::{RecvMeta, Transmit};
 use tokio::time::{Instant, sleep, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
-/// The node whose certificate strangers have. It is in the roster and does not run.
+/// The node whose certificate the scripted peers use. It is in the roster but not running.
 const STRANGER: u64 = 2;
 
-/// Node 1 alone.
+/// Returns a cluster in which only node 1 is running.
 async fn victim() -> SimCluster {
     let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
     cluster.crash(STRANGER).await;
@@ -28,9 +28,9 @@ fn stranger(cluster: &SimCluster, address: SocketAddr) -> Stranger {
     Stranger::new(&cluster.switch, address, &cluster.credentials(STRANGER))
 }
 
-/// An Initial packet of QUIC version 2 is answered with the versions that are spoken: one, beside
-/// the reserved one that keeps clients honest (RFC 9000, section 6.3).
-/// T1: version 1 alone.
+/// A QUIC version 2 Initial packet gets a Version Negotiation response. It lists version 1 and a
+/// reserved greasing version (RFC 9000, section 6.3).
+/// T1: only QUIC version 1 is supported.
 #[tokio::test(start_paused = true)]
 async fn another_version_of_quic_is_refused() {
     let cluster = victim().await;
@@ -53,10 +53,10 @@ async fn another_version_of_quic_is_refused() {
         let mut buffers = [IoSliceMut::new(&mut answer)];
         socket.poll_recv(cx, &mut buffers, &mut meta)
     });
-    let read = timeout(LIMIT, reading).await.expect("an answer");
-    read.expect("an answer");
+    let read = timeout(LIMIT, reading).await.expect("a response");
+    read.expect("a response");
     assert_eq!(answer[1..5], [0; 4], "a version negotiation");
-    // The two connection ids, the second of which is the one above.
+    // Skip the two connection IDs. The second is the one sent above.
     let versions = 5 + 1 + usize::from(answer[5]) + 1 + 8;
     let versions = answer[versions..meta[0].len].chunks_exact(4);
     let spoken: Vec<_> = versions
@@ -84,9 +84,9 @@ async fn there_are_no_unidirectional_streams_and_no_datagrams() {
         .expect("a stream");
 }
 
-/// L10: as many as all lanes together have, beside Control.
+/// L10: the stream limit is the sum over all lanes, in addition to the Control stream.
 #[tokio::test(start_paused = true)]
-async fn a_proven_peer_has_the_streams_of_all_lanes() {
+async fn admitted_peer_can_open_the_streams_of_all_lanes() {
     let cluster = victim().await;
     let hello = RawHello::new(STRANGER, 1);
     let stranger = stranger(&cluster, address(99));
@@ -94,7 +94,7 @@ async fn a_proven_peer_has_the_streams_of_all_lanes() {
     cluster.node(1).link_up(STRANGER).await;
     sleep(10 * ROUND_TRIP).await;
     let mut open = Vec::new();
-    // More are granted as they are used, within a round trip.
+    // More streams are granted within a round trip as they are used.
     while let Ok(stream) = timeout(2 * ROUND_TRIP, connection.open_bi()).await {
         let (mut send, recv) = stream.expect("the link is open");
         send.write_all(b"Q").await.expect("a byte");
@@ -103,9 +103,9 @@ async fn a_proven_peer_has_the_streams_of_all_lanes() {
     assert_eq!(open.len(), STREAMS_MAX);
 }
 
-/// A9: at once, with its code, at both ends.
+/// A9: the link closes promptly, and both ends see the close code.
 #[tokio::test(start_paused = true)]
-async fn who_may_not_be_here_loses_its_link_within_a_second() {
+async fn removed_or_suspended_peer_loses_its_link_within_a_second() {
     for (bans, banned) in [(1, 2), (2, 1)] {
         for code in [CloseCode::Removed, CloseCode::Suspended] {
             let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
@@ -130,7 +130,7 @@ async fn who_may_not_be_here_loses_its_link_within_a_second() {
                 assert_eq!(ended, Some(code));
             }
             assert!(start.elapsed() < Duration::from_secs(1), "{code}");
-            // And it stays out.
+            // The peer is not readmitted.
             sleep(Duration::from_secs(5)).await;
             for (node, peer) in [(bans, banned), (banned, bans)] {
                 let link = cluster.node(node).link(peer);

@@ -1,4 +1,4 @@
-//! What a commit costs when the nodes are far apart.
+//! Commit latency when the nodes are far apart.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use quicraft_tests::sim::{Latencies, MS, SimCluster, SimNode, SimSpec};
 use quicraft_transport::limits::ENTRY_BYTES_MAX;
 use tokio::time::{Instant, sleep};
 
-/// The round trip of two continents.
+/// A typical round-trip time between continents.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
 async fn commit(leader: &SimNode, bytes: usize) -> Duration {
@@ -20,8 +20,8 @@ async fn commit(leader: &SimNode, bytes: usize) -> Duration {
     start.elapsed()
 }
 
-/// With one append at a time a commit takes two round trips when the next one follows at once,
-/// because the follower has to be told that the one before is committed: 206 ms.
+/// Without pipelining, back-to-back commits would take two round trips (206 ms), because the
+/// follower must first be told about the previous commit.
 #[tokio::test(start_paused = true)]
 async fn a_commit_costs_one_round_trip() {
     let cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP).wide()).await;
@@ -34,8 +34,8 @@ async fn a_commit_costs_one_round_trip() {
     assert!(took.p50() < 130 * MS, "{took:?}");
 }
 
-/// Each client writes again as soon as its write is committed. The clients start at different
-/// times, so that their writes do not join in few appends.
+/// Each client writes again as soon as its write commits. The clients start at different times, so
+/// that their writes are not batched into a few appends.
 #[tokio::test(start_paused = true)]
 async fn at_least_64_appends_are_in_flight() {
     const CLIENTS: u32 = 64;
@@ -75,7 +75,7 @@ async fn at_least_64_appends_are_in_flight() {
     let took: Latencies = took.into_iter().flatten().collect();
     assert!(seen >= 64, "never 64 in flight");
     assert!(took.p50() < 130 * MS, "p50 {:?}", took.p50());
-    // One append at a time: every 206 ms one commit of each client at best.
+    // Without pipelining, each client could commit at most once every 206 ms.
     let per_second = f64::from(CLIENTS * WRITES) / start.elapsed().as_secs_f64();
     let stop_and_wait = f64::from(CLIENTS) / 0.206;
     assert!(
@@ -84,8 +84,8 @@ async fn at_least_64_appends_are_in_flight() {
     );
 }
 
-/// openraft's own `client_write` knows no limit. In a group of two voters nobody else can lead, and an entry
-/// that does not travel would stop it for good.
+/// openraft's `client_write` has no size limit. In a two-voter group, no other node can take over,
+/// so an entry that could not be sent would block the group forever.
 #[tokio::test(start_paused = true)]
 async fn an_entry_over_the_limit_for_proposals_is_committed() {
     let cluster = SimCluster::start(SimSpec::new(2, 1, MS)).await;

@@ -1,4 +1,4 @@
-//! What the survivors learn of a crash, and how fast the crashed node is back.
+//! How quickly peers notice a crash, and how quickly the crashed node reconnects.
 
 use std::time::Duration;
 
@@ -14,20 +14,24 @@ fn is_down(event: &Event, node: u64) -> bool {
     matches!(event, Event::LinkDown { peer, .. } if peer.get() == node)
 }
 
-/// A restarted process answers packets for its former run with a stateless reset that its peers
-/// can verify, because its keys are those of the former run. Without them they would hold the old
-/// link until it was silent for its idle timeout.
-/// T7: the keys of the former run.
+/// A restarted process responds to packets for its previous incarnation with a stateless reset.
+/// Peers can verify the reset because the keys are persisted. Otherwise they would keep the old
+/// link until the idle timeout.
+/// T7: keys persist across restarts.
 #[tokio::test(start_paused = true)]
 async fn a_survivor_learns_of_a_crash_in_one_round_trip() {
     let mut cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
     cluster.crash(3).await;
     let survivor = cluster.node(1);
-    assert_eq!(survivor.link(3).state, LinkState::Up, "nobody told it");
+    assert_eq!(
+        survivor.link(3).state,
+        LinkState::Up,
+        "the survivor has not noticed yet"
+    );
     let mut events = survivor.transport.events();
     cluster.restart(3).await;
 
-    // One packet is enough: a heartbeat of the leader, or a probe of the link.
+    // A single packet is enough, such as a heartbeat or a probe.
     let survivor = cluster.node(1);
     let ping = survivor.call(3, CallLane::Control, ECHO, 0, "x", LIMIT);
     let start = Instant::now();
@@ -43,8 +47,8 @@ async fn a_survivor_learns_of_a_crash_in_one_round_trip() {
     assert!(took <= ROUND_TRIP + 5 * MS, "{took:?}");
 }
 
-/// Crashes a node and starts it again, while the others hold their links to it. Both ends must
-/// agree on the new link within 300 ms of the first dial, whoever dials.
+/// Crashes and restarts a node while its peers still hold their old links. Both ends must agree on
+/// the new link within 300 ms of the first dial, whichever end dials.
 async fn restarted(id: u64) {
     let mut cluster = SimCluster::start(SimSpec::new(3, 4, ROUND_TRIP)).await;
     cluster.crash(id).await;
@@ -56,8 +60,8 @@ async fn restarted(id: u64) {
     let start = Instant::now();
     cluster.restart(id).await;
     let boot = cluster.node(id).transport.boot();
-    // A survivor learns of the crash when it sends something. Where it dials (the smaller id does),
-    // nobody else can: a heartbeat would do, or in an idle pair the next keep-alive.
+    // A survivor notices the crash only when it sends something, such as a heartbeat or, on an idle
+    // link, the next keep-alive. That matters when the survivor is the dialer (the smaller ID).
     let told = survivors.iter().map(|&survivor| {
         let survivor = cluster.node(survivor);
         survivor.call(id, CallLane::Control, ECHO, 0, "x", LIMIT)
@@ -80,7 +84,7 @@ async fn restarted(id: u64) {
         assert_eq!((link.links, link.links_max), (1, 1), "one link at a time");
         assert_eq!(link.epoch, Some(2));
     }
-    // It takes part again.
+    // The restarted node takes part in replication again.
     cluster.led().await;
     let leader = cluster.leader(1).await;
     leader.group(1).write("after").await.expect("a commit");
@@ -88,11 +92,11 @@ async fn restarted(id: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_node_is_admitted_at_once() {
+async fn restarted_node_is_admitted_immediately() {
     restarted(3).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_node_that_dials_is_admitted_at_once() {
+async fn restarted_dialer_is_admitted_immediately() {
     restarted(1).await;
 }

@@ -1,5 +1,5 @@
-//! New credentials on live links: who may not be here any more leaves within a second, and a
-//! rotation loses no call.
+//! Changing credentials while links are up. A peer that is no longer trusted is disconnected within
+//! a second, and a rotation fails no call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,8 @@ fn id(node: u64) -> NodeId {
     NodeId::new(node).expect("a node")
 }
 
-/// Credentials of a node with a trust of their own.
+/// Returns credentials for `issued` that trust `roots` and treat the serial numbers in `revoked` as
+/// revoked.
 fn trusting(issued: &IssuedNode, roots: &[&Authority], revoked: &[Serial]) -> Credentials {
     let bundle: String = roots.iter().map(|root| root.root_pem()).collect();
     let crls = roots
@@ -43,13 +44,13 @@ fn replace(node: &SimNode, credentials: Credentials) {
     store.replace(credentials).expect("replaced");
 }
 
-/// Waits until a node's link to another is gone, and returns how long that took.
+/// Waits until `node` has no link to `other`, and returns the time elapsed since `since`.
 async fn gone(node: &SimNode, other: u64, since: Instant) -> Duration {
     node.link_until(other, |link| link.links == 0).await;
     since.elapsed()
 }
 
-/// C1: `REVOKED`, told to the peer, which waits for new credentials.
+/// C1: a revoked peer receives `REVOKED` and waits for new credentials.
 #[tokio::test(start_paused = true)]
 async fn a_revoked_peer_loses_its_link_and_returns_with_a_new_certificate() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
@@ -67,14 +68,14 @@ async fn a_revoked_peer_loses_its_link_and_returns_with_a_new_certificate() {
     assert!(start.elapsed() < SECOND, "{:?}", start.elapsed());
     let close = two.link(1).last_close.expect("a close");
     assert_eq!(close.code, Some(CloseCode::Revoked));
-    // Loudly, for whoever looks only at this node.
+    // The revoked node emits an event, so that the problem is visible there too.
     let mut parked = std::iter::from_fn(|| told.try_recv().ok());
     let expected = Event::Parked {
         peer: id(1),
         code: CloseCode::Revoked,
     };
     assert!(parked.any(|event| event == expected));
-    // It stays out: TLS refuses it, and it is parked.
+    // The node stays disconnected: TLS refuses it, and it is backing off.
     sleep(5 * SECOND).await;
     assert_eq!((one.link(2).links, two.link(1).links), (0, 0));
     let renewed = cluster.authority.issue(id(2)).expect("issued");
@@ -84,11 +85,11 @@ async fn a_revoked_peer_loses_its_link_and_returns_with_a_new_certificate() {
     assert!(start.elapsed() < SECOND, "{:?}", start.elapsed());
 }
 
-/// Whoever has the key of a node can begin a handshake and hold its last message back until the links
-/// were held against the new trust. It gets the verdict all the same, and takes nobody's place.
-/// A9: what let a peer in has to last.
+/// A peer with a node's key could start a handshake and delay its last message until the existing
+/// links have been revalidated. It is still refused, and displaces no other connection.
+/// A9: the conditions for admission must continue to hold.
 #[tokio::test(start_paused = true)]
-async fn a_handshake_does_not_outlast_the_trust_that_it_began_with() {
+async fn pending_handshake_is_refused_after_trust_changes() {
     for code in [CloseCode::Revoked, CloseCode::Untrusted] {
         let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
         cluster.crash(2).await;
@@ -109,7 +110,8 @@ async fn a_handshake_does_not_outlast_the_trust_that_it_began_with() {
             let own = new.issue(id(1)).expect("issued");
             replace(one, trusting(&own, &[&new], &[]));
         }
-        // The links of now have been looked at, and the limit of the message has not passed.
+        // Wait until existing links are revalidated, but not long enough for the handshake to time
+        // out.
         sleep(SECOND).await;
         send.write_all(&confirm(1)).await.expect("sent");
         let closed = CloseCode::from_wire(Stranger::closed(&connection).await);
@@ -118,7 +120,7 @@ async fn a_handshake_does_not_outlast_the_trust_that_it_began_with() {
     }
 }
 
-/// Two nodes without a link whose wall clock is the test's.
+/// Returns two unlinked nodes and the manual wall clock that they use.
 async fn by_clock() -> (SimCluster, WallClock) {
     let now = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
     let clock = WallClock::manual(now);
@@ -126,7 +128,8 @@ async fn by_clock() -> (SimCluster, WallClock) {
     (SimCluster::start_unlinked(spec).await, clock)
 }
 
-/// The link of a node to node 2 lives to this second of the clock, and ends within one behind it.
+/// Asserts that the link from `one` to node 2 is still up at Unix time `ends`, and closes within a
+/// second once that time has passed.
 async fn expires_at(one: &SimNode, clock: &WallClock, ends: u64) {
     clock.set(UnixTime::since_unix_epoch(Duration::from_secs(ends)));
     sleep(2 * SECOND).await;
@@ -148,7 +151,8 @@ async fn an_expired_peer_loses_its_link_within_a_second() {
     expires_at(one, &clock, ends).await;
 }
 
-/// A second CA of a cluster, which ends in a day: long before the certificates that it issues.
+/// Returns a second CA for the cluster that expires in a day, long before the certificates that it
+/// issues.
 fn ending_authority(cluster: &SimCluster) -> Authority {
     let mut options = AuthorityOptions::default();
     options.clock = cluster.spec().clock.clone();
@@ -158,7 +162,8 @@ fn ending_authority(cluster: &SimCluster) -> Authority {
     Authority::with_options(name, options).expect("a CA")
 }
 
-/// New credentials of a node by the clock of its cluster, with a certificate of `issuer`.
+/// Returns new credentials for `node`, issued by `issuer` and validated against the cluster's
+/// clock.
 fn issued_by(
     issuer: &Authority,
     node: u64,
@@ -174,10 +179,10 @@ fn issued_by(
         .expect("valid credentials")
 }
 
-/// The certificate itself is valid for months.
-/// A9: past the dates of a CA above it.
+/// The peer's own certificate is still valid for months.
+/// A9: a CA in the chain has expired.
 #[tokio::test(start_paused = true)]
-async fn a_peer_whose_ca_has_ended_loses_its_link_within_a_second() {
+async fn peer_with_an_expired_ca_loses_its_link_within_a_second() {
     let (cluster, clock) = by_clock().await;
     cluster.linked().await;
     let (one, old, ending) = (
@@ -198,9 +203,9 @@ async fn a_peer_whose_ca_has_ended_loses_its_link_within_a_second() {
     expires_at(one, &clock, ending.not_after()).await;
 }
 
-/// A9: one whose handshake began before is told so when its connection would be adopted.
+/// A9: a handshake that started before the CA expired is refused when it would become the link.
 #[tokio::test(start_paused = true)]
-async fn a_handshake_does_not_outlast_the_ca_that_it_began_with() {
+async fn pending_handshake_is_refused_after_its_ca_expires() {
     let (mut cluster, clock) = by_clock().await;
     cluster.crash(2).await;
     let (one, old, ending) = (
@@ -217,7 +222,7 @@ async fn a_handshake_does_not_outlast_the_ca_that_it_began_with() {
     let mut welcome = [0; 8];
     recv.read_exact(&mut welcome).await.expect("a welcome");
     clock.advance(2 * 86_400 * SECOND);
-    // The links of now have been looked at, and the limit of the message has not passed.
+    // Wait until existing links are revalidated, but not long enough for the handshake to time out.
     sleep(SECOND).await;
     send.write_all(&confirm(1)).await.expect("sent");
     let closed = CloseCode::from_wire(Stranger::closed(&connection).await);
@@ -225,16 +230,17 @@ async fn a_handshake_does_not_outlast_the_ca_that_it_began_with() {
     assert_eq!(one.link(2).links_total, 0);
 }
 
-/// A list is told of before its end, at it, and when nobody gets in any more. The link lives on.
-/// A9: a stale CRL ends none.
+/// An event is emitted when a CRL is about to expire, when it expires, and when new connections
+/// start being refused. Existing links stay up.
+/// A9: a stale CRL closes no link.
 #[tokio::test(start_paused = true)]
-async fn a_list_that_comes_to_its_end_is_told_of_and_ends_no_link() {
+async fn expiring_crl_emits_events_and_closes_no_link() {
     let (cluster, clock) = by_clock().await;
     cluster.linked().await;
     let one = cluster.node(1);
     let own = cluster.authority.issue(id(1)).expect("issued");
     let root = &cluster.authority;
-    let with_list = |next_update: u64| {
+    let with_crl = |next_update: u64| {
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         let list = root.crl_with(&[], clock.now(), at(next_update));
         let list = list.expect("a CRL");
@@ -245,7 +251,7 @@ async fn a_list_that_comes_to_its_end_is_told_of_and_ends_no_link() {
     };
     let ends = clock.now().as_secs() + 7 * 86_400;
     let mut events = one.transport.events();
-    replace(one, with_list(ends));
+    replace(one, with_crl(ends));
     let mut stages = async || {
         sleep(SECOND).await;
         let told = std::iter::from_fn(|| events.try_recv().ok());
@@ -277,14 +283,14 @@ async fn a_list_that_comes_to_its_end_is_told_of_and_ends_no_link() {
     one.transport.renew_link(id(2));
     sleep(SECOND).await;
     let link = one.link(2);
-    assert_eq!((link.links, link.links_total), (1, linked), "no newcomer");
-    replace(one, with_list(ends + 30 * 86_400));
+    assert_eq!((link.links, link.links_total), (1, linked), "no new link");
+    replace(one, with_crl(ends + 30 * 86_400));
     one.transport.renew_link(id(2));
     one.link_until(2, |link| link.links_total > linked).await;
     assert_eq!(stages().await, []);
 }
 
-/// A9: another key than the one that is pinned now.
+/// A9: the peer's key differs from the newly pinned key.
 #[tokio::test(start_paused = true)]
 async fn a_peer_with_another_key_than_the_pin_loses_its_link() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
@@ -295,7 +301,7 @@ async fn a_peer_with_another_key_than_the_pin_loses_its_link() {
     let pinned = entry.clone().pinned(key.certificate().key_hash());
     one.transport.roster().insert(pinned).expect("inserted");
     sleep(SECOND).await;
-    assert_eq!(one.link(2).links_total, 1, "it has that key");
+    assert_eq!(one.link(2).links_total, 1, "the peer has the pinned key");
     let foreign = RosterEntry::new(id(2), entry.addresses).pinned([7; 32]);
     let start = Instant::now();
     one.transport.roster().insert(foreign).expect("inserted");
@@ -304,22 +310,22 @@ async fn a_peer_with_another_key_than_the_pin_loses_its_link() {
     assert_eq!(close.code, Some(CloseCode::KeyNotPinned));
 }
 
-/// Calls from one node to another, one every 20 ms, none of which may fail.
+/// Makes a call from `from` to `to` every 20 ms, and asserts that none fails.
 async fn calls(from: &SimNode, to: u64, count: u32) {
     let calls = (0..count).map(|number| async move {
         sleep(number * 20 * MS).await;
         let lane = [CallLane::Control, CallLane::Call][number as usize % 2];
         let body = Bytes::from(format!("{} to {to}: {number}", from.id));
-        // Half of them still run when the next ones begin.
+        // Half of the calls are still running when the next ones start.
         let method = u16::from(number % 4 > 1) * 50;
         let answer = from.call(to, lane, ECHO, method, body.clone(), LIMIT).await;
-        assert_eq!(answer.expect("an answer"), body);
+        assert_eq!(answer.expect("a response"), body);
     });
     join_all(calls).await;
 }
 
-/// Leaf certificates, then the CA with an overlap of the old and the new one, under calls between
-/// all nodes in both directions.
+/// Rotates the leaf certificates, then the CA with an overlap period, while all nodes call each
+/// other.
 #[tokio::test(start_paused = true)]
 async fn a_rotation_loses_no_call() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(3, 0, 10 * MS)).await;
@@ -356,8 +362,8 @@ async fn a_rotation_loses_no_call() {
     drop(serving);
 }
 
-/// Gives every node a certificate of `issuer` and its trust in `roots`, and waits until no link
-/// shows another one.
+/// Gives every node a certificate from `issuer` and the trust anchors `roots`, then waits until
+/// every link has been renewed.
 async fn rotate(cluster: &SimCluster, issuer: &Authority, roots: &[&Authority]) {
     let before: Vec<_> = cluster.nodes().map(link_ids).collect();
     for node in cluster.nodes() {
@@ -371,7 +377,7 @@ async fn rotate(cluster: &SimCluster, issuer: &Authority, roots: &[&Authority]) 
                     .await;
             }
         }
-        // Both ends of a link have renewed it.
+        // Give both ends of each link time to renew it.
         sleep(6 * SECOND).await;
     };
     timeout(LIMIT, renewed).await.expect("renewed links");
@@ -383,7 +389,7 @@ fn link_ids(node: &SimNode) -> Vec<(u64, Option<u128>)> {
     links.collect()
 }
 
-/// A3: the first key that a node shows is its only one, where the host wants that.
+/// A3: with `pin_first_key`, only the first key that a peer presents is accepted.
 #[tokio::test(start_paused = true)]
 async fn the_first_key_of_a_peer_is_pinned() {
     let mut spec = SimSpec::new(2, 0, 10 * MS);
@@ -394,7 +400,7 @@ async fn the_first_key_of_a_peer_is_pinned() {
     let key = two.transport.credentials().current();
     let pin = |node: &SimNode| node.transport.roster().get(id(2)).expect("a member").pin;
     assert_eq!(pin(one), Some(key.certificate().key_hash()));
-    // The same id with another key: its next link is refused, and the operator decides.
+    // The same node ID with a different key is refused until the operator pins the new key.
     let other = cluster.authority.issue(id(2)).expect("issued");
     let credentials = trusting(&other, &[&cluster.authority], &[]);
     let hash = credentials.certificate().key_hash();
@@ -418,15 +424,16 @@ async fn the_first_key_of_a_peer_is_pinned() {
     one.link_until(2, renewed).await;
 }
 
-/// A rotation is a matter of writing files; a mistake in them changes nothing.
+/// Writing new credential files rotates the credentials. Invalid files leave the current ones in
+/// place.
 #[tokio::test(start_paused = true)]
 async fn credentials_follow_their_files() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
     cluster.linked().await;
     let two = cluster.node(2);
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let issue = || cluster.authority.issue(id(2)).expect("issued");
-    let first = folder.path().join("first");
+    let first = directory.path().join("first");
     let files = issue().write(&first).expect("written");
     let mut events = two.transport.events();
     let settings = CredentialSettings::default();
@@ -436,7 +443,7 @@ async fn credentials_follow_their_files() {
             return problem;
         }
     };
-    // The files are others than what the node was started with, and nothing changes any more.
+    // The files differ from the node's initial credentials, so they are loaded, but only once.
     assert_eq!(timeout(LIMIT, told()).await.expect("an event"), None);
     let before = two.transport.credentials().generation();
     assert_eq!(before, 2);
@@ -446,7 +453,7 @@ async fn credentials_follow_their_files() {
     assert!(problem.expect("a problem").contains("node-2.crt"));
     assert_eq!(two.transport.credentials().generation(), before);
     let renewed = issue()
-        .write(&folder.path().join("second"))
+        .write(&directory.path().join("second"))
         .expect("written");
     std::fs::copy(&renewed.key, &files.key).expect("copied");
     std::fs::copy(&renewed.cert, &files.cert).expect("copied");

@@ -1,4 +1,4 @@
-//! Two live processes under one identity: who was there first stays, and the other is told.
+//! Two live processes with the same identity. The first keeps its links, and the second is refused.
 
 use std::time::Duration;
 
@@ -12,28 +12,29 @@ use tokio::time::{sleep, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const CLONED: u64 = 2;
-/// How long both live.
+/// How long both processes run.
 const TOGETHER: Duration = Duration::from_secs(60);
-/// A knock of the second one at one peer, or a probe of the first one by it, a second: so many at most
-/// while both live.
-const KNOCKS_MAX: u64 = TOGETHER.as_secs() + 1;
+/// The maximum number of dials from the duplicate to one peer, or of probes from that peer to the
+/// original, at one per second.
+const ATTEMPTS_MAX: u64 = TOGETHER.as_secs() + 1;
 
 pub(crate) fn id(node: u64) -> NodeId {
     NodeId::new(node).expect("not 0")
 }
 
-/// A second process of a node that runs, elsewhere, with so many starts behind it.
-fn clone(cluster: &SimCluster, folder: &TempDir, starts: u32) -> Transport {
+/// Starts a duplicate of a running node at another address, with its epoch advanced by `starts`
+/// starts.
+fn clone(cluster: &SimCluster, directory: &TempDir, starts: u32) -> Transport {
     let mut incarnation = Incarnation::unordered();
     for _ in 0..starts {
-        // The folder is locked by the one before.
+        // The previous incarnation holds the directory lock.
         drop(incarnation);
-        incarnation = Incarnation::persisted(folder.path()).expect("an incarnation");
+        incarnation = Incarnation::persisted(directory.path()).expect("an incarnation");
     }
     let roster = Roster::closed();
     for node in 1..=3 {
         let entry = RosterEntry::new(id(node), vec![cluster.address(node).into()]);
-        roster.insert(entry).expect("a place");
+        roster.insert(entry).expect("the roster has room");
     }
     Transport::builder(cluster.credentials(CLONED))
         .incarnation(incarnation)
@@ -44,15 +45,15 @@ fn clone(cluster: &SimCluster, folder: &TempDir, starts: u32) -> Transport {
         .expect("started")
 }
 
-/// Both ends of each refusal have raised an event; nobody has let anybody in meanwhile.
-fn assert_told(here: &mut Receiver<Event>, there: &mut Receiver<Event>) {
+/// Asserts that both ends emitted events for the refusals, and that no new link came up.
+fn assert_refusals_reported(here: &mut Receiver<Event>, there: &mut Receiver<Event>) {
     let mut loud = 0;
     while let Ok(event) = here.try_recv() {
         assert!(!matches!(event, Event::LinkUp { .. }), "{event:?}");
         let cloned = matches!(event, Event::DuplicateNode { peer, .. } if peer.get() == CLONED);
         loud += u32::from(cloned);
     }
-    assert!(loud > 0, "nobody was told here");
+    assert!(loud > 0, "no DuplicateNode event");
     let mut told = 0_u64;
     while let Ok(event) = there.try_recv() {
         if let Event::RefusedByPeer { code, .. } = event {
@@ -61,13 +62,12 @@ fn assert_told(here: &mut Receiver<Event>, there: &mut Receiver<Event>) {
             told += 1;
         }
     }
-    assert!((1..=2 * KNOCKS_MAX).contains(&told), "{told} refusals");
+    assert!((1..=2 * ATTEMPTS_MAX).contains(&told), "{told} refusals");
 }
 
-/// A clone with the same epoch, with a higher one, and one of nodes that keep none. While both live
-/// the first keeps its links, answers all calls and is probed at most once a second, and everybody is
-/// told. When it is gone, the
-/// other is let in.
+/// The duplicate has the same epoch, a higher one, or none. While both processes run, the original
+/// keeps its links, serves all calls and is probed at most once a second, and both ends report the
+/// refusals. Once the original is gone, the duplicate is admitted.
 /// A7: duplicates never alternate.
 #[tokio::test(start_paused = true)]
 async fn an_answering_incumbent_is_never_displaced() {
@@ -81,22 +81,22 @@ async fn an_answering_incumbent_is_never_displaced() {
         let first = cluster.node(CLONED).transport.boot();
         let callers = Callers::start(&cluster, 50 * MS, Duration::from_secs(1));
         let mut here = cluster.node(1).transport.events();
-        let folder = TempDir::new().expect("a folder");
-        let second = clone(&cluster, &folder, starts);
+        let directory = TempDir::new().expect("a directory");
+        let second = clone(&cluster, &directory, starts);
         let mut there = second.events();
         sleep(TOGETHER).await;
 
         let calls = callers.finish().await;
         assert!(calls.failed().is_empty(), "{:?}", calls.failed());
         assert_eq!(calls.broken(|node| cluster.sink(node).clone()), None);
-        assert_told(&mut here, &mut there);
+        assert_refusals_reported(&mut here, &mut there);
         for other in [1, 3] {
             let link = cluster.node(other).link(CLONED);
             assert_eq!((link.boot, link.links_total), (Some(first), 1), "{link:?}");
             assert_ne!(second.peer(id(other)).status().state, LinkState::Up);
             let probes = cluster.node(CLONED).link(other).probes;
-            // The same count of starts is a duplicate without a question.
-            let expected = if starts == 1 { 0..=0 } else { 1..=KNOCKS_MAX };
+            // An equal epoch identifies a duplicate without a probe.
+            let expected = if starts == 1 { 0..=0 } else { 1..=ATTEMPTS_MAX };
             assert!(expected.contains(&probes), "{probes} probes by {other}");
         }
 
@@ -108,10 +108,10 @@ async fn an_answering_incumbent_is_never_displaced() {
                 }
             }
         };
-        // It has to be silent for as long as a probe lasts, or for the idle timeout.
+        // The original must first be silent for the duration of a probe, or for the idle timeout.
         let limit = cluster.spec().transport.idle_timeout + Duration::from_secs(5);
         let admitted = timeout(limit, admitted).await;
-        admitted.expect("the only one is let in");
+        admitted.expect("the remaining process is admitted");
         for other in [1, 3] {
             let up = cluster.node(other).link_until(CLONED, |link| {
                 link.state == LinkState::Up && link.boot == Some(second.boot())

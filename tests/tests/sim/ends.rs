@@ -1,4 +1,5 @@
-//! What a call learns when its stream, or the link under it, ends: down, replaced, or late.
+//! The error that a call returns when its stream or link ends: link lost, link replaced, or
+//! timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,17 +31,17 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 const GROUPS: u64 = 64;
-/// The node whose certificate the stranger has.
+/// The node whose certificate the scripted peer uses.
 const STRANGER: u64 = 2;
 const STALL: Duration = Duration::from_secs(5);
 
-/// Node 1, and a stranger that is its peer: it reads and answers what the test says.
-struct Faced {
+/// Node 1 and a scripted peer that the test controls.
+struct Fixture {
     cluster: SimCluster,
     stranger: Stranger,
 }
 
-impl Faced {
+impl Fixture {
     async fn new() -> Self {
         let spec = SimSpec::new(2, 0, ROUND_TRIP);
         let mut cluster = SimCluster::start_unlinked(spec).await;
@@ -75,9 +76,9 @@ fn close(connection: &Connection, code: CloseCode) {
     connection.close(VarInt::from_u32(code.to_wire()), b"");
 }
 
-/// Each way in which a call can be cut, and what it is told.
+/// Each way of interrupting a call maps to the right `LinkEnd`.
 #[tokio::test(start_paused = true)]
-async fn a_cut_says_what_ended() {
+async fn interrupted_call_reports_what_ended() {
     let table = [
         (None, LinkEnd::StreamOnly),
         (Some(CloseCode::Shutdown), LinkEnd::Lost),
@@ -88,9 +89,9 @@ async fn a_cut_says_what_ended() {
         (Some(CloseCode::Overloaded), LinkEnd::Lost),
     ];
     for (code, expected) in table {
-        let faced = Faced::new().await;
-        let (connection, _send, _recv) = faced.link(1).await;
-        let call = faced
+        let fixture = Fixture::new().await;
+        let (connection, _send, _recv) = fixture.link(1).await;
+        let call = fixture
             .node()
             .call(STRANGER, CallLane::Call, ECHO, 0, "x", LIMIT);
         let cutting = async {
@@ -106,16 +107,16 @@ async fn a_cut_says_what_ended() {
     }
 }
 
-/// A call on a connection that drains and is closed by this end, because it took too long.
+/// The local end closes a draining connection on which a call takes too long.
 #[tokio::test(start_paused = true)]
-async fn a_call_on_a_replaced_connection_is_told_so() {
-    let faced = Faced::new().await;
-    let (old, _send, _recv) = faced.link(1).await;
-    let node = faced.node();
+async fn call_on_a_replaced_connection_reports_replacement() {
+    let fixture = Fixture::new().await;
+    let (old, _send, _recv) = fixture.link(1).await;
+    let node = fixture.node();
     let calls = [CallLane::Control, CallLane::Call]
         .map(|lane| node.call(STRANGER, lane, ECHO, 0, "x", LIMIT));
     let replacing = async {
-        let new = faced.link(2).await;
+        let new = fixture.link(2).await;
         assert_eq!(
             Stranger::closed(&old).await,
             u64::from(CloseCode::Retired.to_wire())
@@ -128,14 +129,14 @@ async fn a_call_on_a_replaced_connection_is_told_so() {
     }
 }
 
-/// A report that says nothing new is no movement, and one that claims more than was sent is all that
-/// was sent, once: nobody keeps a session alive without taking its bytes.
-/// L7: reports that are wrong.
+/// A progress report that does not advance is ignored, and one that exceeds the bytes sent is
+/// clamped and counts once. A peer therefore cannot keep a session alive without reading.
+/// L7: invalid progress reports.
 #[tokio::test(start_paused = true)]
-async fn wrong_reports_keep_no_session_alive() {
-    let faced = Faced::new().await;
-    let (connection, _send, _recv) = faced.link(1).await;
-    let peer = faced.node().peer(STRANGER);
+async fn invalid_progress_reports_do_not_keep_a_session_alive() {
+    let fixture = Fixture::new().await;
+    let (connection, _send, _recv) = fixture.link(1).await;
+    let peer = fixture.node().peer(STRANGER);
     let (mut sender, mut receiver) = peer.append_stream(ECHO, 0, STALL);
     let start = Instant::now();
     let answered = async {
@@ -157,7 +158,7 @@ async fn wrong_reports_keep_no_session_alive() {
             (1, 10),
             (2, 10),
             (3, 5),
-            // The last that counts.
+            // This is the last report that counts as progress.
             (4, u64::MAX),
             (6, 2_000),
             (8, u64::MAX),
@@ -175,14 +176,14 @@ async fn wrong_reports_keep_no_session_alive() {
     assert_eq!(took, last + STALL);
 }
 
-/// L7: the stream of an append session that openraft drops is reset, so that nothing is sent any more
-/// that nobody waits for.
+/// L7: when openraft drops an append session, its stream is reset so that unneeded data is not
+/// sent.
 #[tokio::test(start_paused = true)]
-async fn appends_that_openraft_drops_leave_the_link() {
-    let faced = Faced::new().await;
-    let (connection, _send, _recv) = faced.link(1).await;
+async fn dropped_append_session_resets_its_stream() {
+    let fixture = Fixture::new().await;
+    let (connection, _send, _recv) = fixture.link(1).await;
     let mut factory: RaftFactory<TypeConfig, MemorySnapshots> = RaftFactory::new(
-        &faced.node().transport.handle(),
+        &fixture.node().transport.handle(),
         ECHO,
         MemorySnapshots::new(),
     );
@@ -200,7 +201,7 @@ async fn appends_that_openraft_drops_leave_the_link() {
     let mut answers = answers.await.expect("a session");
     let (_answering, mut recv) = tokio::select! {
         opened = connection.accept_bi() => opened.expect("a stream"),
-        _ = answers.next() => unreachable!("nobody answers"),
+        _ = answers.next() => unreachable!("the peer never responds"),
     };
     drop(answers);
     let read = timeout(LIMIT, recv.read_to_end(1 << 20)).await;
@@ -208,7 +209,8 @@ async fn appends_that_openraft_drops_leave_the_link() {
     assert_eq!(read.expect("an end"), Err(reset));
 }
 
-/// Notes the requests of all sessions as they come, and answers each when it is let to.
+/// A service that records append requests as they arrive, and responds to each only when given a
+/// permit.
 #[derive(Clone)]
 struct Held {
     came: watch::Sender<Vec<Bytes>>,
@@ -238,9 +240,9 @@ impl Service for Held {
     }
 }
 
-/// A request that comes while the link is replaced leaves when those before it are answered: on
-/// another connection it could overtake them.
-/// L7: the order of a session holds from one stream to the next.
+/// A request made while the link is being replaced is sent only after earlier requests have their
+/// responses. It could otherwise overtake them on the new connection.
+/// L7: a session preserves its order across streams.
 #[tokio::test(start_paused = true)]
 async fn a_session_keeps_its_order_when_its_link_is_replaced() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
@@ -253,7 +255,7 @@ async fn a_session_keeps_its_order_when_its_link_is_replaced() {
     let _serving = two
         .transport
         .register(GroupId::new(1), Arc::new(held.clone()))
-        .expect("free");
+        .expect("the group ID is free");
     let (mut sender, mut receiver) = one.peer(2).append_stream(GroupId::new(1), 0, STALL);
     let mut came = held.came.subscribe();
     sender.send("1".into()).await.expect("sent");
@@ -263,7 +265,7 @@ async fn a_session_keeps_its_order_when_its_link_is_replaced() {
     one.link_until(2, |link| link.links_total == 2).await;
     let sending = async { sender.send("2".into()).await.expect("sent") };
     let answers = async {
-        let mut next = async || receiver.next().await.expect("an answer").expect("taken");
+        let mut next = async || receiver.next().await.expect("a response").expect("taken");
         [next().await, next().await]
     };
     let letting = async {
@@ -281,7 +283,7 @@ async fn a_session_keeps_its_order_when_its_link_is_replaced() {
     assert_eq!(one.link(2).links_total, 2);
 }
 
-/// Takes everything and answers nothing.
+/// A service that accepts every request and never responds.
 struct Silent;
 
 impl Service for Silent {
@@ -319,9 +321,9 @@ fn group_id(group: u64) -> GroupId {
     GroupId::new(10_000 + group)
 }
 
-/// What 64 groups have under way from node 1 to node 2 when the link dies, and what becomes of it:
-/// everybody hears of it in the same millisecond.
-async fn all_cut(from: &SimNode, kill: impl Future<Output = ()>) {
+/// Starts calls and append sessions for 64 groups, and one snapshot, from node 1 to node 2. Then
+/// runs `kill`, and asserts that all of them fail in the same millisecond.
+async fn assert_all_interrupted(from: &SimNode, kill: impl Future<Output = ()>) {
     let peer = &from.peer(2);
     let calls = (1..=GROUPS).flat_map(|group| {
         let group = group_id(group);
@@ -353,7 +355,7 @@ async fn all_cut(from: &SimNode, kill: impl Future<Output = ()>) {
         ends
     };
     let killing = async {
-        // Everything is on its way and nothing is answered.
+        // Wait until every request is in flight.
         tokio::time::sleep(Duration::from_secs(2)).await;
         let in_flight = from.link(2).in_flight;
         let expected = usize::try_from(GROUPS).expect("few") * 3 + 1;
@@ -361,7 +363,7 @@ async fn all_cut(from: &SimNode, kill: impl Future<Output = ()>) {
         kill.await;
     };
     let (ends, ()) = tokio::join!(timeout(LIMIT, all), killing);
-    let ends = ends.expect("nobody hangs to its deadline");
+    let ends = ends.expect("no request waits for its deadline");
     let (mut first, mut last) = (ends[0].1, ends[0].1);
     for (result, at) in ends {
         assert_eq!(end_of(result), LinkEnd::Lost);
@@ -370,26 +372,26 @@ async fn all_cut(from: &SimNode, kill: impl Future<Output = ()>) {
     assert_eq!(last - first, Duration::ZERO);
 }
 
-/// Two nodes, and the silent service in 64 groups of the second.
+/// Returns two linked nodes.
 async fn silent_pair() -> SimCluster {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
     cluster.linked().await;
     cluster
 }
 
-/// Nothing is heard of the peer any more.
+/// The peer stops responding.
 #[tokio::test(start_paused = true)]
-async fn w21_all_calls_of_all_groups_fail_at_once_when_a_link_is_silent() {
+async fn w21_all_calls_fail_together_when_a_link_is_silent() {
     let cluster = silent_pair().await;
     let _serving = serve_silence(cluster.node(2));
     let one = cluster.node(1);
     let kill = async { cluster.switch.block(host(1), host(2)) };
-    all_cut(one, kill).await;
+    assert_all_interrupted(one, kill).await;
 }
 
-/// The peer has crashed and is back: a stateless reset ends the link.
+/// The peer crashes and restarts, and its stateless reset ends the link.
 #[tokio::test(start_paused = true)]
-async fn all_calls_of_all_groups_fail_at_once_when_a_link_is_reset() {
+async fn all_calls_fail_together_when_a_link_is_reset() {
     let mut cluster = silent_pair().await;
     let serving = serve_silence(cluster.node(2));
     let one = cluster.take(1);
@@ -398,7 +400,7 @@ async fn all_calls_of_all_groups_fail_at_once_when_a_link_is_reset() {
         drop(serving);
         cluster.restart(2).await;
     };
-    all_cut(&one, kill).await;
+    assert_all_interrupted(&one, kill).await;
 }
 
 fn serve_silence(node: &SimNode) -> Vec<quicraft_transport::Registration> {
@@ -409,7 +411,7 @@ fn serve_silence(node: &SimNode) -> Vec<quicraft_transport::Registration> {
         .collect()
 }
 
-/// A call that is refused at once, because the peer has left.
+/// Asserts that calls to node 2 fail immediately with `Unreachable`.
 async fn assert_away(from: &SimNode) {
     for lane in [CallLane::Control, CallLane::Call] {
         let start = Instant::now();
@@ -420,10 +422,10 @@ async fn assert_away(from: &SimNode) {
     }
 }
 
-/// The end in order overtakes the word of it, because nothing is in flight.
+/// With no calls in flight, the graceful close overtakes the going-away notice.
 /// L4: going away.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_shuts_down_is_away_at_once() {
+async fn peer_that_shuts_down_is_immediately_unreachable() {
     let mut cluster = silent_pair().await;
     let two = cluster.take(2);
     let one = cluster.node(1);
@@ -445,11 +447,11 @@ async fn a_peer_that_shuts_down_is_away_at_once() {
     assert_away(one).await;
 }
 
-/// The word comes first, because a call of the peer is still in flight: nothing new is begun, and
-/// what is under way may end.
+/// The peer still has a call in flight, so its going-away notice arrives first. New calls are
+/// refused, and the call in flight completes.
 /// L4: going away.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_is_going_away_is_away_at_once() {
+async fn peer_that_is_going_away_is_immediately_unreachable() {
     let mut cluster = silent_pair().await;
     let two = cluster.take(2);
     let one = cluster.node(1);
@@ -458,9 +460,9 @@ async fn a_peer_that_is_going_away_is_away_at_once() {
     let going = one.event(|event| matches!(event, Event::GoingAway { .. }));
     let peer = two.peer(1);
     let request = Request::new(ECHO, 500, "x".into());
-    let under_way = peer.call(CallLane::Call, request, Instant::now() + LIMIT);
+    let in_flight = peer.call(CallLane::Call, request, Instant::now() + LIMIT);
     let (answer, (), report) = tokio::join!(
-        under_way,
+        in_flight,
         async {
             going.await;
             assert_away(one).await;

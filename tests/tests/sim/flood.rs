@@ -1,7 +1,7 @@
-//! Floods of handshakes that nobody finishes: what is sent for them, to whoever the packets say that
-//! they are from, and whether a real peer gets in meanwhile.
+//! Floods of unfinished handshakes: how much traffic the node sends to the claimed source
+//! addresses, and whether a real peer can still connect.
 //!
-//! What they cost in memory is measured on real sockets, by `quicraft-bench handshake-flood`.
+//! `quicraft-bench handshake-flood` measures the memory cost on real sockets.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,13 +12,14 @@ use quicraft_transport::LinkState;
 use tokio::time::{Instant, sleep, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
-/// It has the smaller id, so it dials without waiting for the other.
+/// The legitimate peer. It has the smaller ID, so it dials without waiting.
 const PEER: u64 = 1;
 const VICTIM: u64 = 2;
 const FLOOD: u32 = 5_000;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The victim alone. It is told another port of the peer, so that a link is one that the peer dialled.
+/// Returns a cluster in which only the victim runs. Its roster has the wrong port for the peer, so
+/// any link must have been dialled by the peer.
 async fn victim() -> SimCluster {
     let mut spec = SimSpec::new(2, 0, ROUND_TRIP);
     let elsewhere = SocketAddr::new(host(1), 9);
@@ -28,7 +29,7 @@ async fn victim() -> SimCluster {
     cluster
 }
 
-/// Attackers at one host, or at one port each of many.
+/// Returns `hosts` attackers, each of which sends from `ports` ports.
 fn attackers(cluster: &SimCluster, hosts: u8, ports: u16, validated: bool) -> Vec<Attacker> {
     let one = |number: u8| {
         let addresses: Vec<_> = (0..ports)
@@ -45,15 +46,15 @@ fn attackers(cluster: &SimCluster, hosts: u8, ports: u16, validated: bool) -> Ve
     (0..hosts).map(|number| one(100 + number)).collect()
 }
 
-/// Starts the peer in the middle of a flood that lasts three seconds, and returns how long it took to
-/// get in, and the bytes that were answered for each byte that came.
+/// Starts the peer in the middle of a three-second flood. Returns the time that the peer took to
+/// connect, and the amplification factor (bytes sent per byte received).
 async fn attacked(hosts: u8, ports: u16, validated: bool) -> (Duration, f64) {
     let mut cluster = victim().await;
     let mut attackers = attackers(&cluster, hosts, ports, validated);
     let each = FLOOD / u32::from(hosts);
     let floods = attackers.iter_mut().map(|attacker| async move {
         attacker.flood(each, 3 * SECOND).await;
-        // Until the last of them is given up and forgotten.
+        // Wait until the last handshake has timed out and been discarded.
         attacker.wait(5 * SECOND).await;
     });
     let entering = async {
@@ -76,9 +77,9 @@ async fn attacked(hosts: u8, ports: u16, validated: bool) -> (Duration, f64) {
     (entered, answered as f64 / received as f64)
 }
 
-/// 5,000 from one port, from 5,000 ports, from one port that answers Retries, and from ten hosts that
-/// do. Measured: the peer is in after 32 to 43 ms, and 0.09 to 0.13 bytes are sent for each that came.
-/// T6: before proof, almost nothing.
+/// 5,000 handshakes come from one port, from 5,000 ports, from one port that responds to Retry
+/// packets, and from ten hosts that do.
+/// T6: an unauthenticated peer gets almost nothing.
 #[tokio::test(start_paused = true)]
 async fn a_peer_gets_in_through_a_flood() {
     for (hosts, ports, validated) in [
@@ -89,20 +90,21 @@ async fn a_peer_gets_in_through_a_flood() {
     ] {
         let (entered, ratio) = attacked(hosts, ports, validated).await;
         let flood = format!("{hosts} hosts, {ports} ports, validated: {validated}");
-        println!("{flood}: in after {entered:?}, {ratio:.3} bytes for each");
+        println!("{flood}: connected after {entered:?}, amplification {ratio:.3}");
         assert!(entered < SECOND, "{flood}: {entered:?}");
         assert!(ratio < 3.0, "{flood}: {ratio}");
-        // In truth far less: nearly all are asked for a token, or get no answer.
+        // The real factor is far below QUIC's limit, because nearly every attempt gets a Retry or
+        // no response.
         assert!(ratio < 0.3, "{flood}: {ratio}");
     }
 }
 
-/// A flood that stays below the soft limit is answered in full, and quinn lets the last of these
-/// datagrams be a whole one (RFC 9000, section 8.1, would cut it). Measured: 3.1 bytes for each. A
-/// node that asks everybody for a token sends 0.1.
+/// Below the soft limit, every handshake gets a full response. The amplification factor slightly
+/// exceeds 3, because quinn does not truncate the last datagram as RFC 9000, section 8.1 would
+/// require. A node that always sends a Retry has a factor of about 0.1.
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "a host may still set it")]
-async fn what_is_below_the_soft_limit_is_answered_in_full() {
+#[expect(deprecated, reason = "applications may still set it")]
+async fn handshakes_below_the_soft_limit_get_a_full_response() {
     for (soft, bound) in [(32, 4.0), (0, 0.3)] {
         let mut spec = SimSpec::new(2, 0, ROUND_TRIP);
         spec.transport.handshakes_soft_max = soft;
@@ -113,7 +115,7 @@ async fn what_is_below_the_soft_limit_is_answered_in_full() {
         attackers[0].wait(5 * SECOND).await;
         let (to, from) = attackers[0].counters();
         let ratio = to.sent_bytes as f64 / from.delivered_bytes as f64;
-        println!("soft limit {soft}: {ratio:.3} bytes for each");
+        println!("soft limit {soft}: amplification {ratio:.3}");
         assert!(ratio < bound, "soft limit {soft}: {ratio}");
         cluster.restart(PEER).await;
         timeout(SECOND, cluster.linked()).await.expect("a link");

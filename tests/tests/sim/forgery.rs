@@ -1,4 +1,4 @@
-//! A Raft message counts only from whom it names.
+//! A Raft message is accepted only from the node that it names as its sender.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use quicraft_transport::link::CallLane;
 use quicraft_transport::openraft_010::{Codec, MemorySnapshots, RaftCodec, RaftFactory};
 use quicraft_transport::{CallError, Event, GroupId, RefusalCode, openraft_09, openraft_010};
 
-/// The number of votes in the header of a call (PROTOCOL.md): of openraft 0.10 and of 0.9.
+/// The method IDs of vote requests in openraft 0.10 and 0.9 (see PROTOCOL.md).
 const VOTE: u16 = 3;
 const VOTE_09: u16 = 35;
 
-/// A vote request in a far term, as the wire has it.
+/// Returns an encoded vote request from `node` with a very high term.
 fn vote_request(node: u64) -> BytesMut {
     let vote = VoteOf::<TypeConfig>::new(1_000, node);
     let last: Option<LogIdOf<TypeConfig>> = None;
@@ -25,13 +25,13 @@ fn vote_request(node: u64) -> BytesMut {
     body
 }
 
-/// R13: over a whole link.
+/// R13: tested end to end over a link.
 #[tokio::test(start_paused = true)]
 async fn a_forged_origin_is_refused() {
     let cluster = SimCluster::start(SimSpec::new(3, 1, 10 * MS)).await;
-    let (liar, judge) = (cluster.node(2), cluster.node(1));
-    let term = judge.term(1);
-    let raised = judge.event(|event| matches!(event, Event::OriginMismatch { .. }));
+    let (liar, receiver) = (cluster.node(2), cluster.node(1));
+    let term = receiver.term(1);
+    let raised = receiver.event(|event| matches!(event, Event::OriginMismatch { .. }));
     let forged = liar.call(
         1,
         CallLane::Control,
@@ -53,8 +53,8 @@ async fn a_forged_origin_is_refused() {
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(judge.term(1), term, "nothing has happened to the group");
-    // The same bytes under its own name are an answer, on the same link.
+    assert_eq!(receiver.term(1), term, "nothing has happened to the group");
+    // The same request with the sender's own ID gets a response on the same link.
     let own = liar.call(
         1,
         CallLane::Control,
@@ -63,14 +63,14 @@ async fn a_forged_origin_is_refused() {
         vote_request(2).freeze(),
         LIMIT,
     );
-    own.await.expect("an answer");
-    assert_eq!(liar.link(1).links_total, 1, "the link lives on");
+    own.await.expect("a response");
+    assert_eq!(liar.link(1).links_total, 1, "the link stays up");
 }
 
-/// A host has given a Raft another id than its certificate has. It learns that at once, and the Raft does not
-/// vote in the place of this node.
+/// The application creates a Raft instance with an ID that differs from its certificate. It gets an
+/// event immediately, and the instance does not vote on this node's behalf.
 #[tokio::test(start_paused = true)]
-async fn a_raft_that_was_made_as_another_node_answers_nobody() {
+async fn raft_with_a_mismatched_id_refuses_requests() {
     let cluster = SimCluster::start(SimSpec::new(2, 0, 10 * MS)).await;
     let handle = cluster.node(1).transport.handle();
     let groups = [GroupId::new(1), GroupId::new(2)];
@@ -89,8 +89,10 @@ async fn a_raft_that_was_made_as_another_node_answers_nobody() {
 
     let mut events = handle.events();
     let _serving = [
-        openraft_010::serve(&handle, groups[0], mixed_up, MemorySnapshots::new()).expect("free"),
-        openraft_09::serve(&handle, groups[1], stable, MemorySnapshots::new()).expect("free"),
+        openraft_010::serve(&handle, groups[0], mixed_up, MemorySnapshots::new())
+            .expect("the group ID is free"),
+        openraft_09::serve(&handle, groups[1], stable, MemorySnapshots::new())
+            .expect("the group ID is free"),
     ];
     let vote_09 = (Vote::new(1_000, 2), None::<openraft09::LogId<u64>>);
     let mut body_09 = BytesMut::new();

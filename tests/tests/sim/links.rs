@@ -1,4 +1,4 @@
-//! One link per pair, whatever the network loses.
+//! Each pair of nodes has exactly one link, despite packet loss.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use quicraft_tests::switch::Conditions;
 use quicraft_transport::link::CallLane;
 use tokio::time::sleep;
 
-/// What became of the calls of one node: the bodies that were answered, and those that were not.
+/// Maps the body of each call to whether the call got a response.
 type Outcome = BTreeMap<Bytes, bool>;
 
-/// Calls on both lanes, one every 20 ms, none waiting for the one before.
+/// Starts a call every 20 ms, alternating between the two lanes, without waiting for earlier calls.
 async fn calls(from: &SimNode, to: u64) -> Outcome {
     let calls = (0..60_u32).map(|number| async move {
         sleep(number * 20 * MS).await;
@@ -27,15 +27,15 @@ async fn calls(from: &SimNode, to: u64) -> Outcome {
             .call(to, lane, ECHO, 0, body.clone(), Duration::from_secs(2))
             .await;
         if let Ok(answer) = &answer {
-            assert_eq!(*answer, body, "the answer of another call");
+            assert_eq!(*answer, body, "the response belongs to another call");
         }
         (body, answer.is_ok())
     });
     join_all(calls).await.into_iter().collect()
 }
 
-/// Waits until both ends mean the same connection. Where a dial took a second because its first packets
-/// were lost, its end means it one trip before the other end does.
+/// Waits until both ends agree on the connection. If packet loss delayed a dial, the dialer adopts
+/// the connection one trip before the acceptor does.
 async fn same_link(one: &SimNode, two: &SimNode) {
     tokio::select! {
         () = one.link_until(two.id, |link| link.link_id == two.link(one.id).link_id) => {}
@@ -43,8 +43,8 @@ async fn same_link(one: &SimNode, two: &SimNode) {
     }
 }
 
-/// From the first moment both ends call each other, and their dials may cross.
-/// A11: one link, whoever calls first.
+/// Both ends start calling immediately, so their dials may cross.
+/// A11: there is one link, whichever end calls first.
 #[tokio::test(start_paused = true)]
 async fn one_link_per_pair() {
     let mut answered = 0;
@@ -78,7 +78,7 @@ async fn one_link_per_pair() {
                 assert!(given <= 1, "seed {seed}: {body:?} ran {given} times");
                 assert!(
                     !ok || given == 1,
-                    "seed {seed}: {body:?} was answered by nobody"
+                    "seed {seed}: {body:?} got a response but never ran"
                 );
                 answered += u32::from(ok);
             }
@@ -90,7 +90,7 @@ async fn one_link_per_pair() {
         }
         drop(serving);
     }
-    // Those before the first link fail at once on the side that waits to be dialled; the rest gets
-    // through the loss.
+    // On the end that waits to be dialled, calls made before the first link fail immediately. The
+    // rest succeed despite the loss.
     assert!(answered > 20 * 6 * 50, "{answered} of {}", 20 * 6 * 60);
 }

@@ -1,4 +1,5 @@
-//! The lowest release of the host in a cluster, while nodes are upgraded, die, come back and leave.
+//! The transport tracks the lowest application release in the cluster as nodes are upgraded, crash,
+//! restart and leave.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use tokio::time::timeout;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
-/// Three nodes with this release, which have heard of each other.
+/// Returns three linked nodes that all run `release`.
 async fn cluster(release: u64) -> SimCluster {
     let mut spec = SimSpec::new(3, 0, ROUND_TRIP);
     spec.releases = (1..=3).map(|node| (node, release)).collect();
@@ -18,7 +19,7 @@ async fn cluster(release: u64) -> SimCluster {
     cluster
 }
 
-/// Waits until a node has this lowest release.
+/// Waits until `node` reports `expected` as the lowest release.
 async fn knows(node: &SimNode, expected: Option<u64>) {
     let mut events = node.transport.events();
     let rising = async {
@@ -38,9 +39,10 @@ async fn all_know(cluster: &SimCluster, expected: Option<u64>) {
     }
 }
 
-/// V5: it has risen when the last node was upgraded, and falls when one is taken back.
+/// V5: the lowest release rises when the last node is upgraded, and falls when any node is rolled
+/// back.
 #[tokio::test(start_paused = true)]
-async fn it_rises_with_the_last_node_and_falls_with_the_first() {
+async fn lowest_release_follows_upgrades_and_rollbacks() {
     let mut cluster = cluster(1).await;
     for node in [2, 3] {
         cluster.release(node, 2).await;
@@ -64,10 +66,10 @@ async fn it_rises_with_the_last_node_and_falls_with_the_first() {
     assert_eq!(told, [(Some(1), Some(2)), (Some(2), Some(1))]);
 }
 
-/// A node that is down may be of any release: who has heard it counts what it said, who has not knows
-/// nothing, until it is back or gone for good.
+/// A node that is down could restart with any release. Peers that have seen it use its last known
+/// release. Other peers report `None` until it returns or is removed.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_down_is_not_guessed() {
+async fn release_of_an_unseen_dead_node_is_not_guessed() {
     let mut cluster = cluster(1).await;
     cluster.crash(3).await;
     cluster.release(1, 2).await;

@@ -1,4 +1,4 @@
-//! The promises of the design about the network, held in simulation.
+//! Tests of the transport's guarantees on a simulated network.
 
 mod bad_bytes;
 mod bad_days;

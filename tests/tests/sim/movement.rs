@@ -1,4 +1,4 @@
-//! Nodes whose addresses change, and nodes with several: they are found, and how fast.
+//! Whether and how quickly peers find a node that changes its address or has several.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,16 +9,17 @@ use quicraft_transport::{Event, LinkState, PeerAddress, TransportConfig};
 use tokio::time::{Instant, sleep, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// An address where nobody is.
+/// An address with no listener.
 const DEAD: SocketAddr = address(200);
 
-/// An idle link to the old address has to end, a dial that was sent there too, and then the next
-/// one is due.
+/// Returns the time allowed for finding a moved node. The old link must time out, then a dial to
+/// the old address, and then the backoff must elapse.
 fn found_within(config: &TransportConfig) -> Duration {
     config.idle_timeout + config.dial_limit + config.dial_backoff_max + 10 * ROUND_TRIP
 }
 
-/// Only the nodes that did not move can open to the new address, so they have to find it.
+/// Blocks connections initiated from `moved`, so that the other nodes have to find the new address
+/// themselves.
 fn hide(cluster: &SimCluster, moved: SocketAddr) {
     for node in cluster.nodes() {
         let here = cluster.address(node.id).ip();
@@ -26,7 +27,8 @@ fn hide(cluster: &SimCluster, moved: SocketAddr) {
     }
 }
 
-/// Waits until all others have a link to this run of a node, and returns how long that took.
+/// Waits until every other node has a link to the current incarnation of node `id`, and returns the
+/// time taken.
 async fn found(cluster: &SimCluster, id: u64) -> Duration {
     let start = Instant::now();
     let boot = cluster.node(id).transport.boot();
@@ -43,7 +45,7 @@ async fn found(cluster: &SimCluster, id: u64) -> Duration {
     start.elapsed()
 }
 
-/// A container that is started again elsewhere, behind one name.
+/// Models a container that restarts at a new address under the same DNS name.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_restarts_elsewhere_is_found_by_its_name() {
     for id in [1, 3] {
@@ -64,7 +66,7 @@ async fn a_node_that_restarts_elsewhere_is_found_by_its_name() {
     }
 }
 
-/// An operator, or a state machine, says where the node is now.
+/// An operator or a state machine updates the roster with the new address.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_restarts_elsewhere_is_found_by_the_roster() {
     for id in [1, 3] {
@@ -81,11 +83,11 @@ async fn a_node_that_restarts_elsewhere_is_found_by_the_roster() {
     }
 }
 
-/// Nobody is told, and nobody needs to be: the node itself dials. The links of its former run are
-/// probed first, for a second on a path as short as this.
-/// A7, A11: found by its own dial.
+/// The peers need no update, because the moved node dials them. They first probe the links to its
+/// previous incarnation, which takes a second on this short path.
+/// A7, A11: the node is found through its own dial.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_restarts_elsewhere_comes_by_itself() {
+async fn node_that_restarts_elsewhere_reconnects_by_dialling() {
     for id in [1, 3] {
         let spec = SimSpec::new(3, 0, ROUND_TRIP);
         let mut cluster = SimCluster::start_unlinked(spec).await;
@@ -102,7 +104,7 @@ async fn a_node_that_restarts_elsewhere_comes_by_itself() {
     }
 }
 
-/// One dial tries all addresses, so a dead one costs its time and nothing more.
+/// One dial tries every address, so a dead address only adds its timeout.
 #[tokio::test(start_paused = true)]
 async fn a_dead_first_address_costs_one_dial() {
     let mut spec = SimSpec::new(2, 0, ROUND_TRIP);
@@ -124,7 +126,7 @@ async fn a_dead_first_address_costs_one_dial() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_of_ipv6_alone_commits() {
+async fn ipv6_only_cluster_commits() {
     let spec = SimSpec {
         families: (1..=3).map(|node| (node, Families::V6)).collect(),
         ..SimSpec::new(3, 1, ROUND_TRIP)
@@ -138,9 +140,10 @@ async fn a_cluster_of_ipv6_alone_commits() {
     cluster.commit(1, "again").await;
 }
 
-/// A node with both families reaches all; two with one each do not reach each other, and say so.
+/// A dual-stack node reaches every peer. An IPv4-only node and an IPv6-only node cannot connect,
+/// and the mismatch is reported.
 #[tokio::test(start_paused = true)]
-async fn families_meet_at_a_node_with_both() {
+async fn dual_stack_node_reaches_both_address_families() {
     let families = [(1, Families::V6), (2, Families::Both), (3, Families::V4)];
     let spec = SimSpec {
         families: families.into(),
@@ -165,7 +168,7 @@ async fn families_meet_at_a_node_with_both() {
     }
 }
 
-/// Two nodes with both families try the other one when the first leads nowhere.
+/// Dual-stack nodes fall back to the other address family if the first is unreachable.
 #[tokio::test(start_paused = true)]
 async fn the_second_family_is_tried_when_the_first_is_dead() {
     let spec = SimSpec {
@@ -189,7 +192,7 @@ async fn the_second_family_is_tried_when_the_first_is_dead() {
     assert!(carried.delivered > 0, "{carried:?}");
 }
 
-/// Two nodes with calls in both directions; then the dialer has another address from one moment on.
+/// Starts two nodes that call each other, then abruptly changes the dialer's address.
 async fn rebound(migration: bool) -> (SimCluster, Callers, u64) {
     let mut spec = SimSpec::new(2, 0, ROUND_TRIP).echoing();
     spec.transport.migration = migration;
@@ -206,7 +209,7 @@ async fn rebound(migration: bool) -> (SimCluster, Callers, u64) {
     (cluster, callers, dialer)
 }
 
-/// T4: connections migrate where the setting says so.
+/// T4: connections migrate if the `migration` setting is enabled.
 #[tokio::test(start_paused = true)]
 async fn with_migration_a_new_address_of_the_dialer_keeps_the_link() {
     let (cluster, callers, dialer) = rebound(true).await;
@@ -224,7 +227,7 @@ async fn with_migration_a_new_address_of_the_dialer_keeps_the_link() {
         assert_eq!((link.links_total, link.links_max), (1, 1), "{link:?}");
     }
     let seen = cluster.node(acceptor).link(dialer).address;
-    assert_eq!(seen, Some(address(11)), "where the link is now");
+    assert_eq!(seen, Some(address(11)), "the link uses the new address");
 }
 
 /// T4: connections do not migrate.
@@ -242,7 +245,7 @@ async fn without_migration_the_link_is_replaced() {
     }
     let took = start.elapsed();
     let config = &cluster.spec().transport;
-    // The idle timeout begins with the last packet that was sent after one was received.
+    // The idle timer restarts with the first packet sent after the last one received.
     let limit = config.idle_timeout + config.keep_alive + found_within(config);
     assert!(took < limit, "{took:?}");
     sleep(Duration::from_secs(5)).await;
@@ -265,8 +268,8 @@ async fn without_migration_the_link_is_replaced() {
     );
 }
 
-/// A process that was stopped for less than the idle timeout keeps its link; one that was stopped
-/// for longer has it back within a second, and never two.
+/// A process that is paused for less than the idle timeout keeps its link. After a longer pause, it
+/// reconnects within a second and never has two links.
 #[tokio::test(start_paused = true)]
 async fn a_paused_node_has_its_link_within_a_second() {
     for (node, pause) in [(1, 2_000), (3, 2_000), (1, 10_000), (3, 10_000)] {
@@ -296,10 +299,10 @@ async fn a_paused_node_has_its_link_within_a_second() {
     }
 }
 
-/// A NAT forgets a node that the others cannot find by themselves. The links of both ends run out,
-/// and then the node dials from where it is now.
+/// A NAT drops the mapping of a node that its peers cannot dial. The link times out at both ends,
+/// and the node then dials from its new address.
 #[tokio::test(start_paused = true)]
-async fn w19_a_node_behind_a_forgetful_nat_comes_by_itself() {
+async fn w19_node_reconnects_after_nat_rebinding() {
     for id in [1, 3] {
         let spec = SimSpec::new(3, 0, ROUND_TRIP);
         let mut cluster = SimCluster::start_unlinked(spec).await;
@@ -325,10 +328,10 @@ async fn w19_a_node_behind_a_forgetful_nat_comes_by_itself() {
     }
 }
 
-/// A path fails over and the host gives its node another socket: the links are made anew from there
-/// at once, not after an idle timeout, and no call that begins on them fails.
+/// After a path failover, the application gives its node a new socket. The links are re-established
+/// immediately instead of after an idle timeout, and no call on the new links fails.
 #[tokio::test(start_paused = true)]
-async fn another_socket_makes_new_links_at_once() {
+async fn rebinding_creates_new_links_immediately() {
     for (id, migration) in [(1, false), (2, false), (1, true), (2, true)] {
         let mut spec = SimSpec::new(2, 0, ROUND_TRIP).echoing();
         spec.transport.migration = migration;

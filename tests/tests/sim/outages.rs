@@ -1,4 +1,4 @@
-//! A peer that was away is caught up with the moment it is back.
+//! Replication to a peer resumes as soon as it reconnects after an outage.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use tokio::time::{Instant, sleep, timeout};
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const AWAY: Duration = Duration::from_secs(30);
 
-/// What was committed while a node was away reaches it within a few round trips from its link on,
-/// without a backoff in between: one for the request that waits for it, one for what came after.
+/// Entries committed during an outage reach the node within two round trips of its link coming up,
+/// with no backoff: one for the pending request and one for later entries.
 #[tokio::test(start_paused = true)]
-async fn the_first_append_leaves_when_the_link_is_back() {
-    // Wherever in the pace of a backoff the link comes back.
+async fn replication_resumes_as_soon_as_the_link_is_back() {
+    // Vary the point in the backoff cycle at which the link returns.
     for more in [0, 300, 700] {
         let mut cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
         cluster.commit(1, "before").await;
         let leader = cluster.leader(1).await.id;
-        let away = (1..=3).rfind(|&id| id != leader).expect("another");
+        let away = (1..=3).rfind(|&id| id != leader).expect("another node");
         cluster.crash(away).await;
         let gone = Instant::now();
         let mut commits = 1;

@@ -1,4 +1,4 @@
-//! A partition, and what it costs while it lasts and when it heals.
+//! The cost of a network partition while it lasts, and recovery after it heals.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ async fn an_isolated_leader_is_replaced_and_comes_back() {
     let hosts: Vec<_> = rest.iter().map(|node| host(node.id as u8)).collect();
     cluster.switch.partition(&[host(old.id as u8)], &hosts);
 
-    // The majority elects, in every group, and goes on.
+    // The majority elects a new leader in every group and continues.
     let new = loop {
         let known = rest[0].current_leader(1).filter(|&id| id != old.id);
         if let Some(id) = known {
@@ -50,10 +50,10 @@ async fn an_isolated_leader_is_replaced_and_comes_back() {
     }
 }
 
-/// Many groups ask for a peer that is down, ten times a second each. It must cost nothing: an
-/// answer without a wait, and dials that do not grow with the number of calls.
+/// Many groups each call a dead peer ten times a second. Calls must fail immediately, and the
+/// number of dials must not grow with the number of calls.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_is_down_costs_nothing() {
+async fn calls_to_a_dead_peer_fail_fast_without_extra_dials() {
     let cluster = SimCluster::start(SimSpec::new(3, GROUPS, ROUND_TRIP)).await;
     for (down, asking) in [(3, 1), (1, 3)] {
         let others: Vec<_> = (1..=3).filter(|&id| id != down).map(host).collect();
@@ -83,9 +83,9 @@ async fn a_peer_that_is_down_costs_nothing() {
             let failed = matches!(event, Event::DialFailed { peer, .. } if peer.get() == down);
             dials += u32::from(failed);
         }
-        // The backoff grows to half a second, and each dial waits a second for an answer.
+        // The backoff grows to half a second, and each dial waits a second for a response.
         assert!(dials <= 10, "{dials} dials in {lasting:?}");
-        // A11: whatever its id.
+        // A11: a node dials whether its ID is the smaller or the larger one.
         assert!(dials > 0, "node {} does not dial", asking.id);
         cluster.switch.heal();
         asking.link_up(down).await;

@@ -1,5 +1,5 @@
-//! The places of unproven peers, each limit at the limit and one past it, on the real quinn: who has
-//! to prove its address, for whom the reserve is, who is refused and who is not answered.
+//! Handshake slots for unauthenticated peers, tested on the real quinn at each limit and one past
+//! it: address validation, the reserve for known peers, and which attempts are refused or ignored.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -17,15 +17,15 @@ use quinn::{Connection, ConnectionError};
 use tokio::time::{Instant, sleep, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
-/// The nodes of the roster beside node 1. None of them runs.
+/// The other nodes in node 1's roster. None of them is running.
 const PEERS: std::ops::RangeInclusive<u64> = 2..=6;
-/// Node 1 alone, with half-open handshakes in it.
+/// Node 1 alone, with the attackers that hold half-open handshakes to it.
 struct Node {
     cluster: SimCluster,
     attackers: Vec<Attacker>,
-    /// When the first of them was begun.
+    /// The time at which the first of those handshakes started.
     start: Instant,
-    /// The port of the next that tries to enter.
+    /// The source port for the next connection attempt.
     port: Cell<u16>,
 }
 
@@ -49,7 +49,7 @@ impl Node {
         }
     }
 
-    /// Begins handshakes from a host; the hosts of peers have their numbers.
+    /// Starts `count` handshakes from host `number`. A peer's host number equals its node ID.
     async fn attack(&mut self, number: u8, count: usize, validated: bool) {
         let from = SocketAddr::new(host(number), if validated { 98 } else { 97 });
         let credentials = self.cluster.credentials(2);
@@ -60,12 +60,12 @@ impl Node {
         self.attackers.push(attacker);
     }
 
-    /// Takes all places up to the soft limit, without a proven address.
+    /// Fills all slots up to the soft limit from an unvalidated address.
     async fn fill_to_soft_limit(&mut self) {
         self.attack(200, HANDSHAKES_SOFT_MAX, false).await;
     }
 
-    /// Takes places of strangers with proven addresses, from as many hosts as that takes.
+    /// Fills `count` slots from validated unknown addresses, using as many hosts as necessary.
     async fn strangers(&mut self, count: usize) {
         let mut left = count;
         for number in 100.. {
@@ -78,8 +78,8 @@ impl Node {
         }
     }
 
-    /// What becomes of one more handshake from a host: how long TLS takes, or how it ends; `None` if
-    /// there is no answer within three round trips.
+    /// Attempts one more handshake from host `number`. Returns the time that TLS took or the error,
+    /// or `None` if there is no response within three round trips.
     async fn one_more(&self, number: u8) -> Option<Result<Duration, ConnectionError>> {
         let port = self.port.get();
         self.port.set(port + 1);
@@ -89,19 +89,19 @@ impl Node {
         let start = Instant::now();
         let connected = timeout(3 * ROUND_TRIP, stranger.connect(address(1))).await;
         let took = start.elapsed();
-        // If it has entered, its place comes back when the node knows.
+        // If the handshake succeeded, wait for the node to notice and free the slot.
         sleep(ROUND_TRIP).await;
         connected.ok().map(|connected| connected.map(|_| took))
     }
 
-    /// How long quinn remembers a connection that has failed: three probe timeouts.
+    /// Returns how long quinn keeps a failed connection: three probe timeouts.
     fn remembered(&self) -> Duration {
         3 * (3 * self.cluster.spec().transport.initial_rtt + 25 * MS)
     }
 }
 
 const DIRECT: Duration = ROUND_TRIP;
-/// A Retry is a round trip more.
+/// A Retry adds one round trip.
 const RETRIED: Duration = Duration::from_millis(20);
 const STRANGER: u8 = 99;
 const STRANGERS: usize = HANDSHAKES_HARD_MAX - HANDSHAKES_RESERVED;
@@ -112,9 +112,9 @@ async fn expect(node: &Node, number: u8, expected: Option<Duration>, case: &str)
     assert_eq!(became, expected, "{case}");
 }
 
-/// T6: who proves its address first.
+/// T6: which peers must validate their address first.
 #[tokio::test(start_paused = true)]
-async fn past_the_soft_limit_an_address_is_proven_first() {
+async fn address_validation_is_required_past_the_soft_limit() {
     for (pending, expected) in [
         (0, DIRECT),
         (HANDSHAKES_SOFT_MAX - 1, DIRECT),
@@ -124,14 +124,14 @@ async fn past_the_soft_limit_an_address_is_proven_first() {
         let mut node = Node::new().await;
         node.attack(200, pending, false).await;
         let case = format!("{pending} pending");
-        // That it is a peer can be claimed by anybody, too.
+        // A known peer's address can be spoofed, so it gets no exemption.
         for number in [STRANGER, 2] {
             expect(&node, number, Some(expected), &case).await;
         }
     }
 }
 
-/// T6: for whom the reserve is, and who is not answered.
+/// T6: which peers may use the reserve, and which get no response.
 #[tokio::test(start_paused = true)]
 async fn the_reserve_is_kept_for_known_peers() {
     let validated = STRANGERS - HANDSHAKES_SOFT_MAX;
@@ -141,11 +141,11 @@ async fn the_reserve_is_kept_for_known_peers() {
         node.strangers(pending).await;
         let case = format!("{pending} validated strangers");
         expect(&node, STRANGER, stranger, &case).await;
-        // Others may claim to be it as often as they like.
+        // Any number of attempts that spoof the peer's address leave the reserve untouched.
         node.attack(2, 1_000, false).await;
         expect(&node, 2, Some(RETRIED), &case).await;
     }
-    // Known peers may fill it, too, and then all places are taken.
+    // Known peers can fill the reserve themselves, which exhausts all slots.
     for (reserved, expected) in [
         (HANDSHAKES_RESERVED - 1, Some(RETRIED)),
         (HANDSHAKES_RESERVED, None),
@@ -161,15 +161,15 @@ async fn the_reserve_is_kept_for_known_peers() {
     }
 }
 
-/// Where the roster lists it, where its name leads, and where it came from when it was elsewhere; as
-/// long as it may enter.
-/// T6: who is a known peer.
+/// A peer is known at its roster address, at the addresses that its name resolves to, and at any
+/// other address that it connected from, for as long as it is in the roster.
+/// T6: the definition of a known peer.
 #[tokio::test(start_paused = true)]
-async fn a_peer_is_known_where_it_was_met() {
+async fn peer_is_known_at_listed_and_observed_addresses() {
     const ELSEWHERE: u8 = 50;
     for named in [false, true] {
         let mut node = Node::of(|spec| spec.named = named).await;
-        // Node 1 finds nobody at the address that it knows, and node 2 dials.
+        // Node 1 cannot reach node 2 at its listed address, so node 2 dials.
         let cluster = &mut node.cluster;
         cluster.restart_at(2, address(ELSEWHERE)).await;
         cluster.linked().await;
@@ -190,18 +190,18 @@ async fn a_peer_is_known_where_it_was_met() {
             let peer = NodeId::new(peer).expect("not 0");
             node.cluster.node(1).transport.roster().remove(peer);
         }
-        // Its follower takes note of it.
+        // Let the task that watches the roster process the change.
         sleep(MS).await;
         for number in [2, 3, ELSEWHERE] {
-            expect(&node, number, None, "it was removed").await;
+            expect(&node, number, None, "the peer was removed").await;
         }
-        expect(&node, 4, Some(RETRIED), "it was not").await;
+        expect(&node, 4, Some(RETRIED), "the peer was not removed").await;
     }
 }
 
-/// T6: what one source may have, a stranger or a peer.
+/// T6: the per-source limit applies to both unknown addresses and known peers.
 #[tokio::test(start_paused = true)]
-async fn a_source_has_a_share() {
+async fn handshakes_are_limited_per_source() {
     for (number, neighbour) in [(STRANGER, 98), (2, 3)] {
         for (pending, refused) in [
             (HANDSHAKES_PER_SOURCE_MAX - 1, false),
@@ -213,7 +213,7 @@ async fn a_source_has_a_share() {
             node.attack(number, pending, true).await;
             let case = format!("{pending} of {number}");
             let became = node.one_more(number).await;
-            let became = became.unwrap_or_else(|| panic!("{case}: no answer"));
+            let became = became.unwrap_or_else(|| panic!("{case}: no response"));
             match became {
                 Ok(took) => assert!(!refused && took == RETRIED, "{case}: {took:?}"),
                 Err(ConnectionError::ConnectionClosed(close)) => {
@@ -222,29 +222,29 @@ async fn a_source_has_a_share() {
                 }
                 Err(other) => panic!("{case}: {other}"),
             }
-            // Others have theirs.
+            // Other sources are unaffected.
             expect(&node, neighbour, Some(RETRIED), &case).await;
         }
     }
 }
 
-/// A place comes back when its handshake has failed and quinn has forgotten it.
-/// T6: TLS has its time.
+/// A slot is freed once its handshake has failed and quinn has discarded the connection.
+/// T6: the TLS handshake has a timeout.
 #[tokio::test(start_paused = true)]
-async fn a_place_comes_back_in_time() {
+async fn slot_is_freed_after_the_handshake_timeout() {
     let mut node = Node::new().await;
     node.fill_to_soft_limit().await;
     let back = HANDSHAKE_LIMIT + node.remembered() + ROUND_TRIP / 2;
     sleep(node.start + back - 10 * MS - Instant::now()).await;
     expect(&node, STRANGER, Some(RETRIED), "before").await;
     sleep(node.start + back + 10 * MS - Instant::now()).await;
-    expect(&node, STRANGER, Some(DIRECT), "behind").await;
+    expect(&node, STRANGER, Some(DIRECT), "after").await;
 }
 
-/// A host may set all of it.
+/// The application can override all of these limits.
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "a host may still set them")]
-async fn places_are_settings() {
+#[expect(deprecated, reason = "applications may still set them")]
+async fn handshake_limits_are_configurable() {
     let mut node = Node::of(|spec| {
         spec.transport.handshakes_soft_max = 1;
         spec.transport.handshakes_max = 4;
@@ -260,13 +260,16 @@ async fn places_are_settings() {
     expect(&node, STRANGER, None, "two strangers").await;
     expect(&node, 2, Some(RETRIED), "a peer").await;
     node.attack(3, 1, true).await;
-    assert!(matches!(node.one_more(3).await, Some(Err(_))), "its share");
+    assert!(
+        matches!(node.one_more(3).await, Some(Err(_))),
+        "over the per-source limit"
+    );
     sleep(200 * MS + node.remembered()).await;
-    expect(&node, STRANGER, Some(DIRECT), "behind the limit").await;
+    expect(&node, STRANGER, Some(DIRECT), "after the timeout").await;
 }
 
-/// Connections of a node that owe their hello.
-async fn owing(node: &Node, id: u64, count: usize) -> Vec<Connection> {
+/// Opens `count` connections as node `id` that complete TLS but send no `Hello`.
+async fn without_hello(node: &Node, id: u64, count: usize) -> Vec<Connection> {
     let number = u8::try_from(100 + id).expect("few nodes");
     let credentials = node.cluster.credentials(id);
     let port = node.port.get();
@@ -275,7 +278,7 @@ async fn owing(node: &Node, id: u64, count: usize) -> Vec<Connection> {
     let stranger = Stranger::new(&node.cluster.switch, from, &credentials);
     let connects = (0..count).map(|_| stranger.connect(address(1)));
     let connected = futures_util::future::join_all(connects).await;
-    // Their places come back when the node knows, too, before others need theirs.
+    // Wait for the node to free their handshake slots before other connections need them.
     sleep(ROUND_TRIP).await;
     connected
         .into_iter()
@@ -290,22 +293,21 @@ async fn overloaded(connections: &[Connection]) {
     }
 }
 
-/// As many connections of one node may owe their hello as the limit says, as many of all, and not one
-/// more.
-/// T6: before proof.
+/// The number of connections that have not yet sent a `Hello` is limited per node and in total.
+/// T6: limits before authentication.
 #[tokio::test(start_paused = true)]
-async fn hellos_that_are_owed_are_bounded() {
+async fn pending_hellos_are_bounded() {
     let nodes = (HELLOS_PENDING_MAX / HELLOS_PER_NODE_MAX) as u64;
     assert_eq!(HELLOS_PENDING_MAX % HELLOS_PER_NODE_MAX, 0);
     let node = Node::new().await;
     let mut all = Vec::new();
     for id in 2..2 + nodes {
-        all.extend(owing(&node, id, HELLOS_PER_NODE_MAX).await);
+        all.extend(without_hello(&node, id, HELLOS_PER_NODE_MAX).await);
         if id == 2 {
-            overloaded(&owing(&node, id, 1).await).await;
+            overloaded(&without_hello(&node, id, 1).await).await;
         }
     }
-    overloaded(&owing(&node, 2 + nodes, 1).await).await;
+    overloaded(&without_hello(&node, 2 + nodes, 1).await).await;
     for connection in &all {
         let code = CloseCode::from_wire(Stranger::closed(connection).await);
         assert_eq!(code, Some(CloseCode::HelloTimeout));

@@ -1,4 +1,4 @@
-//! The cryptography under a link is ours: whatever a host does with the default of its process.
+//! Links use Quicraft's own crypto provider, independent of the process-wide rustls default.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use rustls::crypto::CryptoProvider;
 
 const ROUND_TRIP: Duration = Duration::from_millis(10);
 
-/// A host may set the default of its process at any time, and may set it once only.
+/// The default provider can be set only once, so it must remain available to the application.
 #[tokio::test(start_paused = true)]
 async fn the_default_provider_of_the_process_stays_unset() {
     let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
@@ -15,7 +15,7 @@ async fn the_default_provider_of_the_process_stays_unset() {
     assert!(CryptoProvider::get_default().is_none());
 }
 
-/// What is recorded today cannot be read by a quantum computer of a later day.
+/// Traffic recorded today cannot be decrypted by a future quantum computer.
 #[cfg(feature = "aws-lc-rs")]
 #[tokio::test(start_paused = true)]
 async fn the_key_exchange_of_a_link_is_post_quantum() {

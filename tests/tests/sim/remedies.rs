@@ -1,4 +1,4 @@
-//! What SECURITY.md tells an operator to do, done as it stands there.
+//! Follows the operator procedures in SECURITY.md exactly as written.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,25 +16,26 @@ use tokio::time::{Instant, sleep};
 use crate::duplicates::id;
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// The node that its operator has trouble with, beside node 1.
+/// The node that has the problem. Node 1 is its peer.
 const NODE: u64 = 2;
 
-/// A process of [`NODE`] with so many starts behind it, which knows node 1.
+/// Starts a process as [`NODE`], with node 1 in its roster and its epoch advanced by `starts`
+/// starts.
 fn process(
     cluster: &SimCluster,
     credentials: &Arc<CredentialStore>,
     starts: u64,
     at: std::net::SocketAddr,
 ) -> Transport {
-    let folder = TempDir::new().expect("a folder");
+    let directory = TempDir::new().expect("a directory");
     let incarnation = (0..starts).fold(Incarnation::unordered(), |before, _| {
-        // The folder is locked by the one before.
+        // The previous incarnation holds the directory lock.
         drop(before);
-        Incarnation::persisted(folder.path()).expect("an incarnation")
+        Incarnation::persisted(directory.path()).expect("an incarnation")
     });
     let roster = Roster::closed();
     let one = RosterEntry::new(id(1), vec![cluster.address(1).into()]);
-    roster.insert(one).expect("a place");
+    roster.insert(one).expect("the roster has room");
     Transport::builder(Arc::clone(credentials))
         .incarnation(incarnation)
         .config(cluster.spec().transport.clone())
@@ -52,7 +53,7 @@ async fn refused(node: &SimNode, code: CloseCode) {
     refused.await;
 }
 
-/// The link of node 1 to this run of the node.
+/// Waits until node 1 has a link to the incarnation `run`.
 async fn linked(one: &SimNode, run: &Transport) {
     let boot = Some(run.boot());
     one.link_until(NODE, |link| {
@@ -61,8 +62,8 @@ async fn linked(one: &SimNode, run: &Transport) {
     .await;
 }
 
-/// A disk that comes back from a backup has an older count of starts.
-/// A4, A10: refused, until an operator takes the responsibility.
+/// A disk restored from a backup has an older epoch.
+/// A4, A10: the node is refused until an operator intervenes.
 #[tokio::test(start_paused = true)]
 async fn a_node_from_a_backup_is_refused_until_its_peers_forget_its_epochs() {
     let spec = SimSpec::new(2, 0, ROUND_TRIP);
@@ -79,30 +80,31 @@ async fn a_node_from_a_backup_is_refused_until_its_peers_forget_its_epochs() {
     let one = cluster.node(1);
     refused(one, CloseCode::StaleIncarnation).await;
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(one.link(NODE).links, 0, "it stays out");
+    assert_eq!(one.link(NODE).links, 0, "the node is still refused");
     one.transport.forget_peer(id(NODE));
     one.transport.unpark(id(NODE));
     linked(one, &restored).await;
     assert_eq!(one.link(NODE).epoch, Some(1));
 }
 
-/// Credentials of a node with lists of what is revoked.
-fn with_list(
+/// Returns credentials for `issued` with a CRL that revokes `revoked`.
+fn with_crl(
     issued: &IssuedNode,
     authority: &Authority,
     revoked: &[Serial],
 ) -> quicraft_certs::Credentials {
-    let list = authority.crl(revoked).expect("a list");
+    let list = authority.crl(revoked).expect("a CRL");
     issued
         .credentials_with(authority.root_pem(), &list, &CredentialSettings::default())
         .expect("valid credentials")
 }
 
-/// Whoever has the key of a node that is down is let in, and with a high count of starts keeps the
-/// node out. Revoked and forgotten, the thief is gone within a second and the node is back.
+/// An attacker with the key of a stopped node is admitted, and can lock the real node out by using
+/// a high epoch. After the operator revokes the certificate and forgets the peer, the attacker is
+/// disconnected within a second and the real node reconnects.
 /// A4, A9: a stolen key.
 #[tokio::test(start_paused = true)]
-async fn a_thief_of_a_key_is_thrown_out_and_the_node_comes_back() {
+async fn revoking_a_stolen_key_lets_the_real_node_return() {
     let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
     cluster.linked().await;
     cluster.crash(NODE).await;
@@ -120,7 +122,7 @@ async fn a_thief_of_a_key_is_thrown_out_and_the_node_comes_back() {
     let stolen = stolen.current().certificate().serial().clone();
     let own = authority.issue(id(1)).expect("issued");
     let start = Instant::now();
-    let replaced = one.transport.credentials().replace(with_list(
+    let replaced = one.transport.credentials().replace(with_crl(
         &own,
         authority,
         std::slice::from_ref(&stolen),
@@ -137,7 +139,7 @@ async fn a_thief_of_a_key_is_thrown_out_and_the_node_comes_back() {
 
     one.transport.forget_peer(id(NODE));
     let renewed = authority.issue(id(NODE)).expect("issued");
-    let renewed = with_list(&renewed, authority, &[stolen]);
+    let renewed = with_crl(&renewed, authority, &[stolen]);
     let node = cluster.node(NODE);
     node.transport
         .credentials()

@@ -1,4 +1,4 @@
-//! A slow disk of one group is that group's alone, and so is one that hangs.
+//! A slow or hanging disk in one group does not affect other groups.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,14 @@ const ROUND_TRIP: Duration = Duration::from_millis(10);
 const GROUPS: u64 = 16;
 /// The group with the slow log.
 const SLOW: u64 = 1;
-/// A flush that does not end in the time of a test.
+/// A flush delay longer than any test.
 const HANGS: Duration = Duration::from_secs(3_600);
-/// What is to be replicated to each log that hangs: 25 MiB, more than its lane takes.
+/// The entry count and entry size of the backlog for each hanging log. The total of 25 MiB exceeds
+/// the lane's budget.
 const BACKLOG: (usize, usize) = (400, 64 << 10);
 
-/// Writes to every group of a list, one group after the other, for this long. Commits of one group
-/// are 50 ms apart or more.
+/// Writes to each of `groups` in turn for `lasting`, and returns the latencies. Writes to the same
+/// group are at least 50 ms apart.
 async fn write_to(cluster: &SimCluster, groups: &[u64], lasting: Duration) -> Latencies {
     let leaders = groups
         .iter()
@@ -42,8 +43,8 @@ async fn write_to(cluster: &SimCluster, groups: &[u64], lasting: Duration) -> La
     took
 }
 
-/// The slow log is the leader's own in one run, a follower's in the other. The slow group is
-/// written to all the time, so that its appends are under way on the same links.
+/// Slows down one group's log on its leader or on a follower. That group is written to
+/// continuously, so its appends share the links with the other groups.
 async fn slow_log(on_leader: bool) {
     let cluster = SimCluster::start(SimSpec::new(3, GROUPS, ROUND_TRIP)).await;
     let leader = cluster.leader(SLOW).await;
@@ -55,14 +56,14 @@ async fn slow_log(on_leader: bool) {
     let others: Vec<u64> = cluster.groups().filter(|&group| group != SLOW).collect();
     let terms = Terms::of(&cluster).without(SLOW);
 
-    // Two longest election timeouts, and some.
+    // A little more than twice the maximum election timeout.
     let lasting = Duration::from_secs(5);
     let (of_slow, took) = tokio::join!(
         write_to(&cluster, &[SLOW], lasting),
         write_to(&cluster, &others, lasting)
     );
     assert_eq!(Terms::of(&cluster).without(SLOW), terms, "an election");
-    // The two nodes with fast disks are a majority.
+    // The two nodes with fast disks form a majority.
     assert!(of_slow.p50() < ROUND_TRIP + 10 * MS, "{:?}", of_slow.p50());
     assert!(took.p50() < ROUND_TRIP + 5 * MS, "p50 {:?}", took.p50());
     assert!(
@@ -82,10 +83,10 @@ async fn a_slow_log_of_the_leader_does_not_disturb_other_groups() {
     slow_log(true).await;
 }
 
-/// What the commits of a group took while some others, which the same node leads, have a backlog for
-/// followers whose logs hang: in the first six seconds, and in 24 more. There are two nodes, so that
-/// each commit needs the follower.
-async fn beside_hanging_logs(hanging: usize) -> (Latencies, Latencies) {
+/// Returns a healthy group's commit latencies, for the first 6 seconds and the next 24, while
+/// `hanging` other groups with the same leader have a backlog for a hanging follower. There are
+/// only two nodes, so every commit needs the follower.
+async fn with_hanging_logs(hanging: usize) -> (Latencies, Latencies) {
     let cluster = SimCluster::start(SimSpec::new(2, 8, ROUND_TRIP)).await;
     let mut led = [const { Vec::new() }; 2];
     for group in cluster.groups() {
@@ -105,7 +106,7 @@ async fn beside_hanging_logs(hanging: usize) -> (Latencies, Latencies) {
         (0..entries).map(move |_| leader.group(group).write(vec![7; bytes]))
     });
     let healthy = async {
-        // Until the backlog has filled what it can.
+        // Let the backlog use up as much budget as it can.
         sleep(ROUND_TRIP * 10).await;
         let first = write_to(&cluster, &others[..1], Duration::from_secs(6)).await;
         let later = write_to(&cluster, &others[..1], Duration::from_secs(24)).await;
@@ -117,25 +118,25 @@ async fn beside_hanging_logs(hanging: usize) -> (Latencies, Latencies) {
     }
 }
 
-/// Its backlog fills what one group may have of the link, again and again.
-/// L9: the part of a session.
+/// The backlog repeatedly fills one group's share of the link.
+/// L9: the per-session share of the budget.
 #[tokio::test(start_paused = true)]
 async fn a_log_that_hangs_does_not_disturb_other_groups() {
-    let (first, later) = beside_hanging_logs(1).await;
+    let (first, later) = with_hanging_logs(1).await;
     let longest = first.max().max(later.max());
     assert!(longest < ROUND_TRIP + 10 * MS, "{longest:?}");
 }
 
-/// The backlogs of three fill the lane, until their sessions run into the stall limit of 5 s. From then
-/// on each has a single entry on its way.
+/// Three backlogs fill the lane until their sessions reach the 5 s stall limit. After that, each
+/// has only one entry in flight.
 #[tokio::test(start_paused = true)]
 async fn several_logs_that_hang_disturb_other_groups_once_at_most() {
-    let (first, later) = beside_hanging_logs(3).await;
+    let (first, later) = with_hanging_logs(3).await;
     assert!(first.max() < Duration::from_secs(5), "{:?}", first.max());
     assert!(later.max() < ROUND_TRIP + 10 * MS, "{:?}", later.max());
 }
 
-/// Takes a snapshot whole, and hangs when it installs it.
+/// A service that reads a whole snapshot and then hangs while installing it.
 struct HangsInstalling;
 
 impl Service for HangsInstalling {
@@ -154,7 +155,8 @@ impl Service for HangsInstalling {
     }
 }
 
-/// As many as a link carries at once. They go on, and a snapshot of another group passes all the same.
+/// As many installations hang as a link allows concurrent snapshots. They stay pending, and another
+/// group's snapshot still gets through.
 #[tokio::test(start_paused = true)]
 async fn installations_that_hang_do_not_hold_up_other_snapshots() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP).echoing()).await;
@@ -170,14 +172,14 @@ async fn installations_that_hang_do_not_hold_up_other_snapshots() {
     };
     let hanging = select_all((0..SNAPSHOT_STREAMS_MAX).map(|_| send(hung)));
     let passing = async {
-        // The others are polled first and have taken their places.
+        // Let the hanging transfers take their slots first.
         tokio::task::yield_now().await;
-        send(ECHO).await.expect("it finds a place in time");
+        send(ECHO).await.expect("a slot becomes free in time");
         sleep(2 * stall_limit).await;
     };
     tokio::select! {
         biased;
-        ended = hanging => panic!("slow is not dead: {:?}", ended.0),
+        ended = hanging => panic!("a slow installation was aborted: {:?}", ended.0),
         () = passing => {}
     }
 }

@@ -1,4 +1,5 @@
-//! Slow is not dead: what moves is given its time, what does not is given up at its limit.
+//! Slow transfers are not mistaken for dead ones. A transfer times out only when it makes no
+//! progress for its stall limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +21,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const STALL: Duration = Duration::from_secs(5);
-/// The largest log entry, and a little more than its frame needs.
+/// The size of the largest log entry.
 const ENTRY_BYTES: usize = 4 << 20;
-/// A megabit a second takes so long for it.
+/// The time that one such entry takes at 1 Mbit/s.
 const ENTRY_TIME: Duration = Duration::from_millis((ENTRY_BYTES as u64 * 8) / 1_000);
 
-/// What a service does with what it is given.
+/// Method IDs that select how [`Lengths`] handles a request.
 const READ_AND_STOP: u16 = 1;
 const NEVER_READ: u16 = 2;
 
-/// Answers every request with its length; or reads all and answers nothing; or does not even read.
+/// A service that responds with the length of each request. Depending on the method, it can instead
+/// read without responding, or not read at all.
 struct Lengths;
 
 fn length(body: &Bytes) -> Bytes {
@@ -82,7 +84,7 @@ impl Service for Lengths {
     }
 }
 
-/// Two nodes on a path, the second with [`Lengths`].
+/// Two nodes on one path. Node 2 runs [`Lengths`].
 struct Pair {
     cluster: SimCluster,
     _serving: Registration,
@@ -94,7 +96,7 @@ impl Pair {
     async fn on(bandwidth: Option<u64>, change: impl FnOnce(&mut SimSpec)) -> Self {
         let conditions = Conditions {
             bandwidth,
-            // A router with room for a fifth of a second.
+            // The router's queue holds 200 ms of traffic.
             queue_bytes: bandwidth.map(|bandwidth| bandwidth / 5),
             ..Conditions::delayed(ROUND_TRIP / 2)
         };
@@ -107,11 +109,11 @@ impl Pair {
             .transport
             .register(LENGTHS, Arc::new(Lengths));
         let _serving = serving.expect("registered");
-        // The streams that the acceptor grants are half a round trip later than the link.
+        // The acceptor's stream credit arrives half a round trip after the link is up.
         let first = cluster
             .node(1)
             .call(2, CallLane::Call, LENGTHS, 0, "x", LIMIT);
-        first.await.expect("an answer");
+        first.await.expect("a response");
         Self { cluster, _serving }
     }
 
@@ -124,7 +126,7 @@ impl Pair {
     }
 }
 
-/// One request of a session, and what comes of it.
+/// Sends one request on a new append session, and returns the result and the time taken.
 async fn ask(
     from: &SimNode,
     method: u16,
@@ -138,8 +140,8 @@ async fn ask(
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        answer = receiver.next() => (answer.expect("an answer or an error"), start.elapsed()),
-        () = sending => unreachable!("it never ends"),
+        answer = receiver.next() => (answer.expect("a response or an error"), start.elapsed()),
+        () = sending => unreachable!("this future never completes"),
     }
 }
 
@@ -147,15 +149,15 @@ fn is_timeout(answer: &Result<Bytes, CallError>) -> bool {
     matches!(answer, Err(CallError::Timeout { .. }))
 }
 
-/// An entry of the largest size takes half a minute and has a stall limit of five seconds.
-/// L5, L7: it is reported as it comes.
+/// The largest entry takes half a minute to send, yet does not hit the five-second stall limit.
+/// L5, L7: the receiver reports progress as the bytes arrive.
 #[tokio::test(start_paused = true)]
 async fn a_large_request_crosses_a_slow_path() {
     let pair = Pair::slow().await;
     let (answer, took) = ask(pair.one(), 0, ENTRY_BYTES, STALL).await;
-    assert_eq!(answer.expect("an answer"), ENTRY_BYTES.to_be_bytes()[..]);
+    assert_eq!(answer.expect("a response"), ENTRY_BYTES.to_be_bytes()[..]);
     assert!((ENTRY_TIME..ENTRY_TIME * 2).contains(&took), "{took:?}");
-    // One report in half a second, and the answer.
+    // The frames are at most one progress report per half second, plus the response.
     let reports = received(pair.one(), Lane::Append) - 1;
     let most = took.as_millis() / 500;
     assert!(
@@ -171,8 +173,8 @@ fn received(node: &SimNode, lane: Lane) -> u64 {
     found.expect("every lane has its counters").received_frames
 }
 
-/// More than the lane's budget waits behind it, of several sessions, and all of it gets through: a
-/// wait for the budget lasts as long as the lane moves.
+/// Several sessions queue more than the lane's budget, and all requests succeed. Waiting for budget
+/// does not time out while the lane makes progress.
 /// L9: the budget.
 #[tokio::test(start_paused = true)]
 async fn many_large_requests_share_a_slow_path() {
@@ -180,32 +182,32 @@ async fn many_large_requests_share_a_slow_path() {
     let asked = join_all((0..6).map(|_| ask(pair.one(), 0, ENTRY_BYTES, STALL))).await;
     for (answer, took) in asked {
         assert_eq!(
-            answer.expect("an answer"),
+            answer.expect("a response"),
             ENTRY_BYTES.to_be_bytes()[..],
             "{took:?}"
         );
     }
 }
 
-/// L5: who waits for the lane's budget has no stream yet. The other end would give its first header 2 s from
-/// when any later stream comes through, here that of a call, and stop it.
+/// L5: a request opens its stream only after it has budget. Otherwise a later stream, here a
+/// call's, would start the receiver's 2 s timeout for the first header.
 #[tokio::test(start_paused = true)]
-async fn a_request_that_waits_for_its_budget_keeps_its_place() {
+async fn request_waiting_for_budget_does_not_hit_the_header_timeout() {
     let pair = Pair::on(Some(megabits(8)), |_| {}).await;
     let body = vec![7; CALL_SHARED_BYTES_MAX + 1];
     let call = pair.one().call(2, CallLane::Call, LENGTHS, 0, body, LIMIT);
     let asked = join_all((0..6).map(|_| ask(pair.one(), 0, ENTRY_BYTES, STALL)));
     let (asked, called) = join!(asked, call);
-    called.expect("an answer");
+    called.expect("a response");
     for (answer, took) in asked {
         let answer = answer.unwrap_or_else(|error| panic!("{took:?}: {error}"));
         assert_eq!(answer[..], ENTRY_BYTES.to_be_bytes());
     }
 }
 
-/// One group keeps the whole lane full of the largest entries; the small appends of another one pass
-/// after what was in flight before them, which is the lane's budget at most.
-/// L1, L9: within a lane streams take turns, and so do those who wait for its budget.
+/// One group fills the lane with maximum-size entries. Another group's small appends wait only for
+/// what is already in flight, which is at most the lane's budget.
+/// L1, L9: streams within a lane share bandwidth fairly, and so do waiters for its budget.
 #[tokio::test(start_paused = true)]
 async fn a_group_that_floods_does_not_starve_another() {
     let pair = Pair::on(Some(megabits(100)), |_| {}).await;
@@ -227,38 +229,38 @@ async fn a_group_that_floods_does_not_starve_another() {
     };
     let answers = async {
         while let Some(answer) = receiver.next().await {
-            answer.expect("an answer");
+            answer.expect("a response");
             flooded.send_modify(|answers| *answers += 1);
         }
     };
     let small = async {
         let mut waiting = waiting;
-        // From here on the flood has all of the budget.
+        // Wait until the flood holds the whole budget.
         waiting
             .wait_for(|answers| *answers >= 4)
             .await
-            .expect("it goes on");
+            .expect("the stream stays open");
         let (mut sender, mut receiver) = peer.append_stream(quiet, 0, STALL);
-        // For two seconds of the flood, that is.
+        // Keep going for about two seconds of the flood.
         while *waiting.borrow() < 12 {
             let start = Instant::now();
             let sent = sender.send(Bytes::from_static(&[7; 200]));
             sent.await.expect("sent");
-            let answer = receiver.next().await.expect("it goes on");
-            answer.expect("an answer");
+            let answer = receiver.next().await.expect("the stream stays open");
+            answer.expect("a response");
             let took = start.elapsed();
             assert!(took < Duration::from_millis(1_500), "{took:?}");
         }
     };
     tokio::select! {
         () = small => {}
-        () = flood => unreachable!("it never ends"),
+        () = flood => unreachable!("this future never completes"),
         () = answers => panic!("the flood has ended"),
     }
 }
 
-/// What a link has learned of its path is still true after a second without traffic: the next
-/// snapshot does not begin in slow start.
+/// A link keeps its congestion state over an idle second, so the next snapshot does not begin in
+/// slow start.
 #[tokio::test(start_paused = true)]
 async fn a_link_keeps_its_speed_over_an_idle_second() {
     let pair = Pair::on(Some(megabits(1_000)), |_| {}).await;
@@ -268,14 +270,15 @@ async fn a_link_keeps_its_speed_over_an_idle_second() {
         let request = Request::new(LENGTHS, 0, Bytes::new());
         let zeros = tokio::io::repeat(0).take(bytes);
         let sent = peer.snapshot_stream(request, bytes, zeros, STALL);
-        sent.await.expect("an answer");
+        sent.await.expect("a response");
         start.elapsed()
     };
     let first = send().await;
     for _ in 0..3 {
         sleep(Duration::from_secs(1)).await;
         let again = send().await;
-        // 67 ms for the bytes, and a round trip each for the head, the last byte and the answer.
+        // Allow 67 ms for the bytes, plus one round trip each for the head, the last byte and the
+        // response.
         assert!(
             again < 67 * MS + 3 * ROUND_TRIP,
             "{again:?}, first {first:?}"
@@ -283,22 +286,23 @@ async fn a_link_keeps_its_speed_over_an_idle_second() {
     }
 }
 
-/// What is whole at once is answered without a report.
-/// L7: nothing more is sent.
+/// A request that arrives promptly gets a response without a progress report.
+/// L7: no extra frames are sent.
 #[tokio::test(start_paused = true)]
 async fn requests_on_a_fast_path_are_not_reported() {
     let pair = Pair::on(Some(megabits(1_000)), |_| {}).await;
     for size in [0, 1_000, 100_000, ENTRY_BYTES] {
         let before = received(pair.one(), Lane::Append);
         let (answer, _) = ask(pair.one(), 0, size, STALL).await;
-        assert_eq!(answer.expect("an answer"), size.to_be_bytes()[..]);
+        assert_eq!(answer.expect("a response"), size.to_be_bytes()[..]);
         assert_eq!(received(pair.one(), Lane::Append) - before, 1, "{size}");
     }
 }
 
-/// All bytes are there and the handler does nothing: given up at the limit, and not before.
+/// If the request has fully arrived and the handler does nothing, it times out exactly at the stall
+/// limit.
 #[tokio::test(start_paused = true)]
-async fn a_stuck_handler_is_given_up_at_its_limit() {
+async fn stuck_handler_times_out_at_the_stall_limit() {
     let pair = Pair::on(None, |_| {}).await;
     for method in [READ_AND_STOP, NEVER_READ] {
         let (answer, took) = ask(pair.one(), method, 1_000, STALL).await;
@@ -309,24 +313,24 @@ async fn a_stuck_handler_is_given_up_at_its_limit() {
     }
 }
 
-/// The handler of a request that came slowly has the whole limit from its last byte on.
+/// After a slow upload, the handler gets the full stall limit, counted from the last byte.
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_sticks_after_a_slow_request_has_its_whole_limit() {
+async fn stall_limit_restarts_after_a_slow_request_arrives() {
     let pair = Pair::slow().await;
     let size = 1 << 20;
     let (answer, whole) = ask(pair.one(), 0, size, STALL).await;
-    answer.expect("an answer");
+    answer.expect("a response");
     let (answer, took) = ask(pair.one(), READ_AND_STOP, size, STALL).await;
     assert!(is_timeout(&answer), "{answer:?}");
     let after = took.saturating_sub(whole);
-    // Its last byte is reported within half a second; the queue of the path adds its part.
+    // The last byte is reported within half a second, and the path's queue adds some delay.
     assert!(
         (STALL - 250 * MS..STALL + 1_000 * MS).contains(&after),
         "{after:?}"
     );
 }
 
-/// Calls, other sessions and snapshots pass on the same link all the time.
+/// Calls, other sessions and snapshots use the same link throughout the test.
 #[tokio::test(start_paused = true)]
 async fn other_traffic_does_not_keep_a_stuck_session_alive() {
     let pair = Pair::on(None, |_| {}).await;
@@ -336,31 +340,32 @@ async fn other_traffic_does_not_keep_a_stuck_session_alive() {
             for lane in [CallLane::Control, CallLane::Call] {
                 one.call(2, lane, LENGTHS, 0, "x", LIMIT)
                     .await
-                    .expect("an answer");
+                    .expect("a response");
             }
-            ask(one, 0, 100_000, STALL).await.0.expect("an answer");
+            ask(one, 0, 100_000, STALL).await.0.expect("a response");
             let zeros = tokio::io::repeat(0).take(100_000);
             let request = Request::new(LENGTHS, 0, Bytes::new());
             let sent = one
                 .peer(2)
                 .snapshot_stream(request, 100_000, zeros, LIMIT)
                 .await;
-            sent.expect("an answer");
+            sent.expect("a response");
             sleep(10 * MS).await;
         }
     };
     let (answer, took) = tokio::select! {
         given_up = ask(one, NEVER_READ, 1_000, STALL) => given_up,
-        () = busy => unreachable!("it never ends"),
+        () = busy => unreachable!("this future never completes"),
     };
     assert!(is_timeout(&answer), "{answer:?}");
     assert_eq!(took, STALL);
 }
 
-/// A call has its deadline, and nothing else: a large one on a slow path takes as long as it needs.
-/// L5, L6, L12: the deadline alone.
+/// A call has a deadline but no stall limit, so a large call on a slow path can use all of that
+/// time.
+/// L5, L6, L12: only the deadline applies.
 #[tokio::test(start_paused = true)]
-async fn a_large_call_has_all_the_time_to_its_deadline() {
+async fn large_call_is_limited_only_by_its_deadline() {
     let pair = Pair::slow().await;
     let body = Bytes::from(vec![7; ENTRY_BYTES]);
     let call = |limit| {
@@ -369,15 +374,15 @@ async fn a_large_call_has_all_the_time_to_its_deadline() {
         async move { (call.await, start.elapsed()) }
     };
     let (answer, took) = call(ENTRY_TIME * 2).await;
-    assert_eq!(answer.expect("an answer"), ENTRY_BYTES.to_be_bytes()[..]);
+    assert_eq!(answer.expect("a response"), ENTRY_BYTES.to_be_bytes()[..]);
     assert!(took > ENTRY_TIME, "{took:?}");
     let (answer, took) = call(ENTRY_TIME / 2).await;
     assert!(is_timeout(&answer), "{answer:?}");
     assert_eq!(took, ENTRY_TIME / 2);
 }
 
-/// A node that may send 16 KiB a second takes four seconds for each chunk, and two transfers take
-/// turns; their limit is three. The wait is the sender's own, so nobody is given up for it.
+/// At 16 KiB/s, each chunk takes four seconds, and two transfers share the rate. Their stall limit
+/// is three seconds, but time spent in the sender's rate limiter does not count.
 /// L8: the sender's own waits.
 #[tokio::test(start_paused = true)]
 async fn a_low_rate_does_not_stall_a_snapshot() {
@@ -396,7 +401,7 @@ async fn a_low_rate_does_not_stall_a_snapshot() {
     let start = Instant::now();
     for answer in join_all(transfers).await {
         assert_eq!(
-            answer.expect("an answer"),
+            answer.expect("a response"),
             (256_u64 << 10).to_be_bytes()[..]
         );
     }
@@ -407,8 +412,8 @@ async fn a_low_rate_does_not_stall_a_snapshot() {
     );
 }
 
-/// Receivers that store slowly hold the whole budget of the link, and another transfer waits for
-/// longer than its limit until it gets some.
+/// A slow receiver holds the link's whole snapshot budget. Another transfer waits longer than its
+/// stall limit and still succeeds.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_waits_for_its_budget_as_long_as_others_move() {
     let pair = Pair::on(None, |_| {}).await;
@@ -426,7 +431,8 @@ async fn a_snapshot_waits_for_its_budget_as_long_as_others_move() {
         let zeros = tokio::io::repeat(0).take(bytes);
         peer.snapshot_stream(request, bytes, zeros, limit)
     };
-    // Eight MiB at 256 KiB/s; the budget is four, so it is taken at once and for half a minute.
+    // 8 MiB at 256 KiB/s. The budget is 4 MiB, so this transfer takes all of it immediately and
+    // runs for half a minute.
     let filling = send(slow, 8 << 20, STALL);
     let waiting = async {
         sleep(MS).await;
@@ -435,14 +441,14 @@ async fn a_snapshot_waits_for_its_budget_as_long_as_others_move() {
         (answer, start.elapsed())
     };
     let (filled, (waited, took)) = tokio::join!(filling, waiting);
-    filled.expect("an answer");
-    waited.expect("an answer");
+    filled.expect("a response");
+    waited.expect("a response");
     assert!(took > Duration::from_secs(1), "it had to wait: {took:?}");
 }
 
-/// A receiver that takes nothing is given up at the limit.
+/// A snapshot whose receiver reads nothing times out at the stall limit.
 #[tokio::test(start_paused = true)]
-async fn a_stuck_receiver_of_a_snapshot_is_given_up_at_its_limit() {
+async fn snapshot_to_a_stuck_receiver_times_out_at_the_stall_limit() {
     let pair = Pair::on(None, |_| {}).await;
     let bytes = 100_000;
     let request = Request::new(LENGTHS, NEVER_READ, Bytes::new());
@@ -457,13 +463,13 @@ async fn a_stuck_receiver_of_a_snapshot_is_given_up_at_its_limit() {
     assert_eq!(start.elapsed(), STALL);
 }
 
-/// An entry of two MiB for a follower behind a megabit a second, which takes three times its stall
-/// limit: it is sent once, and the group goes on meanwhile.
+/// A 2 MiB entry takes three times the stall limit to reach a follower at 1 Mbit/s. It is sent only
+/// once, and the group keeps committing in the meantime.
 #[tokio::test(start_paused = true)]
 async fn a_large_entry_reaches_a_slow_follower_at_the_first_attempt() {
     let cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
     let leader = cluster.leader(1).await;
-    let follower = (1..=3).rfind(|&id| id != leader.id).expect("another");
+    let follower = (1..=3).rfind(|&id| id != leader.id).expect("another node");
     let (from, to) = (host(leader.id as u8), host(follower as u8));
     cluster.switch.change_path(from, to, |path| {
         path.bandwidth = Some(megabits(1));
@@ -484,7 +490,7 @@ async fn a_large_entry_reaches_a_slow_follower_at_the_first_attempt() {
         .expect("the entry");
     assert!(start.elapsed() > 3 * STALL, "{:?}", start.elapsed());
     let sent = cluster.switch.counters(from, to).sent_bytes - sent;
-    // Packet headers, repetitions, and heartbeats.
+    // Allow for packet headers, retransmissions and heartbeats.
     assert!(sent < size as u64 * 5 / 4, "{sent} bytes for {size}");
     assert_eq!(leader.link(follower).links_total, 1, "the same link");
 }

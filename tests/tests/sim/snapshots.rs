@@ -1,4 +1,4 @@
-//! A snapshot that a broken link cuts goes on where it ended.
+//! A snapshot transfer that is interrupted by a broken link resumes where it stopped.
 
 use std::io::{self, Cursor};
 use std::time::Duration;
@@ -23,10 +23,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(super) const MIB: u64 = 1 << 20;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// Bytes of snapshots in flight on a link: what a cut may cost.
+/// The snapshot bytes that can be in flight on a link, and so the most that an interruption can
+/// lose.
 const IN_FLIGHT: u64 = 4 * MIB;
 
-/// Paths on which a MiB takes 84 ms, so that there is a middle to cut.
+/// Returns a cluster spec in which 1 MiB takes 84 ms, so that a transfer can be interrupted
+/// partway.
 fn spec(nodes: u64) -> SimSpec {
     let conditions = Conditions {
         bandwidth: Some(megabits(100)),
@@ -35,7 +37,7 @@ fn spec(nodes: u64) -> SimSpec {
     SimSpec::new(nodes, 1, ROUND_TRIP).on(conditions)
 }
 
-/// Bytes that left on the Snapshot lane to a peer, over all links.
+/// Returns the bytes sent to a peer on the Snapshot lane, across all links.
 fn sent(from: &SimNode, to: u64) -> u64 {
     let lanes = from.link(to).lanes;
     let snapshots = lanes.iter().find(|lane| lane.lane.name() == "snapshot");
@@ -48,7 +50,9 @@ async fn sent_reaches(from: &SimNode, to: u64, bytes: u64) {
             sleep(5 * MS).await;
         }
     };
-    timeout(LIMIT, reached).await.expect("the snapshot moves");
+    timeout(LIMIT, reached)
+        .await
+        .expect("the snapshot makes progress");
 }
 
 fn resumed(events: &mut broadcast::Receiver<Event>) -> Vec<u64> {
@@ -60,7 +64,7 @@ fn resumed(events: &mut broadcast::Receiver<Event>) -> Vec<u64> {
         .collect()
 }
 
-/// How snapshots have ended, as their events are named.
+/// Returns the names of the pending events that report the end of a snapshot transfer.
 pub(super) fn ended(events: &mut broadcast::Receiver<Event>) -> Vec<&'static str> {
     let endings = ["snapshot_failed", "snapshot_sent", "snapshot_received"];
     std::iter::from_fn(|| events.try_recv().ok())
@@ -77,7 +81,8 @@ async fn cut(by: &SimNode, peer: u64) {
     assert!(by.transport.resume_peer(id));
 }
 
-/// Makes a node miss `mib` commands of a MiB each and the log of them, and returns the leader.
+/// Partitions a follower, commits `mib` commands of 1 MiB each, and purges them from the leader's
+/// log. Returns the leader and that follower.
 pub(super) async fn left_behind(cluster: &SimCluster, mib: u64) -> (&SimNode, &SimNode) {
     let leader = cluster.leader(1).await;
     let lagging = cluster.nodes().find(|node| node.id != leader.id);
@@ -85,14 +90,14 @@ pub(super) async fn left_behind(cluster: &SimCluster, mib: u64) -> (&SimNode, &S
     let others: Vec<_> = cluster
         .nodes()
         .filter(|node| node.id != lagging.id)
-        .map(|node| host(u8::try_from(node.id).expect("small")))
+        .map(|node| host(u8::try_from(node.id).expect("the value fits")))
         .collect();
-    let apart = host(u8::try_from(lagging.id).expect("small"));
+    let apart = host(u8::try_from(lagging.id).expect("the value fits"));
     cluster.switch.partition(&[apart], &others);
     let group = leader.group(1);
     for number in 0..mib {
         let byte = u8::try_from(number % 251).expect("a byte");
-        let command = vec![byte; usize::try_from(MIB).expect("small")];
+        let command = vec![byte; usize::try_from(MIB).expect("the value fits")];
         group.write(command).await.expect("a commit");
     }
     let last = group.log.last_index().expect("a log");
@@ -113,9 +118,9 @@ pub(super) async fn left_behind(cluster: &SimCluster, mib: u64) -> (&SimNode, &S
     (leader, lagging)
 }
 
-/// R11, R14: three cuts, by either end and by the network, cost no more than what was in flight.
+/// R11, R14: three interruptions, by each end and by the network, lose only the bytes in flight.
 #[tokio::test(start_paused = true)]
-async fn w18_a_snapshot_survives_three_cuts() {
+async fn w18_snapshot_survives_three_interruptions() {
     const SNAPSHOT: u64 = 24;
     let cluster = SimCluster::start(spec(3)).await;
     let (leader, lagging) = left_behind(&cluster, SNAPSHOT).await;
@@ -128,9 +133,9 @@ async fn w18_a_snapshot_survives_three_cuts() {
             2 => cut(lagging, leader.id).await,
             _ => {
                 let ends = [leader, lagging].map(|node| node.id);
-                let [one, other] = ends.map(|id| host(u8::try_from(id).expect("small")));
+                let [one, other] = ends.map(|id| host(u8::try_from(id).expect("the value fits")));
                 cluster.switch.block(one, other);
-                // It sends into the void until its budget or its patience is at its end.
+                // The leader keeps sending until its budget runs out or the link times out.
                 leader
                     .link_until(lagging.id, |link| link.state != LinkState::Up)
                     .await;
@@ -138,9 +143,11 @@ async fn w18_a_snapshot_survives_three_cuts() {
             }
         }
     }
-    let commands = usize::try_from(SNAPSHOT).expect("small");
+    let commands = usize::try_from(SNAPSHOT).expect("the value fits");
     let whole = lagging.group(1).machine.wait_for(commands);
-    timeout(LIMIT, whole).await.expect("all of it");
+    timeout(LIMIT, whole)
+        .await
+        .expect("the snapshot is installed");
     let total = sent(leader, lagging.id);
 
     assert_eq!(
@@ -152,18 +159,21 @@ async fn w18_a_snapshot_survives_three_cuts() {
     assert_eq!(at_receiver.len(), 3, "{at_receiver:?}");
     assert_eq!(at_sender, at_receiver);
     assert!(at_receiver.is_sorted_by(|a, b| a < b), "{at_receiver:?}");
-    // Frames of heads take some of it.
+    // The extra 4,096 bytes allow for the head frames.
     let allowed = SNAPSHOT * MIB + 3 * IN_FLIGHT + 4_096;
     let ratio = total as f64 / (SNAPSHOT * MIB) as f64;
     assert!(
         total <= allowed,
         "{total} bytes were sent, {ratio:.3} of the snapshot"
     );
-    // Without what the cuts cost, a snapshot is sent once.
-    assert!(total >= SNAPSHOT * MIB, "{total} bytes cannot be all");
+    // The whole snapshot must have been sent at least once.
+    assert!(
+        total >= SNAPSHOT * MIB,
+        "{total} bytes are less than the snapshot"
+    );
 }
 
-/// R14: a receiver that has lost what it kept gets all of it again.
+/// R14: a receiver that has lost its partial snapshot receives the whole snapshot again.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_survives_a_restart_of_its_receiver() {
     let mut cluster = SimCluster::start(spec(3)).await;
@@ -178,14 +188,14 @@ async fn a_snapshot_survives_a_restart_of_its_receiver() {
     let machine = &lagging.group(1).machine;
     timeout(LIMIT, machine.wait_for(8))
         .await
-        .expect("all of it");
+        .expect("the snapshot is installed");
     assert_eq!(machine.applied(), leader.group(1).machine.applied());
     assert_eq!(resumed(&mut events), [0; 0], "nothing was there to resume");
 }
 
-/// A snapshot as the machine of the tests reads it: one command of 8 MiB.
+/// Returns a snapshot for the test state machine that holds one 8 MiB command.
 fn one_command(byte: u8) -> Snapshot<CommittedLeaderIdOf<TypeConfig>, u64, BasicNode, Data> {
-    let command = vec![byte; usize::try_from(8 * MIB).expect("small")];
+    let command = vec![byte; usize::try_from(8 * MIB).expect("the value fits")];
     let mut bytes = Vec::new();
     bytes.put_u64(1_000);
     bytes.put_u64(8 * MIB);
@@ -201,12 +211,12 @@ fn one_command(byte: u8) -> Snapshot<CommittedLeaderIdOf<TypeConfig>, u64, Basic
 
 type Data = Cursor<Vec<u8>>;
 
-/// openraft's client for a snapshot to another node.
+/// Returns the openraft network client that sends snapshots to node `to`.
 async fn client(from: &SimNode, to: u64) -> RaftNetwork<TypeConfig, MemorySnapshots> {
     client_of(from, to, MemorySnapshots::new()).await
 }
 
-/// The same for a host with other snapshots.
+/// Like `client`, but with a custom snapshot source.
 async fn client_of<S>(from: &SimNode, to: u64, snapshots: S) -> RaftNetwork<TypeConfig, S>
 where
     S: SnapshotIo<Data = Data>,
@@ -216,9 +226,10 @@ where
     factory.new_snapshot_client(to, &BasicNode::default()).await
 }
 
-/// R11: a receiver that learns a higher vote meanwhile installs nothing, and neither end says that it did.
+/// R11: a receiver that sees a higher vote during the transfer installs nothing, and neither end
+/// reports success.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_is_outvoted_on_its_way_is_not_said_to_be_installed() {
+async fn snapshot_outvoted_in_transit_is_not_reported_as_installed() {
     let cluster = SimCluster::start_unlinked(spec(2)).await;
     cluster.linked().await;
     let (sender, receiver) = (cluster.node(1), cluster.node(2));
@@ -230,18 +241,19 @@ async fn a_snapshot_that_is_outvoted_on_its_way_is_not_said_to_be_installed() {
         sent_reaches(sender, 2, MIB).await;
         let request = VoteRequest::<TypeConfig>::new(Vote::new(5, 1), None);
         let answer = receiver.group(1).raft.vote(request).await;
-        answer.expect("an answer")
+        answer.expect("a response")
     };
     let (answer, elected) = tokio::join!(sending, electing);
     assert!(elected.vote_granted);
-    assert_eq!(answer.expect("an answer").vote, elected.vote);
+    assert_eq!(answer.expect("a response").vote, elected.vote);
     assert_eq!(receiver.group(1).machine.snapshots_installed(), 0);
     assert_eq!(events.each_mut().map(ended), [["snapshot_failed"]; 2]);
 }
 
-/// R14: a part that is not a part of what comes is thrown away, and the snapshot starts again.
+/// R14: a partial snapshot whose bytes differ from the new one is discarded, and the transfer
+/// starts over.
 #[tokio::test(start_paused = true)]
-async fn a_part_with_other_bytes_is_not_built_upon() {
+async fn mismatched_partial_snapshot_is_discarded() {
     let cluster = SimCluster::start_unlinked(spec(2)).await;
     cluster.linked().await;
     let (sender, receiver) = (cluster.node(1), cluster.node(2));
@@ -256,27 +268,31 @@ async fn a_part_with_other_bytes_is_not_built_upon() {
             .await
     };
     let half = async {
-        // More than can be in flight, so that a part is stored.
+        // Send more than can be in flight, so that the receiver has stored part of it.
         sent_reaches(sender, 2, IN_FLIGHT + 2 * MIB).await;
         cut(sender, 2).await;
     };
     let (broken, ()) = tokio::join!(send(1), half);
     broken.expect_err("the link is cut");
     sender.link_up(2).await;
-    // The same key, the same length, other bytes.
-    let differs = send(2).await.expect_err("a part of another one is kept");
+    // This snapshot has the same key and length, but different bytes.
+    let differs = send(2)
+        .await
+        .expect_err("the receiver holds part of a different snapshot");
     assert!(matches!(differs, StreamingError::Network(_)), "{differs}");
-    send(2).await.expect("the second time from 0");
+    send(2).await.expect("the retry starts from offset 0");
     let applied = receiver.group(1).machine.applied();
     assert!(applied[0].command.iter().all(|&byte| byte == 2));
     assert_eq!(resumed(&mut events), [0; 0], "nothing was resumed");
-    // And once more, after its answer was lost: there is nothing to send.
+    // A retry after a lost response sends no bytes.
     let before = sent(sender, 2);
-    send(2).await.expect("it has it");
+    send(2)
+        .await
+        .expect("the receiver already has the snapshot");
     assert_eq!(sent(sender, 2), before);
 }
 
-/// Snapshots in memory that are read from a slow place: it pauses behind each of the first `pieces`.
+/// An in-memory snapshot source that pauses after each of its first `pieces` pieces.
 #[derive(Clone, Copy)]
 struct Slow {
     pieces: usize,
@@ -311,10 +327,10 @@ impl SnapshotIo for Slow {
     }
 }
 
-/// Bytes that [`Slow`] gives at a time.
+/// The number of bytes that [`Slow`] yields at a time.
 const PIECE: usize = 32 << 10;
 
-/// Sends a snapshot to node 2 as the leader that it is told of first.
+/// Sends a snapshot to node 2 with a committed vote for node 1 in term 1.
 async fn send<S: SnapshotIo<Data = Data>>(
     from: &SimNode,
     snapshots: S,
@@ -325,7 +341,7 @@ async fn send<S: SnapshotIo<Data = Data>>(
     sent.await
 }
 
-/// Two nodes, of which the second has a part of the snapshot of the first: more than 2 MiB.
+/// Returns two nodes, where node 2 holds more than 2 MiB of an interrupted snapshot from node 1.
 async fn with_a_part(spec: SimSpec) -> SimCluster {
     let cluster = SimCluster::start_unlinked(spec).await;
     cluster.linked().await;
@@ -340,10 +356,10 @@ async fn with_a_part(spec: SimSpec) -> SimCluster {
     cluster
 }
 
-/// A source that stops while what the peer has is hashed: openraft is told to try again later, and the
-/// snapshot holds no place of the node.
+/// The source hangs while the sender hashes the prefix that the peer already has. openraft is told
+/// to retry later, and the snapshot slot is released.
 #[tokio::test(start_paused = true)]
-async fn a_source_that_hangs_before_a_snapshot_goes_on_is_given_up() {
+async fn source_that_hangs_while_resuming_times_out() {
     let mut spec = spec(2);
     spec.transport.snapshots_sent_max = 1;
     let cluster = with_a_part(spec).await;
@@ -355,12 +371,13 @@ async fn a_source_that_hangs_before_a_snapshot_goes_on_is_given_up() {
     let error = error.expect("a limit").expect_err("nothing to send");
     assert!(matches!(error, StreamingError::Unreachable(_)), "{error}");
     let sent = timeout(LIMIT, send(cluster.node(1), MemorySnapshots::new())).await;
-    sent.expect("a place").expect("the rest of it");
+    sent.expect("a free slot").expect("the transfer resumes");
 }
 
-/// R14: hashing what the peer has may take longer than the peer keeps it for nobody.
+/// R14: the receiver keeps a partial snapshot while the sender hashes its prefix, even beyond
+/// `PARTIAL_SNAPSHOT_AGE_MAX`.
 #[tokio::test(start_paused = true)]
-async fn a_part_is_kept_while_its_sender_hashes_as_much() {
+async fn partial_snapshot_is_kept_while_the_sender_hashes_it() {
     let cluster = with_a_part(spec(2)).await;
     let mut events = cluster.node(2).transport.events();
     let slow = Slow {
@@ -368,7 +385,9 @@ async fn a_part_is_kept_while_its_sender_hashes_as_much() {
         pause: Duration::from_secs(11),
     };
     let start = Instant::now();
-    send(cluster.node(1), slow).await.expect("the rest of it");
+    send(cluster.node(1), slow)
+        .await
+        .expect("the transfer resumes");
     assert!(start.elapsed() > PARTIAL_SNAPSHOT_AGE_MAX);
     let resumed = resumed(&mut events);
     assert!(resumed.len() == 1 && resumed[0] >= 2 * MIB, "{resumed:?}");

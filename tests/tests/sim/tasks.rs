@@ -1,4 +1,4 @@
-//! What a transport starts ends with it.
+//! Every task that a transport spawns ends with that transport.
 
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ async fn alive_until(wanted: usize) {
     assert!(ended.is_ok(), "{} tasks, {wanted} before the node", alive());
 }
 
-/// Links, calls, a session and a transfer are under way when both transports are dropped.
+/// Both transports are dropped while they have a link, an append session and a snapshot transfer.
 #[tokio::test(start_paused = true)]
 async fn dropping_the_transport_ends_all_its_tasks() {
-    // The switch has a task of its own.
+    // The switch has its own task.
     let before = alive() + 1;
     let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
     cluster.linked().await;
@@ -41,8 +41,8 @@ async fn dropping_the_transport_ends_all_its_tasks() {
     receiver
         .next()
         .await
-        .expect("an answer")
-        .expect("an answer");
+        .expect("a response")
+        .expect("a response");
     let transfer = {
         let zeros = tokio::io::repeat(0).take(50_000_000);
         peer.snapshot_stream(
@@ -53,22 +53,22 @@ async fn dropping_the_transport_ends_all_its_tasks() {
         )
     };
     let cut = timeout(Duration::from_secs(1), transfer).await;
-    assert!(cut.is_err(), "a transfer that was under way");
+    assert!(cut.is_err(), "the transfer should still be in flight");
     assert!(alive() > before + 4, "{} tasks", alive());
     drop(one);
     drop(two);
     alive_until(before).await;
-    // Handles that a host forgot keep the data folders locked; without them nothing does.
+    // Leftover handles keep the data directories locked. Dropping them releases the locks.
     drop((serving, sender, receiver, peer));
     cluster.restart(1).await;
     cluster.restart(2).await;
     cluster.linked().await;
 }
 
-/// A shutdown lets a call in flight end, tells the peers at once, and joins all tasks.
+/// A shutdown lets an in-flight call finish, notifies the peers immediately, and joins all tasks.
 /// L4: going away.
 #[tokio::test(start_paused = true)]
-async fn a_shutdown_in_order_tells_the_peers() {
+async fn graceful_shutdown_notifies_the_peers() {
     let mut cluster = SimCluster::start_unlinked(SimSpec::new(3, 0, 10 * MS)).await;
     cluster.linked().await;
     let leaving = cluster.take(3);
@@ -90,7 +90,7 @@ async fn a_shutdown_in_order_tells_the_peers() {
     );
     let start = Instant::now();
     let (answer, report) = tokio::join!(in_flight, async {
-        // The call was polled first, so it is on its way.
+        // The call was polled first, so it is already in flight.
         leaving.transport.shutdown(Duration::from_secs(5)).await
     });
     answer.expect("a call in flight may end");

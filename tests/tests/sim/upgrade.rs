@@ -1,5 +1,4 @@
-//! Rolling upgrades: nodes that are restarted one by one as the next release, under load, and what
-//! becomes of a release that was skipped.
+//! Rolling upgrades under load, and what happens when an upgrade skips a release.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,10 +16,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const GROUPS: u64 = 4;
-/// Commands of one group while one node is restarted.
+/// The number of commands written to each group during one restart.
 const WRITES: usize = 5;
 
-/// The release before this one, this one, and the one after it.
+/// Protocol version ranges: version 3 only, the currently supported range, and that range plus one.
 const OLD: (u16, u16) = (3, 3);
 const BOTH: (u16, u16) = (Versions::SPOKEN.min(), Versions::SPOKEN.max());
 const NEW: (u16, u16) = (Versions::SPOKEN.min() + 1, Versions::SPOKEN.max() + 1);
@@ -29,7 +28,8 @@ fn range((min, max): (u16, u16)) -> Versions {
     Versions::new(min, max).expect("a range")
 }
 
-/// What the nodes speak, and which commands of each group were acknowledged.
+/// A cluster, the protocol versions that each node supports, and the acknowledged commands of each
+/// group.
 struct Upgrade {
     cluster: SimCluster,
     speak: BTreeMap<u64, (u16, u16)>,
@@ -42,7 +42,7 @@ impl Upgrade {
         let speak: BTreeMap<_, _> = (1..=nodes).map(|node| (node, OLD)).collect();
         spec.versions = speak
             .iter()
-            .map(|(&node, &said)| (node, range(said)))
+            .map(|(&node, &versions)| (node, range(versions)))
             .collect();
         Self {
             cluster: SimCluster::start(spec).await,
@@ -51,9 +51,10 @@ impl Upgrade {
         }
     }
 
-    /// Restarts a node as another release, while all groups are written to through the others.
-    async fn restart(&mut self, node: u64, said: (u16, u16)) {
-        self.speak.insert(node, said);
+    /// Restarts `node` with another version range, while writing to all groups through the other
+    /// nodes.
+    async fn restart(&mut self, node: u64, versions: (u16, u16)) {
+        self.speak.insert(node, versions);
         let running: Arc<Mutex<Running>> = Arc::default();
         for other in self.cluster.nodes().filter(|other| other.id != node) {
             add(&running, other);
@@ -65,7 +66,7 @@ impl Upgrade {
             .map(|group| write(group, begun, Arc::clone(&running)))
             .collect();
         let restarting = async {
-            self.cluster.upgrade(node, range(said)).await;
+            self.cluster.upgrade(node, range(versions)).await;
             add(&running, self.cluster.node(node));
         };
         let ((), written) = tokio::join!(restarting, join_all(writers));
@@ -75,7 +76,8 @@ impl Upgrade {
         self.check(node).await;
     }
 
-    /// Every pair has a link, and speaks the highest version that both have; every group is led.
+    /// Asserts that every pair has a link with its highest common version, and that every group has
+    /// a leader.
     async fn check(&self, restarted: u64) {
         self.cluster.linked().await;
         self.cluster.led().await;
@@ -93,17 +95,20 @@ impl Upgrade {
         }
     }
 
-    /// Every node has applied all that was acknowledged, in one order.
+    /// Asserts that every node has applied all acknowledged commands, in the same order.
     async fn all_is_kept(&self) {
         for (&group, commands) in &self.acknowledged {
             let mut first = None;
             for node in self.cluster.nodes() {
                 let machine = &node.group(group).machine;
                 let waiting = machine.wait_for(commands.len());
-                timeout(LIMIT, waiting).await.expect("all is applied");
+                timeout(LIMIT, waiting)
+                    .await
+                    .expect("all commands are applied");
                 let applied = machine.applied();
                 let mut once: Vec<_> = applied.iter().map(|one| one.command.clone()).collect();
-                // One that a leader lost on its way down, and committed yet, was written again.
+                // A command is duplicated if a stopping leader failed it but it was committed
+                // anyway.
                 once.dedup();
                 assert_eq!(once, *commands, "group {group} on node {}", node.id);
                 let first = first.get_or_insert_with(|| applied.clone());
@@ -113,18 +118,18 @@ impl Upgrade {
     }
 }
 
-/// The members of each group that run.
+/// The running members of each group.
 type Running = BTreeMap<u64, Vec<RaftNode<InMemory>>>;
 
 fn add(running: &Mutex<Running>, node: &SimNode) {
-    let mut running = running.lock().expect("nobody panicked");
+    let mut running = running.lock().expect("the lock is not poisoned");
     for (&group, hosted) in &node.groups {
         running.entry(group).or_default().push(hosted.node.clone());
     }
 }
 
-/// Writes to a group through whichever running node leads it, and returns what was acknowledged. A
-/// write that a node refuses is tried again, elsewhere and later.
+/// Writes to a group through whichever running node leads it, and returns the acknowledged
+/// commands. A refused write is retried on the next node after a short delay.
 async fn write(group: u64, begun: usize, running: Arc<Mutex<Running>>) -> (u64, Vec<String>) {
     let mut acknowledged = Vec::new();
     for number in 0..WRITES {
@@ -132,7 +137,7 @@ async fn write(group: u64, begun: usize, running: Arc<Mutex<Running>>) -> (u64, 
         let written = async {
             for turn in 0.. {
                 let node = {
-                    let running = running.lock().expect("nobody panicked");
+                    let running = running.lock().expect("the lock is not poisoned");
                     let nodes = &running[&group];
                     nodes[turn % nodes.len()].clone()
                 };
@@ -153,9 +158,9 @@ async fn write(group: u64, begun: usize, running: Arc<Mutex<Running>>) -> (u64, 
     (group, acknowledged)
 }
 
-/// From a release to the next but one, with one step back on the way. No pair of nodes is ever
-/// without a version, and no acknowledged write is lost.
-/// V3, V4: each pair speaks the highest version that both have.
+/// Upgrades through two releases, with one rollback. Every pair always has a common version, and no
+/// acknowledged write is lost.
+/// V3, V4: each pair uses its highest common version.
 #[tokio::test(start_paused = true)]
 async fn nodes_are_upgraded_one_by_one_under_load() {
     let mut upgrade = Upgrade::of(3, GROUPS).await;
@@ -163,7 +168,7 @@ async fn nodes_are_upgraded_one_by_one_under_load() {
     let steps = [
         (1, BOTH),
         (2, BOTH),
-        // A release that does not please is taken back.
+        // Roll one node back.
         (2, OLD),
         (2, BOTH),
         (3, BOTH),
@@ -171,24 +176,24 @@ async fn nodes_are_upgraded_one_by_one_under_load() {
         (1, NEW),
         (2, NEW),
     ];
-    for (node, said) in steps {
-        upgrade.restart(node, said).await;
+    for (node, versions) in steps {
+        upgrade.restart(node, versions).await;
     }
     upgrade.all_is_kept().await;
 }
 
-/// What a node was told, and has said, of a peer whose version it does not share.
+/// The refusals that a node sent to, and received from, a peer with no common version.
 #[derive(Debug, Default)]
 struct Refusals {
-    /// What it refused the peer with, and the words for its own log.
+    /// The code with which this node refused the peer, and the detail that it logged.
     own: Option<(CloseCode, String)>,
-    /// What the peer refused it with.
+    /// The code with which the peer refused this node.
     by_peer: Option<(CloseCode, CloseClass)>,
     parked: Option<CloseCode>,
 }
 
 impl Refusals {
-    /// All three, in whichever order they come.
+    /// Waits for all three events, in any order.
     async fn heard(events: &mut Receiver<Event>) -> Self {
         let mut heard = Self::default();
         let waiting = async {
@@ -202,17 +207,18 @@ impl Refusals {
             }
         };
         if timeout(LIMIT, waiting).await.is_err() {
-            panic!("not all is heard: {heard:?}");
+            panic!("some events are missing: {heard:?}");
         }
         heard
     }
 }
 
-/// Both ends refuse each other and say so, typed and in words, and both stop dialling. The release in
-/// between ends that at once, because an admitted dial ends the parking of the other end.
+/// Both ends refuse each other, report the code and a message, and stop dialling. Installing the
+/// intermediate release fixes this immediately, because an accepted dial ends the other end's
+/// backoff.
 /// V3, V4: releases further apart have no version in common.
 #[tokio::test(start_paused = true)]
-async fn a_skipped_release_is_refused_by_both_and_mended_by_the_one_between() {
+async fn skipped_release_is_refused_until_the_intermediate_one_is_installed() {
     let mut spec = SimSpec::new(2, 0, ROUND_TRIP);
     spec.versions = BTreeMap::from([(1, range(OLD)), (2, range(OLD))]);
     let mut cluster = SimCluster::start_unlinked(spec).await;
@@ -222,12 +228,12 @@ async fn a_skipped_release_is_refused_by_both_and_mended_by_the_one_between() {
     cluster.restart_as(2, range(NEW)).await;
     let second = cluster.node(2).transport.events();
     let mismatch = CloseCode::VersionMismatch;
-    for (mut events, said, own) in [(first, NEW, OLD), (second, OLD, NEW)] {
+    for (mut events, versions, own) in [(first, NEW, OLD), (second, OLD, NEW)] {
         let heard = Refusals::heard(&mut events).await;
         let own = range(own);
         let words = format!(
             "it speaks versions {} to {}, we speak {own}",
-            said.0, said.1
+            versions.0, versions.1
         );
         assert_eq!(heard.own, Some((mismatch, words)));
         assert_eq!(heard.by_peer, Some((mismatch, CloseClass::Fatal)));

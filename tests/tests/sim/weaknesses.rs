@@ -1,5 +1,5 @@
-//! Weaknesses that users of another transport met, each with the test that keeps
-//! it out. What other rooms hold already has its name there.
+//! Regression tests for bugs that users hit in another transport. Each test name starts with the
+//! bug's number. Some numbered tests are in other modules.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use super::snapshots::{MIB, left_behind};
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 fn side(node: u64) -> std::net::IpAddr {
-    host(u8::try_from(node).expect("small"))
+    host(u8::try_from(node).expect("the value fits"))
 }
 
-/// A group that is not started yet on one node refuses some heartbeats. The next one goes out when it
-/// is due, so nobody is elected; a breaker of three seconds would have starved the follower.
+/// A node that is not serving a group yet refuses some heartbeats. The next heartbeat is still sent
+/// on time, so there is no election. A three-second circuit breaker would starve the follower.
 #[tokio::test(start_paused = true)]
-async fn w15_a_failed_call_silences_nobody() {
+async fn w15_failed_call_does_not_suppress_later_heartbeats() {
     let mut cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
     let leader = cluster.leader(1).await.id;
-    let follower = (1..=3).find(|&id| id != leader).expect("another");
+    let follower = (1..=3).find(|&id| id != leader).expect("another node");
     let mut follower = cluster.take(follower);
     let terms = Terms::of(&cluster);
     let term = follower.term(1);
@@ -32,7 +32,8 @@ async fn w15_a_failed_call_silences_nobody() {
     let raft = group.node.raft.clone();
     let registered = GroupId::new(1);
     for _ in 0..5 {
-        // Two or three heartbeats, which come every 200 ms, and fewer than an election takes.
+        // Refuse two or three heartbeats, which are 200 ms apart. That is too few to cause an
+        // election.
         let link = follower.link(leader).links_total;
         let group = follower.groups.get_mut(&1).expect("a group");
         let placeholder = GroupId::new(77);
@@ -44,7 +45,7 @@ async fn w15_a_failed_call_silences_nobody() {
         );
         drop(std::mem::replace(
             &mut group.serving,
-            elsewhere.expect("free"),
+            elsewhere.expect("the group ID is free"),
         ));
         sleep(500 * MS).await;
         let back = serve(
@@ -53,7 +54,7 @@ async fn w15_a_failed_call_silences_nobody() {
             raft.clone(),
             MemorySnapshots::new(),
         );
-        group.serving = back.expect("free again");
+        group.serving = back.expect("the group ID is free again");
         sleep(500 * MS).await;
         assert_eq!(follower.link(leader).links_total, link, "the link stays");
     }
@@ -63,13 +64,13 @@ async fn w15_a_failed_call_silences_nobody() {
     assert_eq!(follower.current_leader(1), Some(leader));
 }
 
-/// A follower whose Raft has failed answers with an error. The leader goes on with the rest, and takes
-/// the error for what it is: that of a peer.
+/// A follower whose Raft instance has failed responds with an error. The leader treats it as a
+/// remote error and continues with the other follower.
 #[tokio::test(start_paused = true)]
-async fn w16_an_error_of_a_peer_is_not_our_own() {
+async fn w16_remote_error_is_not_treated_as_local() {
     let mut cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
     let leader = cluster.leader(1).await.id;
-    let other = (1..=3).find(|&id| id != leader).expect("another");
+    let other = (1..=3).find(|&id| id != leader).expect("another node");
     cluster.node(other).group(1).stop().await;
     for _ in 0..10 {
         let leading = cluster.node(leader).group(1);
@@ -83,29 +84,29 @@ async fn w16_an_error_of_a_peer_is_not_our_own() {
     cluster.restart(other).await;
     let machine = &cluster.node(other).group(1).machine;
     let caught_up = timeout(LIMIT, machine.wait_for(10)).await;
-    caught_up.expect("it takes part again");
+    caught_up.expect("the follower catches up");
 }
 
-/// Bytes travel as bytes: a snapshot and a batch of entries of any values cost what they weigh.
+/// Snapshots and entries are sent as raw bytes, with less than 10% overhead.
 #[tokio::test(start_paused = true)]
-async fn w17_bytes_cost_what_they_weigh() {
+async fn w17_binary_data_has_little_wire_overhead() {
     const SIZE: u64 = 6;
     let cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
-    // Entries first: the other follower gets them from the log.
+    // Check entries first. The other follower receives them through the log.
     let (leader, lagging) = left_behind(&cluster, SIZE).await;
     let following = cluster
         .nodes()
         .find(|node| node.id != leader.id && node.id != lagging.id)
         .expect("three nodes");
     let machine = &following.group(1).machine;
-    let all = usize::try_from(SIZE).expect("small");
+    let all = usize::try_from(SIZE).expect("the value fits");
     let applied = timeout(LIMIT, machine.wait_for(all)).await;
     applied.expect("all entries");
     let carried = |to: u64| {
         let counters = cluster.switch.counters(side(leader.id), side(to));
         counters.delivered_bytes
     };
-    // Headers of packets and frames, and the handshake.
+    // Allow for packet headers, frame headers and the handshake.
     let allowed = SIZE * MIB * 110 / 100;
     assert!(carried(following.id) >= SIZE * MIB);
     assert!(carried(following.id) < allowed, "{}", carried(following.id));
@@ -119,10 +120,10 @@ async fn w17_bytes_cost_what_they_weigh() {
     assert!((SIZE * MIB..allowed).contains(&cost), "{cost}");
 }
 
-/// A node is whom its certificate names, whatever it says; and the name of the node that it talks to
-/// opens no door either.
+/// A node's identity comes from its certificate. Claiming another ID is refused, even the
+/// acceptor's own.
 #[tokio::test(start_paused = true)]
-async fn w20_what_a_node_says_of_itself_proves_nothing() {
+async fn w20_claimed_node_id_must_match_the_certificate() {
     let mut cluster = SimCluster::start_unlinked(SimSpec::new(3, 0, ROUND_TRIP)).await;
     cluster.crash(2).await;
     let liar = Stranger::new(&cluster.switch, address(99), &cluster.credentials(2));
@@ -132,7 +133,7 @@ async fn w20_what_a_node_says_of_itself_proves_nothing() {
         let code = Stranger::closed(&connection).await;
         assert_eq!(code, u64::from(CloseCode::IdMismatch.to_wire()));
     }
-    // As itself it may come, and is met as what it is.
+    // The same peer is admitted under its real ID.
     let _link = liar.enter(address(1), &RawHello::new(2, 1)).await;
     cluster.node(1).link_up(2).await;
 }

@@ -1,4 +1,4 @@
-//! Nodes that die and paths that are cut.
+//! openraft 0.9 groups under node crashes and network partitions.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use tokio::time::{sleep, timeout};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
-/// The leader's process is killed and comes back with its disk; no acknowledged write is lost.
+/// The leader is killed and restarts with its disk. No acknowledged write is lost.
 #[tokio::test(start_paused = true)]
 async fn a_killed_leader_loses_nothing() {
     let mut cluster = SimCluster::start(SimSpec::new(3, 0, ROUND_TRIP)).await;
     let mut group = Groups09::start(&cluster, 1, config09()).await;
     group.commit("before").await;
     let killed = group.leader().await.id;
-    let node = group.nodes.remove(&killed).expect("it runs");
+    let node = group.nodes.remove(&killed).expect("still running");
     cluster.crash(killed).await;
     let disk = node.stop().await;
     group.commit("meanwhile").await;
@@ -31,7 +31,7 @@ async fn a_killed_leader_loses_nothing() {
     assert_eq!(group.applied(3).await, all);
 }
 
-/// A leader that is cut off is replaced by the majority, and follows when the cut heals.
+/// The majority replaces a partitioned leader, which becomes a follower when the partition heals.
 #[tokio::test(start_paused = true)]
 async fn an_isolated_leader_is_replaced_and_comes_back() {
     let cluster = SimCluster::start(SimSpec::new(3, 0, ROUND_TRIP)).await;
@@ -62,10 +62,10 @@ async fn an_isolated_leader_is_replaced_and_comes_back() {
     assert_eq!(group.applied(3).await, all);
 }
 
-/// Openraft asks for a dead peer again and again; it gets its answers without a packet, and the dials
-/// do not grow with its questions.
+/// openraft keeps calling a dead peer. The calls fail without sending a packet, and the number of
+/// dials does not grow with the number of calls.
 #[tokio::test(start_paused = true)]
-async fn a_dead_peer_costs_nothing() {
+async fn calls_to_a_dead_peer_cause_no_extra_dials() {
     const GROUPS: u64 = 8;
     let mut cluster = SimCluster::start(SimSpec::new(3, 0, ROUND_TRIP)).await;
     let mut groups = Vec::new();
@@ -73,7 +73,7 @@ async fn a_dead_peer_costs_nothing() {
         groups.push(Groups09::start(&cluster, group, config09()).await);
     }
     for group in &mut groups {
-        drop(group.nodes.remove(&3).expect("it runs").stop().await);
+        drop(group.nodes.remove(&3).expect("still running").stop().await);
     }
     cluster.crash(3).await;
     let survivor = cluster.node(1);
@@ -91,6 +91,6 @@ async fn a_dead_peer_costs_nothing() {
     while let Ok(event) = events.try_recv() {
         dials += u32::from(matches!(event, Event::DialFailed { peer, .. } if peer.get() == 3));
     }
-    // The backoff grows to half a second, and each dial waits a second for an answer.
+    // The backoff grows to half a second, and each dial waits a second for a response.
     assert!((1..=10).contains(&dials), "{dials} dials");
 }

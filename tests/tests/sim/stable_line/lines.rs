@@ -1,4 +1,5 @@
-//! Groups of both lines on one link, and one group that two nodes serve with different lines.
+//! openraft 0.9 and 0.10 groups on one link, and a group for which two nodes use different
+//! versions.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use quicraft_transport::openraft_010::{Codec, NodeIds, RaftCodec};
 use quicraft_transport::{CallError, Event, GroupId, RefusalCode};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// Votes in the header of a call (PROTOCOL.md): of 0.10 and of 0.9.
+/// The method IDs of vote requests in openraft 0.10 and 0.9 (see PROTOCOL.md).
 const VOTE: u16 = 3;
 const VOTE_09: u16 = 35;
 
@@ -21,7 +22,7 @@ fn encoded(body: &impl serde::Serialize) -> Bytes {
     bytes.freeze()
 }
 
-/// A vote request of 0.9 in a far term.
+/// Returns an encoded openraft 0.9 vote request from `node` with a very high term.
 fn vote_09(node: u64) -> Bytes {
     encoded(&(Vote::new(1_000, node), None::<openraft09::LogId<u64>>))
 }
@@ -41,10 +42,10 @@ async fn refused(
     }
 }
 
-/// R17: both lines share a link, and none answers for the other.
+/// R17: both openraft versions share a link, and each refuses the other's messages.
 #[tokio::test(start_paused = true)]
-async fn both_lines_share_a_link_and_no_group() {
-    // Group 1 is of 0.10, group 2 of 0.9.
+async fn openraft_versions_share_a_link_but_not_a_group() {
+    // Group 1 uses openraft 0.10, and group 2 uses 0.9.
     let cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;
     let stable = Groups09::start(&cluster, 2, config09()).await;
     cluster.commit(1, "one").await;
@@ -65,14 +66,14 @@ async fn both_lines_share_a_link_and_no_group() {
     assert_eq!(of_none.code, RefusalCode::UnknownMethod);
 }
 
-/// R13: a message of 0.9 counts only from whom it names, too.
+/// R13: an openraft 0.9 message is also accepted only from the node that it names as its sender.
 #[tokio::test(start_paused = true)]
 async fn a_forged_origin_is_refused() {
     let cluster = SimCluster::start(SimSpec::new(3, 0, 10 * MS)).await;
     let group = Groups09::start(&cluster, 1, config09()).await;
-    let judge = cluster.node(1);
+    let receiver = cluster.node(1);
     let term = group.node(1).raft.metrics().borrow().current_term;
-    let raised = judge.event(|event| matches!(event, Event::OriginMismatch { .. }));
+    let raised = receiver.event(|event| matches!(event, Event::OriginMismatch { .. }));
     let (refusal, event) = tokio::join!(refused(&cluster, 1, VOTE_09, vote_09(3)), raised);
     assert_eq!(refusal.code, RefusalCode::OriginMismatch, "{refusal}");
     match event {
@@ -82,7 +83,7 @@ async fn a_forged_origin_is_refused() {
         other => panic!("{other:?}"),
     }
     assert_eq!(group.node(1).raft.metrics().borrow().current_term, term);
-    // Under its own name it is an answer, on the same link.
+    // The same request with the sender's own ID gets a response on the same link.
     let own = cluster.node(2).call(
         1,
         CallLane::Control,
@@ -91,10 +92,10 @@ async fn a_forged_origin_is_refused() {
         vote_09(2),
         LIMIT,
     );
-    own.await.expect("an answer");
+    own.await.expect("a response");
 }
 
-/// openraft counts the nodes from 0 on. The group goes on without its first leader.
+/// openraft numbers the nodes from 0. The group keeps working after its first leader stops.
 #[tokio::test(start_paused = true)]
 async fn node_ids_may_begin_at_zero() {
     let cluster = SimCluster::start(SimSpec::new(3, 0, ROUND_TRIP)).await;
@@ -102,7 +103,7 @@ async fn node_ids_may_begin_at_zero() {
     let mut group = Groups09::start_with_ids(&cluster, 1, config09(), ids).await;
     group.commit("one").await;
     let first = group.leader().await.id;
-    let stopped = group.nodes.remove(&first).expect("it leads");
+    let stopped = group.nodes.remove(&first).expect("this node is the leader");
     assert_eq!(stopped.raft.metrics().borrow().id, first - 1);
     stopped.stop().await;
     group.commit("two").await;

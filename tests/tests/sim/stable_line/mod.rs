@@ -1,4 +1,4 @@
-//! Groups of openraft 0.9 under the faults that those of 0.10 bear, on the same clusters.
+//! openraft 0.9 groups under the same faults and on the same simulated clusters as 0.10 groups.
 
 mod faults;
 mod lines;

@@ -1,5 +1,5 @@
-//! What takes longer than a heartbeat interval, after which openraft 0.9 gives an append up and sends it
-//! again.
+//! Appends that take longer than a heartbeat interval, after which openraft 0.9 times out and sends
+//! them again.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn terms(group: &Groups09) -> Vec<u64> {
         .collect()
 }
 
-/// Bytes that a leader has sent on the Append lane, to all.
+/// Returns the total bytes that `leader` has sent on the Append lane.
 fn appended(cluster: &SimCluster, leader: u64) -> u64 {
     let others = (1..=3).filter(|&id| id != leader);
     let lanes = others.flat_map(|other| cluster.node(leader).link(other).lanes);
@@ -26,8 +26,7 @@ fn appended(cluster: &SimCluster, leader: u64) -> u64 {
     appends.map(|lane| lane.sent_bytes).sum()
 }
 
-/// An entry that takes seventeen heartbeat intervals on its way arrives, is sent once, and nobody is
-/// elected meanwhile.
+/// An entry that takes 17 heartbeat intervals to transfer is sent only once and causes no election.
 #[tokio::test(start_paused = true)]
 async fn a_large_entry_on_a_slow_path_arrives() {
     const ENTRY: usize = 4_000_000;
@@ -53,8 +52,8 @@ async fn a_large_entry_on_a_slow_path_arrives() {
     );
 }
 
-/// A follower whose disk needs longer than a heartbeat interval is slow, not dead: its entries are not
-/// sent again, and the majority does not wait for it.
+/// A follower whose flushes take longer than a heartbeat interval is not sent its entries again,
+/// and does not delay the majority.
 #[tokio::test(start_paused = true)]
 async fn a_slow_disk_is_not_sent_everything_again() {
     const WRITES: usize = 8;
@@ -68,7 +67,7 @@ async fn a_slow_disk_is_not_sent_everything_again() {
         let start = Instant::now();
         let write = leader.raft.client_write(Bytes::from(vec![7_u8; 100_000]));
         write.await.expect("a commit");
-        // The commit before has to reach the follower first: twice the round trip.
+        // The previous commit must reach the follower first, which makes two round trips.
         let took = start.elapsed();
         assert!(took <= 3 * ROUND_TRIP, "{took:?}");
         sleep(1_000 * MS).await;
@@ -80,21 +79,21 @@ async fn a_slow_disk_is_not_sent_everything_again() {
     assert!(sent < once + 100_000, "{sent} bytes, and {once} are enough");
 }
 
-/// More entries than a frame holds: openraft is told how many do, and sends them in parts.
+/// If the entries do not fit in one frame, openraft is told how many do, and splits the request.
 #[tokio::test(start_paused = true)]
-async fn more_than_a_frame_goes_in_parts() {
+async fn oversized_append_is_split() {
     const WRITES: usize = 40;
     let cluster = SimCluster::start(SimSpec::new(3, 0, ROUND_TRIP)).await;
     let group = Groups09::start(&cluster, 1, config09()).await;
     let leader = group.leader().await.id;
-    let away = (1..=3).find(|&id| id != leader).expect("another");
+    let away = (1..=3).find(|&id| id != leader).expect("another node");
     let others = (1..=3).filter(|&id| id != away);
     for other in others.clone() {
         cluster.cut(away, other);
     }
-    // 40 MB in one request of openraft, and a frame has 8 MiB.
+    // openraft would send 40 MB in one request, but a frame holds 8 MiB.
     for number in 0..WRITES {
-        let byte = u8::try_from(number).expect("small");
+        let byte = u8::try_from(number).expect("the value fits");
         let write = group
             .node(leader)
             .raft

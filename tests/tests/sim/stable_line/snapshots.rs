@@ -1,4 +1,4 @@
-//! A snapshot of 0.9 that a broken link cuts goes on where it ended.
+//! An openraft 0.9 snapshot that is interrupted by a broken link resumes where it stopped.
 
 use std::io::Cursor;
 use std::time::Duration;
@@ -21,17 +21,17 @@ const MIB: usize = 1 << 20;
 const COMMANDS: usize = 12;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
-/// Bytes that left on the Snapshot lane to a peer, over all links.
+/// Returns the bytes sent to a peer on the Snapshot lane, across all links.
 fn sent(from: &SimNode, to: u64) -> u64 {
     let lanes = from.link(to).lanes;
     let snapshots = lanes.iter().find(|lane| lane.lane.name() == "snapshot");
     snapshots.map_or(0, |lane| lane.sent_bytes)
 }
 
-/// R11, R14: after a cut in the middle only what was in flight is sent again.
+/// R11, R14: after an interruption, only the bytes that were in flight are sent again.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_survives_a_cut() {
-    // A MiB takes 84 ms, so that there is a middle.
+async fn snapshot_resumes_after_an_interruption() {
+    // 1 MiB takes 84 ms, so the transfer can be interrupted partway.
     let conditions = Conditions {
         bandwidth: Some(megabits(100)),
         ..Conditions::delayed(ROUND_TRIP / 2)
@@ -39,7 +39,7 @@ async fn a_snapshot_survives_a_cut() {
     let cluster = SimCluster::start(SimSpec::new(3, 0, ROUND_TRIP).on(conditions)).await;
     let group = Groups09::start(&cluster, 1, config09()).await;
     let leader = group.leader().await;
-    let lagging = (1..=3).find(|&id| id != leader.id).expect("another");
+    let lagging = (1..=3).find(|&id| id != leader.id).expect("another node");
     let others = (1..=3).filter(|&id| id != lagging);
     for other in others.clone() {
         cluster.cut(lagging, other);
@@ -73,7 +73,9 @@ async fn a_snapshot_survives_a_cut() {
             sleep(5 * MS).await;
         }
     };
-    timeout(LIMIT, half).await.expect("the snapshot moves");
+    timeout(LIMIT, half)
+        .await
+        .expect("the snapshot makes progress");
     let peer = NodeId::new(lagging).expect("an id");
     assert!(sender.transport.suspend_peer(peer));
     sender
@@ -91,16 +93,16 @@ async fn a_snapshot_survives_a_cut() {
     assert!(total <= allowed, "{total} bytes were sent");
 }
 
-/// R11: a receiver that knows a higher vote installs nothing, and neither end says that it did.
+/// R11: a receiver with a higher vote installs nothing, and neither end reports success.
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_is_outvoted_is_not_said_to_be_installed() {
+async fn outvoted_snapshot_is_not_reported_as_installed() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
     cluster.linked().await;
     let (sender, receiver) = (cluster.node(1), cluster.node(2));
     let disk = (Log09::default(), Machine09::default());
     let group = Node09::start(receiver, 1, config09(), disk).await;
     let later = group.raft.vote(VoteRequest::new(Vote::new(5, 1), None));
-    let later = later.await.expect("an answer").vote;
+    let later = later.await.expect("a response").vote;
     let mut events = [sender.transport.events(), receiver.transport.events()];
     let (handle, id) = (sender.transport.handle(), GroupId::new(1));
     let mut factory = RaftFactory::<Config09, _>::new(&handle, id, MemorySnapshots::new());
@@ -111,7 +113,7 @@ async fn a_snapshot_that_is_outvoted_is_not_said_to_be_installed() {
     };
     let (option, never) = (RPCOption::new(LIMIT), std::future::pending());
     let answer = network.full_snapshot(Vote::new_committed(1, 1), snapshot, never, option);
-    assert_eq!(answer.await.expect("an answer").vote, later);
+    assert_eq!(answer.await.expect("a response").vote, later);
     assert_eq!(group.machine.snapshots_installed(), 0);
     assert_eq!(events.each_mut().map(ended), [["snapshot_failed"]; 2]);
 }

@@ -1,4 +1,4 @@
-//! Wrong certificates, each shown by a dialer and by an acceptor.
+//! Invalid certificates, each presented by a dialer and by an acceptor.
 
 use quicraft_certs::{PeerRole, Serial};
 use quicraft_tests::sim::RawHello;
@@ -14,33 +14,34 @@ use super::forge::*;
 use super::impostor::{Impostor, Manners, Refused, enter, hear, say, within};
 use super::judge::{CLAIMED, Judge, all, assert_coarse, at, told};
 
-/// What a wrong certificate comes to, at both ends.
+/// The expected outcome of presenting an invalid certificate.
 #[derive(Clone, Copy, Debug)]
 enum End {
-    /// The judge refuses inside TLS: the alert that the other end sees, and what the judge records.
+    /// The node refuses during TLS. Holds the alert that the peer sees, and the reason that the
+    /// node records.
     Alert(u8, &'static str),
-    /// The judge refuses at the hello or the welcome: the code that the other end is told.
+    /// The node refuses the `Hello` or `Welcome` with this close code.
     Code(CloseCode),
-    /// The other end has nothing to show and gives up with this alert.
+    /// The peer cannot complete the handshake and aborts it with this alert.
     GivesUp(u8),
-    /// The judge cannot speak with it, whatever it shows.
+    /// TLS negotiation fails with this alert, regardless of the certificate.
     Unspoken(u8),
-    /// It cannot come to this in this role.
+    /// The case does not apply to this role.
     Never,
 }
 
-/// A row of the table: what is wrong, how to make it, and what it comes to in each role of the wrong
-/// end.
+/// A test case: the defect, how to produce it, and the expected outcome for each role of the faulty
+/// peer.
 struct Row {
     what: &'static str,
     manners: fn(&Judge) -> Manners,
-    /// The node that the wrong end says it is.
+    /// The node ID that the faulty peer claims.
     says: u64,
     as_dialer: End,
     as_acceptor: End,
 }
 
-/// Refused inside TLS.
+/// Returns a case that is refused during TLS.
 const fn tls(
     what: &'static str,
     manners: fn(&Judge) -> Manners,
@@ -56,7 +57,7 @@ const fn tls(
     }
 }
 
-/// Refused after TLS, by the node that it proves.
+/// Returns a case with an explicit claimed node ID and an outcome for each role.
 const fn node(
     what: &'static str,
     manners: fn(&Judge) -> Manners,
@@ -73,14 +74,14 @@ const fn node(
     }
 }
 
-/// A certificate of the cluster's authority with one thing spoiled.
+/// Returns a peer whose certificate is issued by the cluster's CA and modified by `change`.
 fn spoiled(judge: &Judge, change: impl FnOnce(&mut CertificateParams)) -> Manners {
     let mut params = node_params();
     change(&mut params);
     Manners::showing(judge.ours.issue(&params, &[]))
 }
 
-/// The same, with one other URI.
+/// Returns a peer whose certificate has exactly these URIs as its subject alternative names.
 fn named(judge: &Judge, uris: &[&str]) -> Manners {
     spoiled(judge, |params| {
         params.subject_alt_names = uris.iter().map(|text| uri(text)).collect();
@@ -91,13 +92,12 @@ fn id_text(judge: &Judge, text: &str) -> Manners {
     named(judge, &[&of_node(text)])
 }
 
-/// A good certificate of a node.
+/// Returns a peer with a valid certificate for `node`.
 fn proving(judge: &Judge, node: u64) -> Manners {
     id_text(judge, &node.to_string())
 }
 
-/// A chain of CAs below one that the judge believes and that constrains nothing, and a good leaf
-/// under the last.
+/// Returns a peer with a valid leaf under `depth` intermediates and a trusted, unconstrained root.
 fn deep(judge: &Judge, depth: usize) -> Manners {
     let root = Ca::root(ca_params("root"));
     judge.trusts(&[&root], "");
@@ -113,12 +113,12 @@ fn deep(judge: &Judge, depth: usize) -> Manners {
     Manners::showing(last.issue(&node_params(), &along))
 }
 
-/// An RSA key of 1,024 bits.
+/// A 1,024-bit RSA public key.
 struct SmallKey(Vec<u8>);
 
 impl SmallKey {
     fn new() -> Self {
-        // A modulus of the right size; nobody gets as far as using it.
+        // Only the size of the modulus matters. The key is rejected before it is used.
         let mut der = vec![0x30, 0x81, 0x89, 0x02, 0x81, 0x81, 0x00];
         der.extend([0xc5; 127]);
         der.extend([0xc5, 0x02, 0x03, 0x01, 0x00, 0x01]);
@@ -136,13 +136,13 @@ impl PublicKeyData for SmallKey {
     }
 }
 
-fn with_lists(judge: &Judge, crl: &str) -> Manners {
+fn with_crls(judge: &Judge, crl: &str) -> Manners {
     judge.trusts(&[], crl);
     spoiled(judge, |_| ())
 }
 
 const TABLE: &[Row] = &[
-    // --- The chain ---------------------------------------------------------------------------------
+    // --- The chain -------------------------------------------------------------------------------
     tls(
         "another CA",
         |_| Manners::showing(Ca::root(ca_params("other")).issue(&node_params(), &[])),
@@ -222,7 +222,7 @@ const TABLE: &[Row] = &[
         "constraint_violated",
     ),
     tls(
-        "a chain that is too long to look at",
+        "a chain that is too long to validate",
         |judge| deep(judge, 7),
         49,
         "too_many_intermediates",
@@ -257,7 +257,7 @@ const TABLE: &[Row] = &[
         49,
         "constraint_violated",
     ),
-    // --- Usages and dates --------------------------------------------------------------------------
+    // --- Usages and dates ------------------------------------------------------------------------
     tls(
         "no EKU",
         |judge| spoiled(judge, |params| params.extended_key_usages.clear()),
@@ -313,12 +313,12 @@ const TABLE: &[Row] = &[
         45,
         "expired",
     ),
-    // --- Revocation --------------------------------------------------------------------------------
+    // --- Revocation ------------------------------------------------------------------------------
     tls(
         "revoked",
         |judge| {
             let serial: Serial = "41".repeat(16).parse().expect("a serial number");
-            with_lists(
+            with_crls(
                 judge,
                 &judge.cluster.authority.crl(&[serial]).expect("a CRL"),
             )
@@ -333,8 +333,8 @@ const TABLE: &[Row] = &[
                 .cluster
                 .authority
                 .crl_with(&[], at(NOW), at(NOW + DAY));
-            let manners = with_lists(judge, &crl.expect("a CRL"));
-            // A day of validity, a day of grace, and a second.
+            let manners = with_crls(judge, &crl.expect("a CRL"));
+            // One day of validity, one day of grace, and one more second.
             judge.clock.set(at(NOW + 2 * DAY + 1));
             manners
         },
@@ -352,7 +352,7 @@ const TABLE: &[Row] = &[
         48,
         "unknown_revocation_status",
     ),
-    // --- Names -------------------------------------------------------------------------------------
+    // --- Names -----------------------------------------------------------------------------------
     tls(
         "another cluster",
         |judge| named(judge, &["spiffe://other.example/node/2"]),
@@ -426,7 +426,7 @@ const TABLE: &[Row] = &[
         "many_uris",
     ),
     tls(
-        "a second URI that is no text",
+        "a second URI that is not valid text",
         |judge| {
             spoiled(judge, |params| {
                 params.subject_alt_names.clear();
@@ -438,7 +438,7 @@ const TABLE: &[Row] = &[
         49,
         "many_uris",
     ),
-    // --- Spellings of the URI ----------------------------------------------------------------------
+    // --- Spellings of the URI --------------------------------------------------------------------
     tls("id 0", |judge| id_text(judge, "0"), 49, "malformed_uri"),
     tls(
         "a leading zero",
@@ -533,9 +533,9 @@ const TABLE: &[Row] = &[
         49,
         "malformed_uri",
     ),
-    // --- Encoding and keys -------------------------------------------------------------------------
+    // --- Encoding and keys -----------------------------------------------------------------------
     tls(
-        "a critical extension that nobody knows",
+        "an unknown critical extension",
         |judge| {
             spoiled(judge, |params| {
                 let mut extension =
@@ -548,7 +548,7 @@ const TABLE: &[Row] = &[
         "bad_encoding",
     ),
     tls(
-        "bytes behind the end",
+        "trailing bytes",
         |judge| {
             let mut manners = spoiled(judge, |_| ());
             let shown = manners.shown.as_mut().expect("shown");
@@ -561,7 +561,7 @@ const TABLE: &[Row] = &[
         "bad_encoding",
     ),
     tls(
-        "bytes that are no certificate",
+        "bytes that are not a certificate",
         |judge| {
             let mut manners = spoiled(judge, |_| ());
             manners.shown.as_mut().expect("shown").chain[0] = vec![0x30; 40].into();
@@ -584,7 +584,8 @@ const TABLE: &[Row] = &[
     tls(
         "a good certificate without its key",
         |judge| {
-            // Certificates are public: whoever has seen a handshake of the node can show its own.
+            // Certificates are public, so anyone who has had a handshake with a node can present
+            // its certificate.
             let mut manners = spoiled(judge, |_| ());
             manners.shown.as_mut().expect("shown").key = judge.ours.issue(&node_params(), &[]).key;
             manners
@@ -618,7 +619,7 @@ const TABLE: &[Row] = &[
         51,
         "weak_or_unknown_key",
     ),
-    // --- None --------------------------------------------------------------------------------------
+    // --- No certificate --------------------------------------------------------------------------
     node(
         "no certificate at all",
         |_| Manners {
@@ -639,7 +640,7 @@ const TABLE: &[Row] = &[
         End::Never,
         End::Code(CloseCode::IdMismatch),
     ),
-    // --- What it speaks ----------------------------------------------------------------------------
+    // --- ALPN ------------------------------------------------------------------------------------
     node(
         "another protocol",
         |judge| Manners {
@@ -660,7 +661,7 @@ const TABLE: &[Row] = &[
         End::Unspoken(120),
         End::GivesUp(120),
     ),
-    // --- The node that it proves -------------------------------------------------------------------
+    // --- Node identity ---------------------------------------------------------------------------
     node(
         "the id of another node",
         |judge| proving(judge, 3),
@@ -669,21 +670,21 @@ const TABLE: &[Row] = &[
         End::Code(CloseCode::IdMismatch),
     ),
     node(
-        "the id of another node, and says so",
+        "the id of another node, also claimed in the hello",
         |judge| proving(judge, 3),
         3,
         End::Code(CloseCode::NotMember),
         End::Code(CloseCode::WrongTarget),
     ),
     node(
-        "the judge's own id",
+        "the refusing node's own id",
         |judge| proving(judge, 1),
         1,
         End::Code(CloseCode::SelfId),
         End::Code(CloseCode::SelfId),
     ),
     node(
-        "the judge's own id, in another name",
+        "the refusing node's own id, with another id in the hello",
         |judge| proving(judge, 1),
         CLAIMED,
         End::Code(CloseCode::SelfId),
@@ -701,7 +702,7 @@ const TABLE: &[Row] = &[
     ),
 ];
 
-/// The wrong end dials.
+/// Runs a case with the faulty peer as the dialer.
 async fn dials(row: &Row) {
     let what = format!("{} (dialer)", row.what);
     let mut judge = Judge::new().await;
@@ -709,7 +710,8 @@ async fn dials(row: &Row) {
     judge.expects(false);
     let hello = RawHello::new(row.says, 1).encode();
     let ended = match wrong.dial(Judge::address()).await {
-        // With TLS 1.3 a dialer believes that it is in before anybody has looked at what it shows.
+        // In TLS 1.3, the client finishes its handshake before the server has validated its
+        // certificate.
         Ok(connection) => say(&connection, &hello).await,
         Err(error) => error,
     };
@@ -725,7 +727,7 @@ async fn dials(row: &Row) {
             let detail = judge.refused_certificate(&what, role, reason).await;
             let failed = judge.handshake_failed(&what).await;
             assert!(failed.contains(&detail), "{what}: {failed}");
-            // Nothing is known of a node because of it: it has not proven that it is one.
+            // The peer is not authenticated, so the refusal is not attributed to any node.
             assert_eq!(judge.node().link(CLAIMED).last_refusal, None, "{what}");
         }
         End::Code(code) => {
@@ -744,7 +746,7 @@ async fn dials(row: &Row) {
     judge.has_no_link(&what);
 }
 
-/// The wrong end is dialled.
+/// Runs a case with the faulty peer as the acceptor.
 async fn accepts(row: &Row) {
     let what = format!("{} (acceptor)", row.what);
     let mut judge = Judge::new().await;
@@ -795,7 +797,8 @@ async fn accepts(row: &Row) {
     judge.has_no_link(&what);
 }
 
-/// Whom an honest acceptor finds in the certificate of who has dialled it.
+/// Returns the dialer's node ID for a `Welcome`, or a wrong ID if the acceptor never requested a
+/// certificate.
 fn asked(connection: &quinn::Connection) -> u64 {
     if connection.peer_identity().is_some() {
         1
@@ -804,7 +807,7 @@ fn asked(connection: &quinn::Connection) -> u64 {
     }
 }
 
-/// T3, A1, C3, C4: each wrong certificate, shown by a dialer.
+/// T3, A1, C3, C4: each invalid certificate, presented by a dialer.
 #[tokio::test(start_paused = true)]
 async fn a_dialer_with_a_wrong_certificate_is_refused() {
     let rows = TABLE.iter();
@@ -812,7 +815,7 @@ async fn a_dialer_with_a_wrong_certificate_is_refused() {
     all(possible.map(dials)).await;
 }
 
-/// T3, A1, C3, C4: each wrong certificate, shown by an acceptor.
+/// T3, A1, C3, C4: each invalid certificate, presented by an acceptor.
 #[tokio::test(start_paused = true)]
 async fn an_acceptor_with_a_wrong_certificate_is_refused() {
     let rows = TABLE.iter();
@@ -820,9 +823,9 @@ async fn an_acceptor_with_a_wrong_certificate_is_refused() {
     all(possible.map(accepts)).await;
 }
 
-/// Without this one every row might be refused for what is wrong with the test.
+/// Control case. Without it, a mistake in the test setup could cause all of the refusals.
 #[tokio::test(start_paused = true)]
-async fn the_certificate_that_is_spoiled_is_good() {
+async fn unmodified_certificate_is_accepted() {
     let judge = Judge::new().await;
     let good = spoiled(&judge, |_| ());
     let wrong = Impostor::new(&judge.cluster.switch, address(2), &good);
@@ -832,9 +835,9 @@ async fn the_certificate_that_is_spoiled_is_good() {
     judge.node().link_up(CLAIMED).await;
 }
 
-/// The table is what the issue of it is about, so it does not shrink unseen.
+/// Guards against cases being removed from the table unnoticed.
 #[test]
-fn the_table_is_whole() {
+fn table_has_at_least_120_cases() {
     let roles = |row: &Row| [row.as_dialer, row.as_acceptor];
     let rows = TABLE.iter().flat_map(roles);
     let refused = rows.filter(|end| !matches!(end, End::Never)).count();

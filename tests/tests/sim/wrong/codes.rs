@@ -1,5 +1,5 @@
-//! What a node does that is refused: for every close code, for alerts, and for what anyone on the
-//! path can forge.
+//! How a node reacts to being refused: by each close code, by TLS alerts, and by packets that an
+//! on-path attacker can forge.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use super::packets::{Closing, Forger};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A parked peer is tried again after this time (PROTOCOL.md, C2).
+/// The delay before redialling after a fatal close code (PROTOCOL.md, C2).
 const PARKED: Duration = Duration::from_secs(300);
 
-/// A node, and an end with a good certificate that refuses it.
-async fn faced(change: impl FnOnce(&mut Manners)) -> (Judge, Impostor) {
+/// Returns a node and a peer with a valid certificate that will refuse it.
+async fn setup(change: impl FnOnce(&mut Manners)) -> (Judge, Impostor) {
     let judge = Judge::new().await;
     let mut manners = Manners::showing(judge.ours.issue(&node_params(), &[]));
     change(&mut manners);
@@ -34,7 +34,7 @@ fn close(connection: &Connection, code: CloseCode, text: &str) {
     connection.close(code.to_wire().into(), text.as_bytes());
 }
 
-/// Takes a dial and refuses it after the hello.
+/// Accepts a dial and refuses it after the `Hello`.
 async fn refuse(refusing: &Impostor, code: CloseCode, text: &str) {
     let connection = refusing.accept().await.expect("TLS");
     let _streams = hear(&connection).await.expect("a hello");
@@ -42,8 +42,8 @@ async fn refuse(refusing: &Impostor, code: CloseCode, text: &str) {
     within(refusing.idle()).await;
 }
 
-/// It was told the code by the node that it knows, and says so to everybody.
-async fn told(judge: &mut Judge, what: &str, code: CloseCode) {
+/// Asserts that the node reports the peer's refusal in an event, a metric and its status.
+async fn assert_reported(judge: &mut Judge, what: &str, code: CloseCode) {
     let (peer, found, class) = judge
         .event(what, |event| match event {
             Event::RefusedByPeer { peer, code, class } => Some((*peer, *code, *class)),
@@ -65,18 +65,18 @@ async fn told(judge: &mut Judge, what: &str, code: CloseCode) {
     }
 }
 
-/// Whether the node dials within a time.
+/// Returns whether the node dials within `limit`.
 async fn dials_within(refusing: &Impostor, limit: Duration) -> bool {
     timeout(limit, refusing.next()).await.is_ok()
 }
 
-/// A dialer that is told a code acts on its class.
+/// Checks that a dialer refused with `code` reacts according to the code's class.
 async fn is_refused(code: &'static CloseCode) {
     let (code, what) = (*code, code.label());
-    let (mut judge, refusing) = faced(|_| ()).await;
+    let (mut judge, refusing) = setup(|_| ()).await;
     judge.expects(true);
     refuse(&refusing, code, "").await;
-    told(&mut judge, what, code).await;
+    assert_reported(&mut judge, what, code).await;
     match code.class() {
         CloseClass::Fatal => parks(&mut judge, &refusing, code).await,
         CloseClass::RetryAfter => {
@@ -93,7 +93,8 @@ async fn is_refused(code: &'static CloseCode) {
     }
 }
 
-/// It is told so, is not dialled any more, and comes back after a long time or by an operator.
+/// Checks that the node reports a fatal refusal and stops dialling until `PARKED` has elapsed or
+/// `unpark` is called.
 async fn parks(judge: &mut Judge, refusing: &Impostor, code: CloseCode) {
     let what = code.label();
     let parked = judge.event(what, |event| match event {
@@ -116,7 +117,7 @@ async fn parks(judge: &mut Judge, refusing: &Impostor, code: CloseCode) {
     assert!(waited <= PARKED + SECOND, "{what}: {waited:?}");
     let _streams = hear(&again).await.expect("a hello");
     close(&again, code, "");
-    // Parked again; an operator ends it.
+    // The node backs off again. This time, an operator ends the backoff.
     judge
         .event(what, |event| {
             matches!(event, Event::Parked { .. }).then_some(())
@@ -126,7 +127,8 @@ async fn parks(judge: &mut Judge, refusing: &Impostor, code: CloseCode) {
     assert!(dials_within(refusing, 100 * MS).await, "{what}: unparked");
 }
 
-/// The wait of a dialer that goes on; the reason is in its status.
+/// Asserts that the node schedules a retry between `from` and `to`, and returns the failure reason
+/// shown in its status.
 async fn waits(judge: &mut Judge, what: &str, from: Duration, to: Duration) -> String {
     let (reason, retry_in) = judge
         .event(what, |event| match event {
@@ -146,54 +148,54 @@ async fn waits(judge: &mut Judge, what: &str, from: Duration, to: Duration) -> S
     reason
 }
 
-/// C2, C4: each code, told to a dialer at its hello.
+/// C2, C4: each close code, sent to a dialer in response to its `Hello`.
 #[tokio::test(start_paused = true)]
 async fn a_dialer_acts_on_the_class_of_its_refusal() {
     all(CloseCode::ALL.iter().map(is_refused)).await;
 }
 
-/// An acceptor that is told a code at its welcome says so too, and nothing follows: it is the dialer
-/// that dials. Its own dials are told the code in their turn.
+/// Checks that an acceptor refused after its `Welcome` reports the refusal but does not change
+/// state. Retrying is up to the dialer, and the acceptor's own dials would be refused separately.
 async fn accepts_and_is_refused(code: &'static CloseCode) {
     let (code, what) = (*code, code.label());
-    let (mut judge, refusing) = faced(|_| ()).await;
+    let (mut judge, refusing) = setup(|_| ()).await;
     judge.expects(false);
     judge.settled().await;
     let connection = refusing.dial(Judge::address()).await.expect("TLS");
     let (_send, mut recv) = greet(&connection, &RawHello::new(CLAIMED, 1).encode()).await;
     welcome(&mut recv).await;
     close(&connection, code, "");
-    told(&mut judge, what, code).await;
+    assert_reported(&mut judge, what, code).await;
     assert_eq!(judge.node().link(CLAIMED).state, LinkState::Idle, "{what}");
     judge.has_no_link(what);
 }
 
-/// C2: each code, told to an acceptor at its welcome.
+/// C2: each close code, sent to an acceptor in response to its `Welcome`.
 #[tokio::test(start_paused = true)]
-async fn an_acceptor_that_is_refused_says_so() {
+async fn refused_acceptor_reports_the_refusal() {
     all(CloseCode::ALL.iter().map(accepts_and_is_refused)).await;
 }
 
-/// C2, C4: the wait is the peer's to say, within bounds.
+/// C2, C4: the peer chooses the retry delay, within bounds.
 #[tokio::test(start_paused = true)]
-async fn a_dialer_waits_as_long_as_it_is_told() {
+async fn dialer_honours_the_requested_retry_delay() {
     for (text, wait) in [
         ("retry_after_ms=5000", 5 * SECOND),
         ("retry_after_ms=30000", 30 * SECOND),
         ("retry_after_ms=30001", 30 * SECOND),
         ("retry_after_ms=99999999999999999999", SECOND),
     ] {
-        let (mut judge, refusing) = faced(|_| ()).await;
+        let (mut judge, refusing) = setup(|_| ()).await;
         judge.expects(true);
         refuse(&refusing, CloseCode::Busy, text).await;
         waits(&mut judge, text, wait, wait + SECOND).await;
     }
 }
 
-/// What stands in our status and log is not the peer's to write.
+/// A peer cannot inject control characters or long text into the local status or log.
 #[tokio::test(start_paused = true)]
-async fn a_text_of_the_peer_is_quoted_and_cut() {
-    let (mut judge, refusing) = faced(|_| ()).await;
+async fn close_reason_from_a_peer_is_escaped_and_truncated() {
+    let (mut judge, refusing) = setup(|_| ()).await;
     judge.expects(true);
     let connection = refusing.accept().await.expect("TLS");
     let _streams = hear(&connection).await.expect("a hello");
@@ -210,24 +212,25 @@ async fn a_text_of_the_peer_is_quoted_and_cut() {
     );
 }
 
-/// An acceptor that does not believe the node's certificate: the alert can be forged.
+/// Checks the reaction to an acceptor that rejects the node's certificate. Such an alert could be
+/// forged.
 async fn is_refused_in_tls(error: &'static CertificateError) {
     let what = format!("{error:?}");
     let refuse_with = Some(error.clone());
-    let (mut judge, refusing) = faced(|manners| manners.refuses = refuse_with).await;
+    let (mut judge, refusing) = setup(|manners| manners.refuses = refuse_with).await;
     judge.expects(true);
-    refusing.accept().await.expect_err("it refuses");
+    refusing.accept().await.expect_err("the peer refuses");
     judge.dial_failed(&what).await;
     assert_eq!(
         judge.node().link(CLAIMED).last_refusal,
         None,
-        "{what}: nobody is proven to have refused"
+        "{what}: the refusal is not authenticated"
     );
-    // It goes on by itself.
+    // The node retries by itself.
     assert!(dials_within(&refusing, 31 * SECOND).await, "{what}");
 }
 
-/// What verifiers have against a certificate.
+/// The errors with which a verifier can reject a certificate.
 const ERRORS: &[CertificateError] = &[
     CertificateError::BadEncoding,
     CertificateError::Expired,
@@ -241,29 +244,29 @@ const ERRORS: &[CertificateError] = &[
     CertificateError::ApplicationVerificationFailure,
 ];
 
-/// C3: alerts of every kind that a verifier has.
+/// C3: every kind of alert that a verifier can cause.
 #[tokio::test(start_paused = true)]
-async fn an_alert_parks_nobody() {
+async fn tls_alert_is_not_treated_as_fatal() {
     all(ERRORS.iter().map(is_refused_in_tls)).await;
 }
 
-/// C3: an end that speaks another protocol, and one that takes no connection.
+/// C3: one peer uses a different ALPN protocol, and another refuses all connections.
 #[tokio::test(start_paused = true)]
-async fn an_end_that_is_something_else_parks_nobody() {
-    let (mut judge, refusing) = faced(|manners| manners.alpn = vec![b"quicraft/9".to_vec()]).await;
+async fn alpn_mismatch_and_connection_refusal_are_not_fatal() {
+    let (mut judge, refusing) = setup(|manners| manners.alpn = vec![b"quicraft/9".to_vec()]).await;
     judge.expects(true);
     refusing.accept().await.expect_err("another protocol");
     judge.dial_failed("another ALPN").await;
-    let (mut judge, refusing) = faced(|_| ()).await;
+    let (mut judge, refusing) = setup(|_| ()).await;
     judge.expects(true);
     refusing.incoming().await.refuse();
-    // Nobody has anything against the node: it is tried again soon.
+    // The refusal says nothing about this node, so it retries soon.
     waits(&mut judge, "refused", Duration::ZERO, SECOND).await;
     assert!(dials_within(&refusing, SECOND).await);
 }
 
-/// Somebody on the path who sees the first packet and answers it first, in the name of the peer: the
-/// keys of these packets are public.
+/// Checks the reaction to an on-path attacker that responds to the Initial packet in the peer's
+/// place. Anyone can derive the keys for Initial packets.
 async fn is_forged(closing: Closing) {
     let what = format!("{closing:?}");
     let mut judge = Judge::new().await;
@@ -280,24 +283,24 @@ async fn is_forged(closing: Closing) {
     );
 }
 
-/// C3: whatever is forged into the first packets parks nobody, close codes included.
+/// C3: no forged Initial packet is treated as fatal, even if it carries a close code.
 #[tokio::test(start_paused = true)]
-async fn a_forged_first_packet_parks_nobody() {
+async fn forged_initial_packet_is_not_treated_as_fatal() {
     let codes = CloseCode::ALL.iter();
     let codes = codes.map(|code| Closing::Application(code.to_wire()));
-    // Those of RFC 9000, 20.1, and some alerts.
+    // The transport error codes of RFC 9000, section 20.1, and some TLS alerts.
     let alerts = [40, 42, 44, 48, 49, 80, 116, 120].map(|alert| 0x100 + alert);
     let errors = (0..=0x10).chain(alerts).map(Closing::Transport);
     all(codes.chain(errors).map(is_forged)).await;
 }
 
-/// C3: so does one behind TLS that comes before its keys are thrown away. Somebody on the path sees
-/// to it that the forged packet comes together with the last one of the acceptor's TLS.
+/// C3: the same holds for a forged packet that arrives after TLS but before the Initial keys are
+/// discarded. An on-path attacker can deliver it together with the acceptor's last TLS packet.
 #[tokio::test(start_paused = true)]
-async fn a_forged_packet_behind_tls_parks_nobody() {
+async fn forged_packet_after_tls_is_not_treated_as_fatal() {
     let mut reasons = Vec::new();
     for datagrams in 1..=6 {
-        let what = format!("behind {datagrams} datagrams");
+        let what = format!("after {datagrams} datagrams");
         let mut judge = Judge::new().await;
         let good = Manners::showing(judge.ours.issue(&node_params(), &[]));
         let switch = &judge.cluster.switch;
@@ -306,7 +309,7 @@ async fn a_forged_packet_behind_tls_parks_nobody() {
         let removed = Closing::Application(CloseCode::Removed.to_wire());
         let between = tokio::spawn(forger.stand_between(address(3), datagrams, removed));
         let accepting = tokio::spawn(async move {
-            // It never answers the hello, so that every dial fails in the end.
+            // The acceptor never responds to the `Hello`, so every dial eventually fails.
             let accepted = acceptor.accept().await;
             within(acceptor.idle()).await;
             accepted.is_ok()
@@ -318,28 +321,28 @@ async fn a_forged_packet_behind_tls_parks_nobody() {
     }
     let seen = |part: &str| reasons.iter().any(|reason| reason.contains(part));
     assert!(seen("REMOVED"), "inside TLS: {reasons:?}");
-    assert!(seen("before TLS was confirmed"), "behind it: {reasons:?}");
+    assert!(seen("before TLS was confirmed"), "after TLS: {reasons:?}");
     assert!(seen("HELLO_TIMEOUT"), "too late: {reasons:?}");
 }
 
-/// A dialer that does not believe the node's certificate: the node says what it has heard.
+/// Checks that the node reports the alert from a dialer that rejects its certificate.
 async fn accepts_and_is_refused_in_tls(error: &'static CertificateError) {
     let what = format!("{error:?}");
     let refuse_with = Some(error.clone());
-    let (mut judge, refusing) = faced(|manners| manners.refuses = refuse_with).await;
+    let (mut judge, refusing) = setup(|manners| manners.refuses = refuse_with).await;
     judge.expects(false);
     judge.settled().await;
     refusing
         .dial(Judge::address())
         .await
-        .expect_err("it refuses");
+        .expect_err("the peer refuses");
     let reason = judge.handshake_failed(&what).await;
     assert!(reason.starts_with("closed by the peer"), "{what}: {reason}");
     assert_eq!(judge.node().link(CLAIMED).state, LinkState::Idle, "{what}");
     judge.has_no_link(&what);
 }
 
-/// C3: the same alerts, from a dialer.
+/// C3: the same alerts, sent by a dialer.
 #[tokio::test(start_paused = true)]
 async fn an_alert_of_a_dialer_changes_nothing() {
     all(ERRORS.iter().map(accepts_and_is_refused_in_tls)).await;

@@ -1,4 +1,4 @@
-//! What a node counts, of all nodes of a test's thread together.
+//! Captures the counters that all nodes record on the test's thread.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use metrics::{
     Unit,
 };
 
-/// Counters by name and labels. Clones are the same counters.
+/// Counters by name and labels. Clones share the same data.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Counts(Arc<Mutex<BTreeMap<String, Arc<AtomicU64>>>>);
 
@@ -19,23 +19,23 @@ thread_local! {
 }
 
 impl Counts {
-    /// From now on the counters of this thread are these, and begin at 0.
+    /// Starts recording this thread's counters, and resets them to 0.
     pub(super) fn here() -> Self {
         HERE.with_borrow_mut(|here| {
             let (counts, _) = here.get_or_insert_with(|| {
                 let counts = Self::default();
-                // As long as the thread, which is as long as the test.
+                // Leak the recorder so that it outlives the test's thread.
                 let recorder: &'static Self = Box::leak(Box::new(counts.clone()));
                 (counts, metrics::set_default_local_recorder(recorder))
             });
-            counts.0.lock().expect("whole").clear();
+            counts.0.lock().expect("the lock is not poisoned").clear();
             counts.clone()
         })
     }
 
-    /// Refusals by one of the two ends, `us` or `peer`, for a reason.
+    /// Returns the number of refusals for `reason`. `by` is either `us` or `peer`.
     pub(super) fn refusals(&self, by: &str, reason: &str) -> u64 {
-        let counters = self.0.lock().expect("whole");
+        let counters = self.0.lock().expect("the lock is not poisoned");
         let key = format!("quicraft_refusals_total,by={by},reason={reason}");
         let counter = counters.get(&key);
         counter.map_or(0, |counter| counter.load(Ordering::Relaxed))
@@ -53,7 +53,7 @@ impl Recorder for Counts {
         let labels = key.labels();
         let labels = labels.map(|label| format!(",{}={}", label.key(), label.value()));
         let name = format!("{}{}", key.name(), labels.collect::<String>());
-        let mut counters = self.0.lock().expect("whole");
+        let mut counters = self.0.lock().expect("the lock is not poisoned");
         Counter::from_arc(Arc::clone(counters.entry(name).or_default()))
     }
 

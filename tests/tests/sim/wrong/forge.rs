@@ -1,4 +1,4 @@
-//! Makes certificates that our own authority would never issue. It must not know who shows them.
+//! Builds certificates that Quicraft's own CA would never issue.
 
 use std::sync::Arc;
 
@@ -13,21 +13,21 @@ use rustls::sign::{Signer, SigningKey};
 use rustls::{SignatureAlgorithm, SignatureScheme};
 use time::OffsetDateTime;
 
-/// 2027-01-15: the date of the whole table.
+/// 2027-01-15, the current time in all test cases.
 pub(super) const NOW: u64 = 1_800_000_000;
 pub(super) const DAY: u64 = 24 * 60 * 60;
 
-/// The serial number of every forged node's certificate.
+/// The serial number of every forged node certificate.
 pub(super) const SERIAL: [u8; 16] = [0x41; 16];
 
-/// What an end shows: its chain, and the key that it signs with.
+/// The certificate chain that a peer presents, and its signing key.
 #[derive(Clone, Debug)]
 pub(super) struct Shown {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: Arc<dyn SigningKey>,
 }
 
-/// A CA whose key the forger has.
+/// A CA and its private key.
 pub(super) struct Ca {
     pub(super) der: CertificateDer<'static>,
     pub(super) pem: String,
@@ -45,7 +45,7 @@ fn named(name: &str) -> DistinguishedName {
     names
 }
 
-/// A CA without any constraint.
+/// Returns the parameters of an unconstrained CA.
 pub(super) fn ca_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = named(name);
@@ -56,7 +56,7 @@ pub(super) fn ca_params(name: &str) -> CertificateParams {
     params
 }
 
-/// A good certificate of node 2; each row spoils one thing in it.
+/// Returns the parameters of a valid certificate for node 2. Each test case changes one of them.
 pub(super) fn node_params() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = named("node-2");
@@ -73,7 +73,7 @@ pub(super) fn node_params() -> CertificateParams {
     params
 }
 
-/// The URI of a node, however its id is spelled.
+/// Returns a node URI with `id` inserted verbatim.
 pub(super) fn of_node(id: &str) -> String {
     format!("spiffe://sim.example/node/{id}")
 }
@@ -86,7 +86,8 @@ pub(super) fn dns(text: &str) -> SanType {
     SanType::DnsName(text.try_into().expect("an IA5 string"))
 }
 
-/// The names of a certificate as raw bytes: rcgen writes only well-formed ones.
+/// Builds a subject alternative name extension from raw bytes, because rcgen writes only
+/// well-formed names.
 pub(super) fn raw_names(names: &[(u8, &[u8])]) -> CustomExtension {
     let mut content = Vec::new();
     for (tag, value) in names {
@@ -106,7 +107,7 @@ pub(super) fn signing(key: &KeyPair) -> Arc<dyn SigningKey> {
 }
 
 impl Ca {
-    /// The cluster's own authority, in the wrong hands.
+    /// Wraps the cluster's own CA so that it can sign arbitrary certificates.
     pub(super) fn of(authority: &Authority) -> Self {
         let key = KeyPair::from_pem(authority.key_pem()).expect("a key");
         let pem = authority.root_pem().to_owned();
@@ -135,7 +136,7 @@ impl Ca {
         }
     }
 
-    /// A certificate, its key, and what is sent along.
+    /// Issues a certificate with a new key, and appends `along` to its chain.
     pub(super) fn issue(
         &self,
         params: &CertificateParams,
@@ -150,7 +151,7 @@ impl Ca {
         }
     }
 
-    /// A certificate for a public key that we have no private one for.
+    /// Issues a certificate for `public`, whose private key is unknown, and pairs it with `key`.
     pub(super) fn issue_for(
         &self,
         params: &CertificateParams,
@@ -164,7 +165,8 @@ impl Ca {
         }
     }
 
-    /// The certificate with one part of it replaced by another of the same length, and signed anew.
+    /// Replaces `part` of a certificate with `by`, which must have the same length, and signs the
+    /// result.
     pub(super) fn resigned(
         &self,
         certificate: &CertificateDer<'_>,
@@ -174,7 +176,7 @@ impl Ca {
         let signed = replaced(inner(certificate), part, by);
         let tbs = &signed[..4 + content_length(&signed)];
         let signature = self.issuer.key().sign(tbs).expect("signed");
-        // The algorithm stands behind what is signed, and before the signature.
+        // The algorithm identifier lies between the signed data and the signature.
         let algorithm = &signed[tbs.len()..][..2 + usize::from(signed[tbs.len() + 1])];
         let length = |bytes: usize| u8::try_from(bytes).expect("the short form of a length");
         let mut content = [tbs, algorithm, &[0x03, length(signature.len() + 1), 0]].concat();
@@ -186,7 +188,7 @@ impl Ca {
         der.into()
     }
 
-    /// The CA's own certificate and key, as if it were a node.
+    /// Returns the CA's own certificate and key for use as a node identity.
     pub(super) fn itself(&self) -> Shown {
         Shown {
             chain: vec![self.der.clone()],
@@ -195,7 +197,7 @@ impl Ca {
     }
 }
 
-/// Signed with its own key.
+/// Returns a self-signed certificate and its key.
 pub(super) fn self_signed(params: &CertificateParams) -> Shown {
     let key = KeyPair::generate().expect("a key");
     let leaf = params.self_signed(&key).expect("signed");
@@ -210,11 +212,11 @@ pub(super) fn pem_to_der(pem: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate")
 }
 
-/// The object identifiers of two curves: the usual one, and one that is too small for anybody.
+/// The OIDs of two curves: P-256, and the insecure P-192.
 pub(super) const P256: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
 pub(super) const P192: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x01];
 
-/// The certificate of another serial number with the signature of this one.
+/// Changes a certificate's serial number without updating its signature.
 pub(super) fn with_changed_serial(certificate: &CertificateDer<'_>) -> CertificateDer<'static> {
     replaced(certificate, &SERIAL, &[0x42; 16]).into()
 }
@@ -228,7 +230,7 @@ fn replaced(bytes: &[u8], part: &[u8], by: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What a sequence of more than 255 bytes holds.
+/// Returns the contents of a DER sequence that is longer than 255 bytes.
 fn inner(der: &[u8]) -> &[u8] {
     &der[4..][..content_length(der)]
 }
@@ -242,7 +244,7 @@ fn content_length(der: &[u8]) -> usize {
     usize::from(u16::from_be_bytes([der[2], der[3]]))
 }
 
-/// Signs with what is no signature.
+/// A signing key that produces garbage signatures.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scribbles(SignatureScheme);
 

@@ -1,4 +1,4 @@
-//! Wrong hellos of a dialer, and wrong welcomes of an acceptor, both with a good certificate.
+//! Invalid `Hello` and `Welcome` messages from a peer with a valid certificate.
 
 use quicraft_tests::sim::{RawHello, confirm};
 use quicraft_tests::switch::address;
@@ -10,27 +10,27 @@ use super::forge::node_params;
 use super::impostor::{Impostor, Manners, Refused, enter, greet, hear, welcome, within};
 use super::judge::{CLAIMED, Judge, all, assert_coarse, id, told};
 
-/// What becomes of a message.
+/// The expected outcome of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// Refused with this code.
+    /// The peer is refused with this code.
     Code(CloseCode),
-    /// Let in.
+    /// The peer is admitted.
     In,
 }
 
-/// A way to spoil a message.
+/// A way to make a message invalid.
 #[derive(Clone, Copy)]
 enum Spoil {
-    /// In its fields, which are then encoded as they should be.
+    /// Changes the fields, which are then encoded correctly.
     Fields(fn(&mut RawHello)),
-    /// In its bytes.
+    /// Changes the encoded bytes.
     Bytes(fn(&mut Vec<u8>)),
-    /// Not at all, but the judge's roster says otherwise.
+    /// Leaves the message intact and changes the receiver's roster.
     Roster(fn(&Judge)),
-    /// It is cut here and the stream ends.
+    /// Truncates the message to this length and finishes the stream.
     Ends(usize),
-    /// It is cut here and nothing follows.
+    /// Truncates the message to this length and leaves the stream open.
     Stalls(usize),
 }
 
@@ -50,12 +50,12 @@ const fn row(what: &'static str, spoil: Spoil, as_dialer: End, as_acceptor: End)
     }
 }
 
-/// Refused alike in both roles.
+/// Returns a case that is refused with the same code in both roles.
 const fn both(what: &'static str, spoil: Spoil, code: CloseCode) -> Row {
     row(what, spoil, End::Code(code), End::Code(code))
 }
 
-/// The length in a prefix, and with it the message.
+/// Resizes a message and updates the length in its prefix.
 fn resize(bytes: &mut Vec<u8>, length: usize) {
     bytes.resize(length, 0);
     let fields = u16::try_from(length - 8).expect("two bytes");
@@ -66,19 +66,19 @@ use CloseCode as Code;
 use Spoil::{Bytes, Ends, Fields, Roster, Stalls};
 
 const TABLE: &[Row] = &[
-    // --- The form ----------------------------------------------------------------------------------
+    // --- Framing ---------------------------------------------------------------------------------
     both(
         "another magic",
         Bytes(|bytes| bytes[0] = b'X'),
         Code::BadHello,
     ),
     both(
-        "another message than the one that is due",
+        "an unexpected message",
         Bytes(|bytes| bytes[4] = 3),
         Code::BadHello,
     ),
     both(
-        "a kind that nobody knows",
+        "an unknown kind",
         Bytes(|bytes| bytes[4] = 9),
         Code::BadHello,
     ),
@@ -122,7 +122,7 @@ const TABLE: &[Row] = &[
     ),
     both("nothing comes", Stalls(0), Code::HelloTimeout),
     both("half of it comes", Stalls(40), Code::HelloTimeout),
-    // --- What is spoken ----------------------------------------------------------------------------
+    // --- Versions and limits ---------------------------------------------------------------------
     both(
         "an older version",
         Fields(|hello| (hello.version_min, hello.version_max) = (1, Versions::SPOKEN.min() - 1)),
@@ -155,7 +155,7 @@ const TABLE: &[Row] = &[
         Code::RaftWireMismatch,
     ),
     row(
-        "abilities that nobody knows",
+        "unknown features",
         Fields(|hello| hello.features = u64::MAX),
         End::In,
         End::In,
@@ -201,14 +201,14 @@ const TABLE: &[Row] = &[
         End::In,
         End::In,
     ),
-    // --- The cluster -------------------------------------------------------------------------------
+    // --- The cluster -----------------------------------------------------------------------------
     both(
         "another cluster",
         Fields(|hello| hello.cluster = "other.example".to_owned()),
         Code::WrongCluster,
     ),
     both(
-        "a cluster that is no name",
+        "an invalid cluster name",
         Fields(|hello| hello.cluster = "Not A Name".to_owned()),
         Code::BadHello,
     ),
@@ -218,30 +218,30 @@ const TABLE: &[Row] = &[
         Code::BadHello,
     ),
     both(
-        "a cluster that is no text",
-        // Before the release.
+        "a cluster name that is not valid text",
+        // The last byte of the cluster name, just before the release field.
         Bytes(|bytes| *bytes.iter_mut().nth_back(8).expect("bytes") = 0xff),
         Code::BadHello,
     ),
     both(
-        "another founding of the cluster",
-        Fields(|hello| hello.cluster_uid = FOUNDED + 1),
+        "a different cluster uid",
+        Fields(|hello| hello.cluster_uid = CLUSTER_UID + 1),
         Code::WrongCluster,
     ),
     row(
-        "a cluster that is not founded yet",
+        "a cluster that is not bootstrapped yet",
         Fields(|hello| hello.cluster_uid = 0),
         End::In,
         End::In,
     ),
-    // --- Who speaks to whom ------------------------------------------------------------------------
+    // --- Node IDs --------------------------------------------------------------------------------
     both(
         "from another node than the certificate's",
         Fields(|hello| hello.from = 3),
         Code::IdMismatch,
     ),
     both(
-        "from the judge itself",
+        "from the receiver itself",
         Fields(|hello| hello.from = 1),
         Code::IdMismatch,
     ),
@@ -250,7 +250,7 @@ const TABLE: &[Row] = &[
         Fields(|hello| hello.from = 0),
         Code::BadHello,
     ),
-    // A wrong echo of the dialer's certificate: such an acceptor has never asked for it.
+    // An acceptor that echoes the wrong ID never requested the dialer's certificate.
     row(
         "to another node",
         Fields(|hello| hello.to = 3),
@@ -258,18 +258,18 @@ const TABLE: &[Row] = &[
         End::Code(Code::IdMismatch),
     ),
     both("to node 0", Fields(|hello| hello.to = 0), Code::BadHello),
-    // --- The count of dials ------------------------------------------------------------------------
+    // --- Dial generation -------------------------------------------------------------------------
     both(
-        "a count of dials at its end",
+        "a generation at the limit",
         Fields(|hello| hello.generation = 1 << 63),
         Code::BadHello,
     ),
     both(
-        "the last number that there is",
+        "the maximum generation",
         Fields(|hello| hello.generation = u64::MAX),
         Code::BadHello,
     ),
-    // --- The roster --------------------------------------------------------------------------------
+    // --- The roster ------------------------------------------------------------------------------
     both(
         "a node that was removed",
         Roster(|judge| judge.roster().remove(id(CLAIMED))),
@@ -287,14 +287,16 @@ const TABLE: &[Row] = &[
     ),
 ];
 
-/// The uid of the judge's cluster.
-const FOUNDED: u128 = 7;
+/// The UID of the refusing node's cluster.
+const CLUSTER_UID: u128 = 7;
 
-/// The judge, and an end with a good certificate.
-async fn faced() -> (Judge, Impostor) {
+/// Returns the refusing node and a peer with a valid certificate.
+async fn setup() -> (Judge, Impostor) {
     let judge = Judge::new().await;
     let transport = &judge.node().transport;
-    transport.set_cluster_uid(FOUNDED).expect("founded");
+    transport
+        .set_cluster_uid(CLUSTER_UID)
+        .expect("bootstrapped");
     let good = Manners::showing(judge.ours.issue(&node_params(), &[]));
     let wrong = Impostor::new(&judge.cluster.switch, address(2), &good);
     (judge, wrong)
@@ -302,13 +304,13 @@ async fn faced() -> (Judge, Impostor) {
 
 fn good(generation: u64) -> RawHello {
     RawHello {
-        cluster_uid: FOUNDED,
+        cluster_uid: CLUSTER_UID,
         generation,
         ..RawHello::new(CLAIMED, 1)
     }
 }
 
-/// The message of a row, and whether its stream ends behind it.
+/// Returns the modified message, and whether the stream should be finished after it.
 fn spoiled(
     spoil: Spoil,
     generation: u64,
@@ -327,17 +329,17 @@ fn spoiled(
     (message, matches!(spoil, Ends(_)))
 }
 
-/// The code with which the judge ended a connection, and its text.
+/// Asserts that the connection was closed with `expected` and the matching reason text.
 fn refused(what: &str, error: &ConnectionError, expected: CloseCode) {
     let learnt = Refused::by(error);
     assert_coarse(what, learnt.text());
     assert_eq!(learnt, told(expected), "{what}");
 }
 
-/// The wrong end dials.
+/// Runs a case with the faulty peer as the dialer.
 async fn dials(row: &'static Row) {
     let what = format!("{} (dialer)", row.what);
-    let (mut judge, wrong) = faced().await;
+    let (mut judge, wrong) = setup().await;
     judge.expects(false);
     judge.settled().await;
     if let Roster(change) = row.spoil {
@@ -364,10 +366,10 @@ async fn dials(row: &'static Row) {
     }
 }
 
-/// The wrong end is dialled.
+/// Runs a case with the faulty peer as the acceptor.
 async fn accepts(row: &'static Row) {
     let what = format!("{} (acceptor)", row.what);
-    let (mut judge, wrong) = faced().await;
+    let (mut judge, wrong) = setup().await;
     judge.expects(true);
     let connection = wrong.accept().await.expect("TLS");
     let (mut send, _recv, generation) = hear(&connection).await.expect("a hello");
@@ -394,22 +396,22 @@ async fn accepts(row: &'static Row) {
     }
 }
 
-/// A1 to A3, H2 to H5, C4: each wrong hello.
+/// A1 to A3, H2 to H5, C4: each invalid `Hello`.
 #[tokio::test(start_paused = true)]
 async fn a_wrong_hello_is_refused() {
     all(TABLE.iter().map(dials)).await;
 }
 
-/// A1 to A3, H2 to H5, C4: each wrong welcome.
+/// A1 to A3, H2 to H5, C4: each invalid `Welcome`.
 #[tokio::test(start_paused = true)]
 async fn a_wrong_welcome_is_refused() {
     all(TABLE.iter().map(accepts)).await;
 }
 
-/// A wrong third message: what is wrong, its bytes, and the code that its sender is told.
+/// An invalid `Confirm`: its description, its bytes, and the expected close code.
 type Confirm = (&'static str, fn() -> Vec<u8>, CloseCode);
 
-/// A welcome is answered with a confirm of the same hello, and with nothing else.
+/// The only valid response to a `Welcome` is a `Confirm` for the same `Hello`.
 const CONFIRMS: &[Confirm] = &[
     ("of another hello", || confirm(2).to_vec(), Code::BadHello),
     (
@@ -437,7 +439,7 @@ const CONFIRMS: &[Confirm] = &[
 
 async fn confirms(row: &'static (&str, fn() -> Vec<u8>, CloseCode)) {
     let (what, message, code) = row;
-    let (mut judge, wrong) = faced().await;
+    let (mut judge, wrong) = setup().await;
     judge.expects(false);
     judge.settled().await;
     let connection = wrong.dial(Judge::address()).await.expect("TLS");
@@ -450,25 +452,25 @@ async fn confirms(row: &'static (&str, fn() -> Vec<u8>, CloseCode)) {
     judge.has_no_link(what);
 }
 
-/// H3, H5: each wrong confirm. Only a dialer sends one.
+/// H3, H5: each invalid `Confirm`. Only a dialer sends this message.
 #[tokio::test(start_paused = true)]
 async fn a_wrong_confirm_is_refused() {
     all(CONFIRMS.iter().map(confirms)).await;
 }
 
-/// What was there before decides: an earlier link of `first`, and then a hello of `second`.
+/// A case that depends on history: a link from `first`, followed by a handshake from `second`.
 struct Meeting {
     what: &'static str,
     first: Run,
-    /// Whether the earlier link still lives.
+    /// Whether the earlier link is still up.
     lives: bool,
     second: Run,
     code: CloseCode,
-    /// Whether a dial of the judge can come to it as well.
+    /// Whether the case also applies when the refusing node is the dialer.
     as_acceptor: bool,
 }
 
-/// A run of the node: its boot, its epoch, and the generation of its dial.
+/// A peer's boot ID, epoch and dial generation.
 type Run = (u128, u64, u64);
 
 const fn meeting(
@@ -530,7 +532,7 @@ const MEETINGS: &[Meeting] = &[
         Code::DuplicateNode,
         true,
     ),
-    // A dial of the judge has a generation that is above all that it has seen.
+    // The node's own dials always use a generation above any that it has seen.
     meeting(
         "the same dial again",
         (1, 5, 2),
@@ -575,7 +577,7 @@ async fn end(judge: &Judge, connection: &Connection) {
 
 async fn meets_a_dialer(row: &'static Meeting) {
     let what = format!("{} (dialer)", row.what);
-    let (mut judge, wrong) = faced().await;
+    let (mut judge, wrong) = setup().await;
     judge.expects(false);
     let first = wrong.dial(Judge::address()).await.expect("TLS");
     let _streams = enter(&first, &of(row.first)).await;
@@ -605,7 +607,7 @@ async fn meets_a_dialer(row: &'static Meeting) {
 
 async fn meets_an_acceptor(row: &'static Meeting) {
     let what = format!("{} (acceptor)", row.what);
-    let (mut judge, wrong) = faced().await;
+    let (mut judge, wrong) = setup().await;
     let answer = async |run: Run| {
         let connection = wrong.accept().await.expect("TLS");
         let (mut send, recv, generation) = hear(&connection).await.expect("a hello");
@@ -637,24 +639,24 @@ async fn meets_an_acceptor(row: &'static Meeting) {
     );
 }
 
-/// A4, A6, A7: what a node has met before.
+/// A4, A6, A7: admitting a dialer depends on the peer's earlier connections.
 #[tokio::test(start_paused = true)]
-async fn what_was_there_before_decides_about_a_dialer() {
+async fn stale_or_duplicate_dialer_is_refused() {
     all(MEETINGS.iter().map(meets_a_dialer)).await;
 }
 
-/// A4, A7: the same for who is dialled.
+/// A4, A7: the same applies to an acceptor.
 #[tokio::test(start_paused = true)]
-async fn what_was_there_before_decides_about_an_acceptor() {
+async fn stale_or_duplicate_acceptor_is_refused() {
     let rows = MEETINGS.iter().filter(|row| row.as_acceptor);
     all(rows.map(meets_an_acceptor)).await;
 }
 
-/// A7: while one newcomer is judged another has to wait; the silent incumbent is told that it was
-/// replaced.
+/// A7: while one new incarnation is being checked, another is refused as busy. The unresponsive
+/// existing link is closed with `REPLACED`.
 #[tokio::test(start_paused = true)]
-async fn a_third_boot_has_to_wait_while_a_second_is_judged() {
-    let (mut judge, wrong) = faced().await;
+async fn third_incarnation_must_wait_while_a_second_is_checked() {
+    let (mut judge, wrong) = setup().await;
     judge.expects(false);
     let connect = async || wrong.dial(Judge::address()).await.expect("TLS");
     let first = connect().await;
@@ -667,7 +669,7 @@ async fn a_third_boot_has_to_wait_while_a_second_is_judged() {
     refused("the third", &within(third.closed()).await, Code::Busy);
     judge.refused("the third", Code::Busy).await;
     judge.shows_refusal("the third", false, Code::Busy.label());
-    assert!(first.close_reason().is_none(), "it may still answer");
+    assert!(first.close_reason().is_none(), "the probe is still pending");
     welcome(&mut recv).await;
     refused("the first", &within(first.closed()).await, Code::Replaced);
     send.write_all(&confirm(1)).await.expect("sent");

@@ -1,5 +1,5 @@
-//! A QUIC end that shows what it is given, believes whatever it is shown, and dials and accepts. It
-//! must not know what is wrong with it.
+//! A QUIC endpoint that presents any given certificate, trusts any peer by default, and can both
+//! dial and accept.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use tokio::time::timeout;
 
 use super::forge::Shown;
 
-/// How an end is set up, if not as it should be.
+/// The TLS configuration of an [`Impostor`].
 #[derive(Clone, Debug)]
 pub(super) struct Manners {
-    /// What it shows; nothing at all if there is nothing.
+    /// The certificate and key to present, if any.
     pub(super) shown: Option<Shown>,
-    /// Whether it asks a dialer for a certificate.
+    /// Whether to request a client certificate.
     pub(super) asks: bool,
-    /// What it has against every certificate; nothing if there is nothing.
+    /// If set, every peer certificate is rejected with this error.
     pub(super) refuses: Option<CertificateError>,
-    /// Its protocol names.
+    /// The ALPN protocol names.
     pub(super) alpn: Vec<Vec<u8>>,
 }
 
@@ -49,12 +49,12 @@ pub(super) struct Impostor {
     endpoint: quinn::Endpoint,
 }
 
-/// How the other end refused, as the refused end sees it.
+/// A refusal, as the refused end sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Refused {
-    /// Inside TLS: the alert, and the text beside it.
+    /// A TLS alert and its reason text.
     Alert(u8, String),
-    /// After it: the close code, and the text beside it.
+    /// A close code, sent after TLS, and its reason text.
     Code(u64, String),
 }
 
@@ -100,30 +100,30 @@ impl Impostor {
         Self { endpoint }
     }
 
-    /// A connection of ours; TLS may yet refuse it.
+    /// Connects to `to`. The server may still reject the client certificate afterwards.
     pub(super) async fn dial(&self, to: SocketAddr) -> Result<Connection, ConnectionError> {
         let connecting = self.endpoint.connect(to, "node-1.sim.example");
         within(connecting.expect("an open endpoint")).await
     }
 
-    /// The next connection of the other end.
+    /// Accepts the next incoming connection.
     pub(super) async fn accept(&self) -> Result<Connection, ConnectionError> {
         let incoming = within(self.endpoint.accept()).await;
         within(incoming.expect("an open endpoint").into_future()).await
     }
 
-    /// Waits until every connection has ended, and what was said at its end is sent.
+    /// Waits until every connection has ended and its close frame has been sent.
     pub(super) async fn idle(&self) {
         self.endpoint.wait_idle().await;
     }
 
-    /// Waits for the next attempt of the other end, for ever, and leaves it without an answer.
+    /// Waits indefinitely for the next connection attempt, and ignores it.
     pub(super) async fn next(&self) {
         let incoming = self.endpoint.accept().await;
         incoming.expect("an open endpoint").ignore();
     }
 
-    /// The next attempt of the other end, before anything is answered.
+    /// Returns the next connection attempt without responding to it.
     pub(super) async fn incoming(&self) -> quinn::Incoming {
         within(self.endpoint.accept())
             .await
@@ -131,14 +131,15 @@ impl Impostor {
     }
 }
 
-/// Sends on a first stream of ours. It may be refused while it speaks.
+/// Opens the first stream and sends `bytes`. Write errors are ignored, because the peer may refuse
+/// at any time.
 pub(super) async fn greet(connection: &Connection, bytes: &[u8]) -> (SendStream, RecvStream) {
     let (mut send, recv) = within(connection.open_bi()).await.expect("a stream");
     drop(send.write_all(bytes).await);
     (send, recv)
 }
 
-/// The same, and how the connection ended, before or after.
+/// Like `greet`, but waits for the connection to close and returns the reason.
 pub(super) async fn say(connection: &Connection, bytes: &[u8]) -> ConnectionError {
     let kept = match within(connection.open_bi()).await {
         Ok((mut send, recv)) => {
@@ -152,7 +153,7 @@ pub(super) async fn say(connection: &Connection, bytes: &[u8]) -> ConnectionErro
     error
 }
 
-/// Sends a good hello, reads the welcome and confirms: the streams are those of Control then.
+/// Sends `hello`, reads the `Welcome` and sends the `Confirm`. Returns the Control stream.
 pub(super) async fn enter(connection: &Connection, hello: &RawHello) -> (SendStream, RecvStream) {
     let (mut send, mut recv) = greet(connection, &hello.encode()).await;
     welcome(&mut recv).await;
@@ -161,13 +162,13 @@ pub(super) async fn enter(connection: &Connection, hello: &RawHello) -> (SendStr
     (send, recv)
 }
 
-/// Reads a welcome.
+/// Reads a `Welcome`.
 pub(super) async fn welcome(recv: &mut RecvStream) {
     let welcome = message(recv).await;
     assert_eq!(welcome[..6], *b"QCFT\x02\0", "a welcome");
 }
 
-/// Reads a handshake message, prefix included.
+/// Reads a handshake message, including its prefix.
 pub(super) async fn message(recv: &mut RecvStream) -> Vec<u8> {
     let mut message = vec![0; 8];
     within(recv.read_exact(&mut message))
@@ -176,17 +177,18 @@ pub(super) async fn message(recv: &mut RecvStream) -> Vec<u8> {
     let length = usize::from(u16::from_be_bytes([message[6], message[7]]));
     message.resize(8 + length, 0);
     let fields = within(recv.read_exact(&mut message[8..])).await;
-    fields.expect("a whole message");
+    fields.expect("a complete message");
     message
 }
 
-/// Takes the other end's first stream, reads its hello, and returns the generation of it.
+/// Accepts the peer's first stream and reads its `Hello`. Returns the stream and the dial
+/// generation.
 pub(super) async fn hear(
     connection: &Connection,
 ) -> Result<(SendStream, RecvStream, u64), ConnectionError> {
     let (send, mut recv) = within(connection.accept_bi()).await?;
     let hello = message(&mut recv).await;
-    // Behind the prefix, the versions, two ids, the uid, the boot and the epoch (PROTOCOL.md, H1).
+    // Skip the prefix, versions, two node IDs, UID, boot ID and epoch (PROTOCOL.md, H1).
     let generation = hello[8 + 4 + 8 + 16 + 8 + 16 + 8..][..8].try_into();
     Ok((send, recv, u64::from_be_bytes(generation.expect("8 bytes"))))
 }
@@ -226,7 +228,7 @@ fn client_config(shown: &Arc<Shows>, manners: &Manners) -> quinn::ClientConfig {
     quinn::ClientConfig::new(Arc::new(quic))
 }
 
-/// Shows one certificate to everybody.
+/// A resolver that always presents the same certificate.
 #[derive(Debug)]
 struct Shows(Option<Arc<CertifiedKey>>);
 
@@ -246,7 +248,8 @@ impl ResolvesServerCert for Shows {
     }
 }
 
-/// Believes every certificate and every signature, or has the same against all.
+/// A verifier that accepts all signatures, and either accepts all certificates or rejects them all
+/// with one error.
 #[derive(Debug)]
 struct Believes(Arc<CryptoProvider>, Option<CertificateError>);
 

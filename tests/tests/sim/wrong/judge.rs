@@ -1,4 +1,5 @@
-//! The node that refuses: node 1 of the cluster, with a clock of its own, and what it records.
+//! The node under test (node 1), with a manual clock and assertions on the refusals that it
+//! records.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,16 +17,16 @@ use super::counts::Counts;
 use super::forge::{Ca, NOW};
 use super::impostor::Refused;
 
-/// Whom the wrong node claims to be. It is in the roster.
+/// The node ID that the faulty peer claims. It is in the roster.
 pub(super) const CLAIMED: u64 = 2;
 
-/// The longest wait after what anyone on the path can forge, and after a verdict of our own.
+/// The longest retry delay after a forgeable failure or a local refusal.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Judge {
     pub(super) cluster: SimCluster,
     pub(super) clock: WallClock,
-    /// The cluster's authority, in the hands of a forger.
+    /// The cluster's CA, for signing forged certificates.
     pub(super) ours: Ca,
     own: IssuedNode,
     events: broadcast::Receiver<Event>,
@@ -68,12 +69,12 @@ impl Judge {
         address(1)
     }
 
-    /// The judge believes other CAs beside that of the cluster, and these CRLs.
+    /// Makes the node trust `others` in addition to the cluster's CA, and installs `crls`.
     pub(super) fn trusts(&self, others: &[&Ca], crls: &str) {
         self.trusts_to_depth(others, crls, 1);
     }
 
-    /// The same, with this many intermediates at most.
+    /// Like `trusts`, but allows up to `depth` intermediates.
     pub(super) fn trusts_to_depth(&self, others: &[&Ca], crls: &str, depth: usize) {
         let bundle: String = std::iter::once(&self.ours)
             .chain(others.iter().copied())
@@ -92,14 +93,15 @@ impl Judge {
         self.node().transport.roster()
     }
 
-    /// Waits until the judge has met what its roster names, so that its status can show it.
+    /// Waits until the node has processed the roster entry, so that its status includes the peer.
     pub(super) async fn settled(&self) {
         self.node()
             .link_until(CLAIMED, |link| link.state == LinkState::Idle)
             .await;
     }
 
-    /// The roster knows the claimed node; from now on it is dialled, or waited for. A pin stays.
+    /// Adds the claimed node to the roster, keeping any pinned key. If `dials` is set, the node
+    /// dials it eagerly.
     pub(super) fn expects(&self, dials: bool) {
         let roster = self.roster();
         let mut entry = RosterEntry::new(id(CLAIMED), vec![address(2).into()]);
@@ -108,15 +110,15 @@ impl Judge {
         roster.insert(entry).expect("inserted");
     }
 
-    /// The roster pins another key of the claimed node, and nobody dials it yet.
+    /// Pins `key_hash` for the claimed node, without dialling it.
     pub(super) fn pins(&self, key_hash: [u8; 32]) {
         let entry = RosterEntry::new(id(CLAIMED), vec![address(2).into()]);
         let entry = entry.by_need().pinned(key_hash);
         self.roster().insert(entry).expect("inserted");
     }
 
-    /// A certificate was refused inside TLS, and this is what was recorded: the exact reason, and
-    /// who it was. Returns the reason with its values.
+    /// Asserts that a certificate was refused during TLS with the expected address, role and
+    /// reason. Returns the detailed message.
     pub(super) async fn refused_certificate(
         &mut self,
         what: &str,
@@ -140,7 +142,7 @@ impl Judge {
         detail
     }
 
-    /// The handshake of a dialer has failed for this reason.
+    /// Waits for an incoming handshake to fail, and returns the reason.
     pub(super) async fn handshake_failed(&mut self, what: &str) -> String {
         self.event(what, |event| match event {
             Event::HandshakeFailed { reason, .. } => Some(reason.clone()),
@@ -149,7 +151,7 @@ impl Judge {
         .await
     }
 
-    /// A peer was refused with a code, after TLS.
+    /// Asserts that the peer was refused with `expected` after TLS.
     pub(super) async fn refused(&mut self, what: &str, expected: CloseCode) {
         let (from, code, detail) = self
             .event(what, |event| match event {
@@ -168,7 +170,7 @@ impl Judge {
         assert_eq!(counted, 1, "{what}: counted");
     }
 
-    /// The status of the claimed node names the refusal.
+    /// Asserts that the status of the claimed node shows this refusal.
     pub(super) fn shows_refusal(&self, what: &str, by_peer: bool, reason: &str) {
         let refusal = self.node().link(CLAIMED).last_refusal;
         let refusal = refusal.unwrap_or_else(|| panic!("{what}: the status shows no refusal"));
@@ -180,7 +182,7 @@ impl Judge {
         assert_eq!(refusal.detail.is_empty(), by_peer, "{what}: {refusal:?}");
     }
 
-    /// The next event that is looked for, among those that were not looked at yet.
+    /// Consumes events until `wanted` returns `Some`, and returns that value.
     pub(super) async fn event<T>(
         &mut self,
         what: &str,
@@ -198,7 +200,7 @@ impl Judge {
                         seen.push(event);
                     }
                     Err(RecvError::Lagged(count)) => panic!("{count} events were missed"),
-                    Err(RecvError::Closed) => panic!("the judge ended"),
+                    Err(RecvError::Closed) => panic!("the event channel closed"),
                 }
             }
         };
@@ -206,15 +208,15 @@ impl Judge {
         found.unwrap_or_else(|_| panic!("{what}: no such event among {seen:?}"))
     }
 
-    /// A dial has failed: the reason is in the event and in the status, the wait is bounded, and
-    /// nothing is parked by it.
+    /// Waits for a dial to fail, and returns the reason. Asserts that the status shows the same
+    /// reason, that the retry delay is bounded, and that the failure is not treated as fatal.
     pub(super) async fn dial_failed(&mut self, what: &str) -> String {
         let (reason, retry_in) = self
             .event(what, |event| match event {
                 Event::DialFailed {
                     reason, retry_in, ..
                 } => Some((reason.clone(), *retry_in)),
-                Event::Parked { .. } => panic!("{what}: parked by its own verdict"),
+                Event::Parked { .. } => panic!("{what}: treated as fatal"),
                 _ => None,
             })
             .await;
@@ -225,7 +227,7 @@ impl Judge {
         reason
     }
 
-    /// Nobody was let in.
+    /// Asserts that no link was ever established.
     pub(super) fn has_no_link(&self, what: &str) {
         for link in self.node().transport.status() {
             assert_eq!((link.links, link.links_total), (0, 0), "{what}: {link:?}");
@@ -233,7 +235,8 @@ impl Judge {
     }
 }
 
-/// What is said to a refused end is coarse: a fixed word, or a wait.
+/// Asserts that the reason sent to a refused peer reveals no details: it is a fixed word or a retry
+/// delay.
 pub(super) fn assert_coarse(what: &str, text: &str) {
     if let Some(wait) = text.strip_prefix("retry_after_ms=") {
         let wait: u64 = wait.parse().expect("milliseconds");
@@ -251,7 +254,7 @@ pub(super) fn assert_coarse(what: &str, text: &str) {
     assert!(letters(word) || known.contains(&word), "{what}: {text:?}");
 }
 
-/// What a refused end is told, text included.
+/// Returns the refusal that a peer should see for `code`, including the reason text.
 pub(super) fn told(code: CloseCode) -> Refused {
     let text = match code.class() {
         CloseClass::RetryAfter => "retry_after_ms=1000",
@@ -260,14 +263,14 @@ pub(super) fn told(code: CloseCode) -> Refused {
     Refused::Code(u64::from(code.to_wire()), text.to_owned())
 }
 
-/// Runs every row, one after the other, and fails after the last one if any has failed.
+/// Runs all cases sequentially, and fails at the end if any of them failed.
 pub(super) async fn all<R>(rows: impl Iterator<Item = R>)
 where
     R: Future<Output = ()> + Send + 'static,
 {
     let mut failed = 0;
     for row in rows {
-        // What a row has to say stands above, as every panic does.
+        // A failing case has already printed its panic message.
         failed += u32::from(tokio::spawn(row).await.is_err());
     }
     assert_eq!(failed, 0, "rows have failed");

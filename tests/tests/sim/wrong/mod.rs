@@ -1,12 +1,15 @@
-//! The table of wrong certificates and wrong hellos: what is wrong, what the refusing end says and
-//! records, and what the refused end learns and does, with the wrong node as acceptor and as dialer.
+//! Table-driven tests of invalid certificates and handshake messages. Each case checks what the
+//! refusing node sends and records, and how the refused peer reacts, with the faulty peer as both
+//! dialer and acceptor.
 //!
-//! - [`certificates`]: what TLS refuses, and what follows from the node in a good certificate;
-//! - [`hellos`]: what is refused in the three messages after it;
-//! - [`releases`]: nodes of other releases, in the bytes that were [`recorded`] of them;
-//! - [`codes`]: what a node does that is refused, for every code and every alert;
-//! - [`forge`]: makes the certificates; [`impostor`]: shows them; [`judge`]: the node that refuses;
-//!   [`counts`]: what it counts; [`packets`]: what anyone on the path can forge.
+//! - [`certificates`]: certificates that TLS refuses, and valid certificates for the wrong node.
+//! - [`hellos`]: invalid `Hello`, `Welcome` and `Confirm` messages.
+//! - [`releases`]: other protocol versions, replayed from [`recorded`] bytes.
+//! - [`codes`]: how a node reacts to each close code and TLS alert.
+//!
+//! The helpers are [`forge`] (builds certificates), [`impostor`] (presents them), [`judge`] (the
+//! node under test), [`counts`] (its metrics) and [`packets`] (forges packets as an on-path
+//! attacker).
 
 mod certificates;
 mod codes;

@@ -1,5 +1,5 @@
-//! Forges the first packet of an acceptor, as anyone can who sees that of the dialer: its keys follow
-//! from a number in it (RFC 9001, 5.2). It must not know what follows.
+//! Forges an acceptor's Initial packet. Anyone who sees the dialer's Initial packet can do this,
+//! because the keys derive from its connection ID (RFC 9001, section 5.2).
 
 use std::future::poll_fn;
 use std::io::IoSliceMut;
@@ -15,16 +15,16 @@ use rustls::quic::{DirectionalKeys, Version};
 
 use super::impostor::within;
 
-/// What a forged packet says.
+/// The close frame in a forged packet.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Closing {
-    /// The connection is closed by the application, with this code.
+    /// An application close with this code.
     Application(u32),
-    /// The connection is closed by the transport, with this error.
+    /// A transport close with this error code.
     Transport(u32),
 }
 
-/// Sits at an address and answers first packets.
+/// Listens on an address and responds to Initial packets with forged ones.
 #[derive(Debug)]
 pub(super) struct Forger {
     socket: Arc<dyn AsyncUdpSocket>,
@@ -37,7 +37,7 @@ impl Forger {
         }
     }
 
-    /// The next datagram, and who has sent it.
+    /// Returns the next datagram and its source address.
     pub(super) async fn seen(&self) -> (Vec<u8>, SocketAddr) {
         let mut buffer = vec![0; 2_048];
         let mut meta = [RecvMeta::default()];
@@ -50,14 +50,14 @@ impl Forger {
         (buffer, meta[0].addr)
     }
 
-    /// Waits for a first packet and answers it.
+    /// Waits for an Initial packet and responds with a forged close.
     pub(super) async fn answer(&self, closing: Closing) {
         let (datagram, from) = within(self.seen()).await;
         self.send(from, &forged(&datagram, closing));
     }
 
-    /// Stands between a dialer and the acceptor at `behind`, hands everything on, and puts a packet
-    /// of its own behind this many datagrams of the acceptor.
+    /// Relays traffic between a dialer and the acceptor at `behind`, and injects a forged close
+    /// after `datagrams` datagrams from the acceptor.
     pub(super) async fn stand_between(
         self,
         behind: SocketAddr,
@@ -70,7 +70,7 @@ impl Forger {
             let (datagram, from) = self.seen().await;
             if from != behind {
                 self.send(behind, &datagram);
-                // Its first packet is enough to forge an answer.
+                // The dialer's first packet is all that is needed to forge a response.
                 dialer.get_or_insert((from, datagram));
                 continue;
             }
@@ -97,10 +97,10 @@ impl Forger {
     }
 }
 
-/// The number of the forged packet: one that the acceptor itself does not come to.
+/// The packet number of the forged packet, higher than any that the real acceptor uses.
 const NUMBER: u8 = 100;
 
-/// The connection ids of a long header: whom the dialer speaks to, and itself.
+/// Returns the destination and source connection IDs of a long header.
 fn ids(datagram: &[u8]) -> (&[u8], &[u8]) {
     assert_eq!(datagram[0] & 0xb0, 0x80, "an Initial packet");
     let (length, rest) = datagram[5..].split_first().expect("a length");
@@ -118,9 +118,9 @@ fn forged(datagram: &[u8], closing: Closing) -> Vec<u8> {
         Closing::Application(code) => [&[0x1d][..], &varint(code), &[0]].concat(),
         Closing::Transport(code) => [&[0x1c][..], &varint(code), &[0, 0]].concat(),
     };
-    // Padding, so that there is enough to sample.
+    // Pad the payload so that header protection has enough bytes to sample.
     payload.resize(32, 0);
-    // Version 1, our ids turned around, no token, and a packet number of one byte.
+    // Version 1, the dialer's source ID as the destination, no token, and a one-byte packet number.
     let mut header = vec![0xc0, 0, 0, 0, 1];
     for id in [from, b"forged"] {
         header.push(u8::try_from(id.len()).expect("short"));
@@ -139,7 +139,7 @@ fn sealed(keys: &DirectionalKeys, mut header: Vec<u8>, mut payload: Vec<u8>) -> 
         .packet
         .encrypt_in_place(NUMBER.into(), &header, &mut payload);
     payload.extend_from_slice(tag.expect("encrypted").as_ref());
-    // The sample begins four bytes behind the start of the packet number, which has one.
+    // The sample starts four bytes after the start of the one-byte packet number.
     let sample = &payload[3..19];
     let number = header.len() - 1;
     let (first, rest) = header.split_at_mut(1);
@@ -150,9 +150,9 @@ fn sealed(keys: &DirectionalKeys, mut header: Vec<u8>, mut payload: Vec<u8>) -> 
     header
 }
 
-/// A number in two bytes.
+/// Encodes a two-byte QUIC varint.
 fn varint(value: u32) -> [u8; 2] {
-    let value = u16::try_from(value).expect("small");
+    let value = u16::try_from(value).expect("the value fits");
     assert!(value < 0x4000, "14 bits");
     (0x4000 | value).to_be_bytes()
 }

@@ -1,17 +1,17 @@
-//! What nodes of other releases say, kept as the bytes that they sent: a hello from node 2 to node 1 of
-//! `sim.example`, and the welcome that would answer one. These bytes are never changed. With a new
-//! version of the protocol, or of what it carries, the one before it gets a row here.
+//! Recorded handshake bytes from other protocol versions: a `Hello` from node 2 to node 1 of
+//! `sim.example`, and the `Welcome` that node 2 would send. Never change these bytes. When the
+//! protocol or the Raft wire format gets a new version, add a row for the previous one.
 
 use super::releases::Met::{self, Refused, Speaks};
 use quicraft_transport::close::CloseCode;
 
-/// A release, in its own bytes: the `Hello` with which it dials and the `Welcome` with which it would
-/// answer, each as prefix, fields, and what a later release has appended.
+/// The `Hello` and `Welcome` of one release, in hex. Each consists of the prefix, the fields, and
+/// any fields that later versions append.
 pub(super) struct Release {
     pub(super) what: &'static str,
     pub(super) hello: &'static str,
     pub(super) welcome: &'static str,
-    /// What becomes of it at a node of this release.
+    /// The expected outcome at a node that runs the current code.
     pub(super) met: Met,
 }
 
@@ -41,7 +41,7 @@ pub(super) const RELEASES: &[Release] = &[
         met: Refused(CloseCode::RaftWireMismatch),
     },
     Release {
-        what: "version 3, the release before this",
+        what: "version 3 alone",
         hello: "51434654 01 00 0063 0003 0003 0000000000000001 \
                 00000000000000000000000000000000 0000000000000002 \
                 00000000000000000000000000005eed 0000000000000000 0000000000000001 \
@@ -65,7 +65,7 @@ pub(super) const RELEASES: &[Release] = &[
         met: Speaks(3),
     },
     Release {
-        what: "versions 3 and 4, this release: its hello names the Raft wire of version 3",
+        what: "versions 3 and 4 (current): its hello names the Raft wire of version 3",
         hello: "51434654 01 00 006b 0003 0004 0000000000000001 \
                 00000000000000000000000000000000 0000000000000002 \
                 00000000000000000000000000005eed 0000000000000000 0000000000000001 \
@@ -91,7 +91,7 @@ pub(super) const RELEASES: &[Release] = &[
         met: Refused(CloseCode::RaftWireMismatch),
     },
     Release {
-        what: "versions 4 and 5, the one after this, with fields of its own",
+        what: "versions 4 and 5, with additional fields",
         hello: "51434654 01 00 006f 0004 0005 0000000000000001 \
                 00000000000000000000000000000000 0000000000000002 \
                 00000000000000000000000000005eed 0000000000000000 0000000000000001 \
@@ -120,43 +120,44 @@ pub(super) const RELEASES: &[Release] = &[
     },
 ];
 
-/// What a node of version 3 does once it has sent its `Hello`, and what it is answered on that stream;
-/// a dot stands for any digit.
-/// Node 1 serves a sink for group 9,000, which echoes, and no group 77.
+/// The Control frames that a version 3 node sends after the handshake, each with its expected
+/// response. A dot matches any digit. Node 1 runs an echo service for group 9,000, and has no group
+/// 77.
 pub(super) const CONTROL: &[(&str, &str)] = &[
-    // Ping 5: Pong 5.
+    // Ping 5 gets Pong 5.
     (
         "0600 0000 00000000 0000000000000005 0000000000000000 00000000 0000 0000",
         "0700 0000 00000000 0000000000000005 0000000000000000 00000000 0000 0000",
     ),
-    // Call 6 to group 9,000, method 0, with 1,000 ms left, `hi`: Reply 6.
+    // Call 6 (group 9,000, method 0, 1,000 ms remaining, body `hi`) gets Reply 6.
     (
         "0100 0000 00000002 0000000000000006 0000000000002328 000003e8 0000 0000 6869",
         "0200 0000 00000002 0000000000000006 0000000000002328 00000000 0000 0000 6869",
     ),
-    // The same with a trace.
+    // The same call with a trace context.
     (
         "0100 0000 00000002 0000000000000007 0000000000002328 000003e8 0001 0000 \
          000102030405060708090a0b0c0d0e0f 1011121314151617 6869",
         "0200 0000 00000002 0000000000000007 0000000000002328 00000000 0000 0000 6869",
     ),
-    // Call 8 to group 77: Refusal 8, `UnknownGroup`. The words behind it are nobody's to rely on.
+    // Call 8 to group 77 gets Refusal 8, `UnknownGroup`. The message text is not part of the
+    // protocol.
     (
         "0100 0000 00000000 0000000000000008 000000000000004d 00000000 0000 0000",
         "0300 0001 0000.... 0000000000000008 000000000000004d 00000000 0000 0000",
     ),
 ];
 
-/// The same on streams of the other lanes: what the node sends, whether its side ends then, and what
-/// it is answered.
+/// Exchanges on the other lanes: the bytes sent, whether the sender then finishes the stream, and
+/// the expected response.
 pub(super) const STREAMS: &[(&str, bool, &str)] = &[
-    // A call on Call, and its reply; the stream stays open.
+    // A call on the Call lane, and its reply. The stream stays open.
     (
         "0102 0000 00000002 0000000000000001 0000000000002328 000003e8 0000 0000 6869",
         false,
         "0202 0000 00000002 0000000000000001 0000000000002328 00000000 0000 0000 6869",
     ),
-    // A session on Append with two requests.
+    // An append session with two requests.
     (
         "0101 0000 00000001 0000000000000001 0000000000002328 00000000 0000 0000 61 \
          0101 0000 00000001 0000000000000002 0000000000002328 00000000 0000 0000 62",
@@ -164,7 +165,7 @@ pub(super) const STREAMS: &[(&str, bool, &str)] = &[
         "0201 0000 00000001 0000000000000001 0000000000002328 00000000 0000 0000 61 \
          0201 0000 00000001 0000000000000002 0000000000002328 00000000 0000 0000 62",
     ),
-    // A transfer of 3 bytes on Snapshot: what came, and how many.
+    // A three-byte transfer on the Snapshot lane. The reply holds the number of bytes received.
     (
         "0103 0000 00000009 0000000000000001 0000000000002328 00002710 0000 0000 \
          0000000000000003 68 616263",

@@ -1,5 +1,5 @@
-//! Nodes of other releases beside one of this, in the bytes that were recorded of them: refused or
-//! served as PROTOCOL.md says.
+//! Replays recorded bytes from other protocol versions, and checks that they are served or refused
+//! as PROTOCOL.md specifies.
 
 use quicraft_tests::sim::{LIMIT, SimCluster, SimSpec, Stranger, confirm};
 use quicraft_tests::switch::address;
@@ -13,12 +13,12 @@ use super::impostor::{Impostor, Manners, Refused, greet, hear, message, within};
 use super::judge::{CLAIMED, Judge, all, told};
 use super::recorded::{CONTROL, RELEASES, Release, STREAMS};
 
-/// What becomes of a node of another release.
+/// The expected outcome for a peer that runs another release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Met {
-    /// It is let in, and both speak this version.
+    /// The peer is admitted, and both ends use this version.
     Speaks(u16),
-    /// It is refused with this code.
+    /// The peer is refused with this code.
     Refused(CloseCode),
 }
 
@@ -36,15 +36,15 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The judge, and an end with a good certificate that has other bytes to say.
-async fn faced() -> (Judge, Impostor) {
+/// Returns the node under test and a peer with a valid certificate.
+async fn setup() -> (Judge, Impostor) {
     let judge = Judge::new().await;
     let good = Manners::showing(judge.ours.issue(&node_params(), &[]));
     let other = Impostor::new(&judge.cluster.switch, address(2), &good);
     (judge, other)
 }
 
-/// It was refused, and both ends know with which code.
+/// Asserts that the peer was refused, and that both ends see `code`.
 async fn is_refused(
     judge: &mut Judge,
     what: &str,
@@ -63,10 +63,10 @@ async fn speaks(judge: &Judge, what: &str, version: u16) {
     assert_eq!(judge.node().link(CLAIMED).version, Some(version), "{what}");
 }
 
-/// The other release dials.
+/// Runs a case with the other release as the dialer.
 async fn dials(release: &'static Release) {
     let what = format!("{} (dialer)", release.what);
-    let (mut judge, other) = faced().await;
+    let (mut judge, other) = setup().await;
     judge.expects(false);
     judge.settled().await;
     let connection = other.dial(Judge::address()).await.expect("TLS");
@@ -82,10 +82,10 @@ async fn dials(release: &'static Release) {
     }
 }
 
-/// The other release is dialled, and answers what it would say to its like.
+/// Runs a case with the other release as the acceptor, which responds with its recorded `Welcome`.
 async fn accepts(release: &'static Release) {
     let what = format!("{} (acceptor)", release.what);
-    let (mut judge, other) = faced().await;
+    let (mut judge, other) = setup().await;
     judge.expects(true);
     let connection = other.accept().await.expect("TLS");
     let (mut send, _recv, _) = hear(&connection).await.expect("a hello");
@@ -100,21 +100,22 @@ async fn accepts(release: &'static Release) {
     }
 }
 
-/// V1, V2, V3: what another release says decides, and no byte behind it is looked at.
+/// V1, V2, V3: the versions that the peer announces decide the outcome, and unknown trailing bytes
+/// are ignored.
 #[tokio::test(start_paused = true)]
 async fn another_release_that_dials_is_served_or_refused() {
     all(RELEASES.iter().map(dials)).await;
 }
 
-/// V1, V2, V3: the same for one that is dialled.
+/// V1, V2, V3: the same applies when the peer is the acceptor.
 #[tokio::test(start_paused = true)]
 async fn another_release_that_is_dialled_is_served_or_refused() {
     all(RELEASES.iter().map(accepts)).await;
 }
 
-/// A new version of the protocol needs the bytes of the one before.
+/// A new protocol version requires recorded bytes for the adjacent versions.
 #[test]
-fn the_versions_around_this_one_are_recorded() {
+fn adjacent_protocol_versions_are_recorded() {
     let spoken = Versions::SPOKEN;
     let ranges: Vec<(u16, u16)> = RELEASES
         .iter()
@@ -130,7 +131,7 @@ fn the_versions_around_this_one_are_recorded() {
     }
 }
 
-/// What comes on a stream until as many bytes are there, or it ends.
+/// Reads up to `length` bytes, stopping early if the stream ends or the read times out.
 async fn read(recv: &mut RecvStream, length: usize) -> Vec<u8> {
     let mut read = Vec::new();
     let reading = async {
@@ -146,7 +147,7 @@ async fn read(recv: &mut RecvStream, length: usize) -> Vec<u8> {
     read
 }
 
-/// What was sent is answered with these bytes.
+/// Asserts that the response to `sent` matches `expected`.
 async fn answered(recv: &mut RecvStream, sent: &str, expected: &str) {
     let expected = expected.replace(' ', "");
     let answer = hex(&read(recv, expected.len() / 2).await);
@@ -155,10 +156,10 @@ async fn answered(recv: &mut RecvStream, sent: &str, expected: &str) {
     assert!(alike, "to {sent}:\n{answer} is not\n{expected}");
 }
 
-/// A node that has nothing but its recorded bytes is served on every lane, with bytes that it knows.
-/// V1: to the byte.
+/// A replayed version 3 node is served on every lane, with the exact bytes that it expects.
+/// V1: byte for byte.
 #[tokio::test(start_paused = true)]
-async fn a_recorded_node_of_the_release_before_is_served_on_every_lane() {
+async fn recorded_version_3_node_is_served_on_every_lane() {
     let spec = SimSpec {
         persisted: false,
         ..SimSpec::new(2, 0, LIMIT / 3_000)
@@ -168,10 +169,10 @@ async fn a_recorded_node_of_the_release_before_is_served_on_every_lane() {
     let node = Stranger::new(&cluster.switch, address(99), &cluster.credentials(2));
     let release = RELEASES
         .iter()
-        .find(|release| release.what == "version 3, the release before this");
+        .find(|release| release.what == "version 3 alone");
     let hello = bytes(release.expect("recorded").hello);
     let (connection, mut send, mut recv) = node.say(address(1), &hello).await;
-    // H4: it knows 97 bytes of fields, and skips the 8 behind them.
+    // H4: version 3 knows 97 bytes of fields, and skips the 8 that follow.
     let welcome = read(&mut recv, 8 + 97 + 8).await;
     assert_eq!(hex(&welcome[..10]), "5143465402000069".to_owned() + "0003");
     assert_eq!(
@@ -184,7 +185,7 @@ async fn a_recorded_node_of_the_release_before_is_served_on_every_lane() {
         send.write_all(&bytes(sent)).await.expect("sent");
         answered(&mut recv, sent, expected).await;
     }
-    // V5: it counts, as release 0.
+    // V5: the peer counts as release 0.
     let peer = cluster.node(1).link(2);
     assert_eq!((peer.version, peer.release), (Some(3), Some(0)));
     for (sent, ends, expected) in STREAMS {
