@@ -1,8 +1,8 @@
-//! What a small call allocates, at both of its ends and in everything between them: quinn, TLS and the
-//! network of the simulation. And what a [proposal](proposals) does.
+//! Counts the allocations of a small call, across both ends, quinn, TLS and the simulated network.
+//! Also counts those of a [proposal](proposals).
 //!
-//! A binary of its own, because it counts with an allocator of its own. All tasks run in one thread,
-//! which is the one that is counted.
+//! This is a separate test binary because it uses a counting allocator. All tasks run on the one
+//! thread that is counted.
 
 mod proposals;
 
@@ -19,38 +19,38 @@ use quicraft_transport::service::{CallContext, Service};
 use tokio::runtime::Builder;
 use tokio::time::Instant;
 
-/// Allocations per call of 256 at once: 1.76 are counted, the same number each time. One of them is the
-/// box of the handler's future. One more per call fails.
+/// The limit on allocations per call with 256 concurrent calls. The count is deterministic at 1.76,
+/// including one for the handler's boxed future, so one more allocation per call fails the test.
 const AMONG_MANY_MAX: f64 = 1.8;
 
-/// Allocations of a call that is alone, and has its packets for itself: 16.02 are counted, the same number
-/// each time. One more per call fails.
+/// The limit on allocations for a single call, which shares no packets. The count is deterministic
+/// at 16.02, so one more allocation per call fails the test.
 const ALONE_MAX: f64 = 16.1;
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 const REQUEST: Bytes = Bytes::from_static(&[7; 256]);
 const REPLY: Bytes = Bytes::from_static(&[9; 64]);
 
-/// Answers at once. The box of its future is one of the allocations.
-struct Answers;
+/// A service that responds immediately. Its boxed future is one of the counted allocations.
+struct FixedReply;
 
-impl Service for Answers {
+impl Service for FixedReply {
     fn call(&self, _: CallContext, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         Box::pin(ready(Ok(REPLY)))
     }
 }
 
-/// Calls one after the other.
+/// Makes `count` sequential calls.
 async fn calls(peer: &Peer, count: u64) {
     for _ in 0..count {
         let request = Request::new(ECHO, 0, REQUEST);
         let answer = peer.call(CallLane::Call, request, Instant::now() + LIMIT);
-        assert_eq!(answer.await.expect("answered"), REPLY);
+        assert_eq!(answer.await.expect("a response"), REPLY);
     }
 }
 
-/// Allocations per call of `callers` that call at once, each as often as it is told, on a link that
-/// has carried as many before.
+/// Returns the allocations per call when `callers` concurrent callers make `each` calls each, after
+/// an identical warm-up round.
 fn allocations(callers: u64, each: u64) -> f64 {
     let mut builder = Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(true).build();
@@ -60,7 +60,7 @@ fn allocations(callers: u64, each: u64) -> f64 {
     let cluster = runtime.block_on(SimCluster::start(spec));
     let transport = &cluster.node(2).transport;
     let _serving = transport
-        .register(ECHO, Arc::new(Answers))
+        .register(ECHO, Arc::new(FixedReply))
         .expect("registered");
     let peer = cluster.node(1).peer(2);
     let all = || {
@@ -73,19 +73,19 @@ fn allocations(callers: u64, each: u64) -> f64 {
 }
 
 #[test]
-fn a_small_call_among_many_allocates_no_more_than_was_counted() {
+fn concurrent_small_calls_stay_within_the_allocation_limit() {
     let each = allocations(256, 40);
     assert!(each <= AMONG_MANY_MAX, "{each} allocations per call");
 }
 
 #[test]
-fn a_small_call_that_is_alone_allocates_no_more_than_was_counted() {
+fn single_small_call_stays_within_the_allocation_limit() {
     let each = allocations(1, 1_000);
     assert!(each <= ALONE_MAX, "{each} allocations per call");
 }
 
-/// Each caller that wraps a call copies its future. With room for every wait it has over 1,600 bytes, and the copies
-/// take a tenth of the processor time.
+/// Every caller that wraps a call copies its future. Storing the state of every wait inline would
+/// take over 1,600 bytes, and copying it would use a tenth of the CPU time.
 #[tokio::test(start_paused = true)]
 async fn the_future_of_a_call_is_small() {
     let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;

@@ -1,4 +1,4 @@
-//! What a manager allocates for a proposal, beside what openraft does.
+//! Counts the allocations that the manager adds to openraft's for each proposal.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ const COMMANDS: u64 = 1_024;
 
 type TestGroup = Group<TypeConfig, Machine<InMemory>>;
 
-/// A group of one voter, so that no network is counted.
+/// Starts a group with a single voter, so that no network allocations are counted.
 async fn group_of_one(cluster: &SimCluster) -> (RaftManager, TestGroup) {
     let handle = cluster.node(1).transport.handle();
-    let manager = RaftManager::new(handle, RaftManagerConfig::default()).expect("valid");
+    let manager = RaftManager::new(handle, RaftManagerConfig::default()).expect("a valid config");
     let spec = GroupSpec::new(
         GroupName::parse("orders/0").expect("a name"),
         GroupId::new(1),
@@ -33,14 +33,14 @@ async fn group_of_one(cluster: &SimCluster) -> (RaftManager, TestGroup) {
         Machine::new(InMemory),
         MemorySnapshots::new(),
     );
-    let group = manager.start_group(spec).await.expect("it starts");
+    let group = manager.start_group(spec).await.expect("the group starts");
     let voter = NodeRecord::new(1, [cluster.address(1).to_string()]);
-    group.found(vec![voter]).await.expect("founded");
+    group.found(vec![voter]).await.expect("bootstrapped");
     (manager, group)
 }
 
-/// Allocations and bytes per command of `writers` that write at once, each one command after the other, behind as
-/// many that are not counted.
+/// Returns the allocations and bytes per command for `writers` concurrent writers, after an
+/// identical warm-up round.
 fn allocated(runtime: &Runtime, writers: u64, write: impl AsyncFn(Command)) -> [f64; 2] {
     let all = || {
         let writer = async |_| {
@@ -55,8 +55,9 @@ fn allocated(runtime: &Runtime, writers: u64, write: impl AsyncFn(Command)) -> [
     [counted.count_total, counted.bytes_total].map(|all| all as f64 / COMMANDS as f64)
 }
 
-/// What a proposal of one of so many writers allocates beside what openraft's own write does.
-fn beside_openraft(writers: u64) -> [f64; 2] {
+/// Returns the allocations and bytes that a proposal adds to openraft's `client_write`, with
+/// `writers` concurrent writers.
+fn overhead(writers: u64) -> [f64; 2] {
     let mut builder = Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(true).build();
     let runtime = runtime.expect("a runtime");
@@ -75,18 +76,19 @@ fn beside_openraft(writers: u64) -> [f64; 2] {
     [proposed[0] - written[0], proposed[1] - written[1]]
 }
 
-/// 1.00 and 176 bytes are counted: the encoded command, by which its size is known.
+/// The overhead is 1.00 allocations and 176 bytes, for encoding the command to check its size.
 #[test]
-fn a_proposal_that_is_alone_allocates_no_more_than_was_counted() {
-    let [allocations, bytes] = beside_openraft(1);
+fn single_proposal_stays_within_the_allocation_limit() {
+    let [allocations, bytes] = overhead(1);
     assert!(allocations <= 1.1, "{allocations} allocations more");
     assert!(bytes <= 200.0, "{bytes} bytes more");
 }
 
-/// 2.60 and 682 bytes are counted: the same, and its place among those that wait.
+/// The overhead is 2.60 allocations and 682 bytes, for the encoded command and its entry in the
+/// queue.
 #[test]
-fn a_proposal_among_many_allocates_no_more_than_was_counted() {
-    let [allocations, bytes] = beside_openraft(64);
+fn concurrent_proposals_stay_within_the_allocation_limit() {
+    let [allocations, bytes] = overhead(64);
     assert!(allocations <= 2.7, "{allocations} allocations more");
     assert!(bytes <= 750.0, "{bytes} bytes more");
 }

@@ -1,54 +1,55 @@
-//! What the explorer may do next.
+//! The steps that the explorer can take.
 
 use std::fmt;
 
 use super::connection::DIALER;
 use super::world::{NAMES, World};
 
-/// One step.
+/// One step of the model. `slot` identifies a connection, and `place` identifies a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// The next Control message of an end arrives; `later` if a second after the last probe.
+    /// The next Control message from an end arrives. If `later` is set, it arrives a second after
+    /// the last probe.
     Deliver {
         slot: usize,
         from: usize,
         later: bool,
     },
-    /// A call or an answer arrives.
+    /// A call or a response arrives.
     DeliverData {
         slot: usize,
         from: usize,
         index: usize,
     },
-    /// A close arrives, before whatever else is under way.
+    /// A close arrives, overtaking anything else in flight.
     DeliverClose {
         slot: usize,
         from: usize,
     },
-    /// A close is lost for good.
+    /// A close is permanently lost.
     LoseClose {
         slot: usize,
         from: usize,
     },
-    /// An end gives up on another that it does not hear.
+    /// An end times out on a silent peer.
     TimeOut {
         slot: usize,
         end: usize,
     },
-    /// The window of a probe is over, or an incumbent has answered.
+    /// A probe times out, or the existing connection responds to it.
     EndProbe {
         slot: usize,
         end: usize,
     },
-    /// The task that dialled tells the machine that it has adopted.
+    /// The dial task reports to the state machine that it has adopted its connection.
     ReportDial {
         place: usize,
     },
-    /// A dial that had to wait begins.
+    /// A queued dial starts.
     StartDial {
         place: usize,
     },
-    /// The first timer fires, or (`last`) that of the draining connections.
+    /// The earliest timer fires or, if `last` is set, the drain timer.
     Due {
         place: usize,
         last: bool,
@@ -57,19 +58,19 @@ pub(crate) enum Action {
     SendCall {
         call: usize,
     },
-    /// A call has no link and asks for one.
+    /// A call requests a link because none exists.
     Want {
         place: usize,
     },
-    /// The link is to be replaced.
+    /// A link renewal is requested.
     Renew {
         place: usize,
     },
-    /// An address has changed.
+    /// An address changes.
     Change {
         place: usize,
     },
-    /// No group needs the peer any more, or one does again.
+    /// The peer stops or starts being needed by a group.
     Need {
         place: usize,
         eager: bool,
@@ -88,11 +89,11 @@ pub(crate) enum Action {
     },
     Partition,
     Heal,
-    /// It says that it goes.
+    /// The process announces that it is going away.
     Stop {
         place: usize,
     },
-    /// It closes everything and is gone.
+    /// The process closes its connections and exits.
     Exit {
         place: usize,
     },
@@ -105,9 +106,9 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// The step in words. `world` is the one before it.
-    pub(crate) fn told(self, world: &World) -> String {
-        Told {
+    /// Describes the step for a trace. `world` is the state before the step.
+    pub(crate) fn describe(self, world: &World) -> String {
+        Description {
             action: self,
             world,
         }
@@ -115,13 +116,13 @@ impl Action {
     }
 }
 
-struct Told<'a> {
+struct Description<'a> {
     action: Action,
     world: &'a World,
 }
 
-impl Told<'_> {
-    /// Connection 2 of generation 3, seen from one of its ends.
+impl Description<'_> {
+    /// Returns a description of the connection in `slot`, and the name of the process at `end`.
     fn connection(&self, slot: usize, end: usize) -> (String, &'static str) {
         let connection = self.world.connection(slot);
         let dialer = NAMES[connection.places[DIALER]];
@@ -134,7 +135,7 @@ impl Told<'_> {
     }
 }
 
-impl fmt::Display for Told<'_> {
+impl fmt::Display for Description<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |place: usize| NAMES[place];
         match self.action {
@@ -164,14 +165,17 @@ impl fmt::Display for Told<'_> {
             }
             Action::TimeOut { slot, end } => {
                 let (connection, place) = self.connection(slot, end);
-                write!(f, "{place} gives up {connection}, which is silent or reset")
+                write!(
+                    f,
+                    "{place} times out on {connection}, which is silent or reset"
+                )
             }
             Action::EndProbe { slot, end } => {
                 let (connection, place) = self.connection(slot, end);
                 write!(f, "the probe of {place} for {connection} ends")
             }
             Action::ReportDial { place } => {
-                write!(f, "{} hears that its dial is over", name(place))
+                write!(f, "{} learns that its dial has finished", name(place))
             }
             Action::StartDial { place } => write!(f, "{} starts its dial", name(place)),
             Action::Due { place, last } => {

@@ -1,4 +1,5 @@
-//! What a step does: the shell of `transport/src/link`, reduced to what the machine can tell apart.
+//! Applies steps. This models the I/O code in `transport/src/link`, reduced to what the state
+//! machine can observe.
 
 use quicraft_transport::admission::{Candidate, ProbeOutcome, Rank, Verdict};
 use quicraft_transport::close::{CloseClass, CloseCode};
@@ -13,7 +14,7 @@ use super::connection::{ACCEPTOR, Control, DIALER, Data, Stage};
 use super::world::{BASE, DRAIN, DialTask, IDLE, Outcome, Rules, SMALLER, World, number};
 
 impl World {
-    /// Does one step.
+    /// Applies one step.
     pub(crate) fn apply(&mut self, rules: &Rules, action: Action) {
         match action {
             Action::Deliver { slot, from, later } => {
@@ -34,7 +35,11 @@ impl World {
             }
             Action::StartDial { place } => self.dial(place),
             Action::Due { place, last } => {
-                let due = self.process(place).machine.next_due().expect("it is armed");
+                let due = self
+                    .process(place)
+                    .machine
+                    .next_due()
+                    .expect("a timer is armed");
                 let now = if last { *BASE + DRAIN * 2 } else { due };
                 if !last && due >= *BASE + IDLE {
                     self.budget.looks -= 1;
@@ -42,11 +47,13 @@ impl World {
                 self.feed_at(place, ConnectionEvent::Due, now);
             }
             Action::SendCall { call } => {
-                let slot = self.link(self.calls[call].caller).expect("it has a link");
+                let slot = self
+                    .link(self.calls[call].caller)
+                    .expect("the caller has a link");
                 let end = self
                     .connection(slot)
                     .end_of(self.calls[call].caller)
-                    .expect("its end");
+                    .expect("the process has an end of the connection");
                 self.calls[call].outcome = Outcome::Sent(slot);
                 self.send_data(slot, end, Data::Call(call));
             }
@@ -57,7 +64,7 @@ impl World {
         self.tidy();
     }
 
-    /// Does a step that nobody asked for.
+    /// Applies a fault or another external event.
     fn disturb(&mut self, rules: &Rules, action: Action) {
         match action {
             Action::Renew { place } => {
@@ -104,7 +111,7 @@ impl World {
                 self.process_mut(place).admits = true;
                 self.feed(place, ConnectionEvent::Admitted);
             }
-            other => unreachable!("{other:?} is done elsewhere"),
+            other => unreachable!("{other:?} is handled by apply"),
         }
     }
 
@@ -112,7 +119,10 @@ impl World {
         self.budget.stops -= 1;
         self.process_mut(place).stopping = true;
         if let Some(slot) = self.link(place) {
-            let end = self.connection(slot).end_of(place).expect("its end");
+            let end = self
+                .connection(slot)
+                .end_of(place)
+                .expect("the process has an end of the connection");
             self.send(slot, end, Control::GoingAway);
         }
         self.feed(place, ConnectionEvent::Stop);
@@ -130,7 +140,8 @@ impl World {
         }
     }
 
-    /// A process is gone without a word; what it has sent may still arrive.
+    /// Removes a process without notifying its peer. Messages that it already sent may still
+    /// arrive.
     fn vanish(&mut self, place: usize) {
         self.processes[place] = None;
         for connection in self.connections.iter_mut().flatten() {
@@ -148,7 +159,7 @@ impl World {
         }
     }
 
-    // --- What arrives -----------------------------------------------------------------------------
+    // --- Delivery --------------------------------------------------------------------------------
 
     fn deliver(&mut self, slot: usize, from: usize, now: Instant) {
         let to = 1 - from;
@@ -172,8 +183,8 @@ impl World {
     }
 
     fn on_hello(&mut self, slot: usize, place: usize, now: Instant) {
-        let process = self.processes[place].as_mut().expect("it runs");
-        let connection = self.connections[slot].as_mut().expect("it is there");
+        let process = self.processes[place].as_mut().expect("still running");
+        let connection = self.connections[slot].as_mut().expect("present");
         connection.boots[ACCEPTOR] = process.boot;
         connection.epochs[ACCEPTOR] = process.epoch;
         if !process.admits {
@@ -189,7 +200,7 @@ impl World {
         self.recede(slot);
     }
 
-    /// Tells an acceptor whose handshake has ended that the dial is over.
+    /// Notifies an acceptor whose handshake has ended that the incoming dial is over.
     fn recede(&mut self, slot: usize) {
         let Some(connection) = &self.connections[slot] else {
             return;
@@ -212,12 +223,12 @@ impl World {
 
     fn deliver_close(&mut self, slot: usize, from: usize) {
         let wire = &mut self.connection_mut(slot).wires[from];
-        let code = wire.close.expect("it is under way");
+        let code = wire.close.expect("a close is in flight");
         wire.clear();
         self.hear_end(slot, 1 - from, Ending::ByPeer(code));
     }
 
-    // --- Judging ----------------------------------------------------------------------------------
+    // --- Admission -------------------------------------------------------------------------------
 
     fn candidate(&self, slot: usize, end: usize) -> Candidate {
         let connection = self.connection(slot);
@@ -251,7 +262,7 @@ impl World {
         }
     }
 
-    /// The incumbents that a probe still waits for.
+    /// Returns the existing connections that a probe is waiting for.
     pub(crate) fn incumbents(&self, slot: usize, end: usize) -> Vec<usize> {
         let Stage::Probing { incumbents } = self.connection(slot).stages[end] else {
             return Vec::new();
@@ -281,12 +292,12 @@ impl World {
         self.act(place, actions);
     }
 
-    /// Adopts, where the machine lets it.
+    /// Adopts the connection if the state machine allows it.
     fn adopt(&mut self, slot: usize, end: usize, now: Instant) {
         let candidate = self.candidate(slot, end);
         let place = self.connection(slot).places[end];
         let process = self.process_mut(place);
-        // The roster and the stop are looked at once more, under the lock of the machine.
+        // The real code rechecks the roster and the shutdown flag under the state machine's lock.
         if !process.admits {
             return self.refuse(slot, end, CloseCode::NotMember);
         }
@@ -305,24 +316,26 @@ impl World {
         self.act(place, actions);
     }
 
-    /// Closes a connection that this end does not adopt.
+    /// Closes a connection that this end will not adopt.
     fn refuse(&mut self, slot: usize, end: usize, code: CloseCode) {
         let connection = self.connection_mut(slot);
         connection.wires[end].close = Some(code);
         self.end_closed(slot, end, Ending::Ours(code));
     }
 
-    // --- How it ends ------------------------------------------------------------------------------
+    // --- Closing ---------------------------------------------------------------------------------
 
-    /// This end closes an adopted connection.
+    /// Closes an adopted connection from the process at `place`.
     fn close(&mut self, slot: usize, place: usize, code: CloseCode) {
         let connection = self.connection_mut(slot);
-        let end = connection.end_of(place).expect("its end");
+        let end = connection
+            .end_of(place)
+            .expect("the process has an end of the connection");
         connection.wires[end].close = Some(code);
         self.end_closed(slot, end, Ending::Ours(code));
     }
 
-    /// An end hears that its connection is gone, which may end a handshake, too.
+    /// Notifies an end that its connection is gone, which may also end a handshake.
     fn hear_end(&mut self, slot: usize, end: usize, ending: Ending) {
         let connection = self.connection(slot);
         let unseen = connection.boots[end] == 0;
@@ -333,7 +346,7 @@ impl World {
         }
     }
 
-    /// An end of a connection is gone, and its process has to know.
+    /// Marks one end of a connection as closed, and notifies its process.
     fn end_closed(&mut self, slot: usize, end: usize, ending: Ending) {
         let connection = self.connection_mut(slot);
         let place = connection.places[end];
@@ -359,7 +372,7 @@ impl World {
         }
     }
 
-    // --- The machine ------------------------------------------------------------------------------
+    // --- State machine ---------------------------------------------------------------------------
 
     pub(crate) fn feed(&mut self, place: usize, event: ConnectionEvent) {
         self.feed_at(place, event, *BASE);
@@ -370,7 +383,7 @@ impl World {
         self.act(place, actions);
     }
 
-    /// Does what a machine says, in its order. That a connection is gone is heard afterwards.
+    /// Runs a state machine's actions in order. Closes, and the events that they cause, come last.
     fn act(&mut self, place: usize, actions: Vec<ConnectionAction>) {
         let mut closed = Vec::new();
         for action in actions {
@@ -378,12 +391,18 @@ impl World {
                 ConnectionAction::Dial => self.dial(place),
                 ConnectionAction::Drain(id) => {
                     let slot = self.slot(place, id);
-                    let end = self.connection(slot).end_of(place).expect("its end");
+                    let end = self
+                        .connection(slot)
+                        .end_of(place)
+                        .expect("the process has an end of the connection");
                     self.connection_mut(slot).stages[end] = Stage::Draining { rested: false };
                 }
                 ConnectionAction::SayDone(id) => {
                     let slot = self.slot(place, id);
-                    let end = self.connection(slot).end_of(place).expect("its end");
+                    let end = self
+                        .connection(slot)
+                        .end_of(place)
+                        .expect("the process has an end of the connection");
                     self.send(slot, end, Control::Done);
                 }
                 ConnectionAction::Close(id, code) => closed.push((self.slot(place, id), code)),
@@ -405,7 +424,7 @@ impl World {
         let found = known.find(|(_, connection)| connection.end_of(place).is_some());
         found
             .map(|(slot, _)| slot)
-            .expect("the machine names a connection that is there")
+            .expect("the state machine refers to an existing connection")
     }
 
     fn check_use(&mut self, place: usize, id: quicraft_transport::admission::ConnectionId) {
@@ -417,13 +436,13 @@ impl World {
                 .places
                 .iter()
                 .any(|place| self.calls_on(slot, *place));
-        // What is in use now was used last now; what is not, long ago.
+        // A connection that is in use was last used now. Any other was last used long ago.
         let since = if in_use { *BASE } else { *BASE - DRAIN };
         let connection = id;
         self.feed(place, ConnectionEvent::Quiet { connection, since });
     }
 
-    /// Tells the machines which draining connections carry no call of theirs any more.
+    /// Notifies each state machine of draining connections on which it has no more calls.
     fn rest(&mut self) {
         for slot in 0..self.connections.len() {
             for end in [DIALER, ACCEPTOR] {
@@ -441,7 +460,7 @@ impl World {
     }
 }
 
-/// What the end of a connection means for the dial that made it.
+/// Maps the end of a connection to the error of the dial that created it.
 fn setback(ending: Ending) -> DialError {
     match ending {
         Ending::Lost => DialError::Retry,

@@ -1,26 +1,27 @@
-//! One connection between two processes, as QUIC keeps it: its two ends and what is under way.
+//! A model of one QUIC connection: its two ends and the messages in flight.
 
 use quicraft_transport::close::CloseCode;
 
-/// The dialer's end of a connection.
+/// The index of the dialer's end.
 pub(crate) const DIALER: usize = 0;
-/// The acceptor's end.
+/// The index of the acceptor's end.
 pub(crate) const ACCEPTOR: usize = 1;
 
-/// What one end has come to.
+/// The state of one end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Stage {
-    /// The dialer has sent its Hello, or the acceptor has not seen it yet.
+    /// The dialer has sent its `Hello`, or the acceptor has not received it yet.
     Waiting,
-    /// The candidate is judged, and its incumbents (a bit for each slot) are probed.
+    /// This end is probing its existing connections (one bit per slot) before deciding on the new
+    /// one.
     Probing { incumbents: u16 },
-    /// The acceptor has sent its Welcome.
+    /// The acceptor has sent its `Welcome`.
     Welcomed,
-    /// It was adopted, and takes calls.
+    /// The connection is adopted and accepts calls.
     Adopted,
-    /// It takes no new calls.
+    /// The connection accepts no new calls.
     Draining { rested: bool },
-    /// This end is gone.
+    /// This end is closed.
     Closed,
 }
 
@@ -30,7 +31,7 @@ impl Stage {
     }
 }
 
-/// A message on the first stream, in order.
+/// A message on the first stream. These arrive in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Control {
     Hello,
@@ -40,19 +41,19 @@ pub(crate) enum Control {
     GoingAway,
 }
 
-/// A message on a stream of its own; streams have no order.
+/// A message on its own stream. These may arrive in any order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Data {
     Call(usize),
     Answer(usize),
 }
 
-/// What is under way from one end to the other.
+/// The messages in flight from one end to the other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Wire {
     pub(crate) control: Vec<Control>,
     pub(crate) data: Vec<Data>,
-    /// A close may overtake everything else.
+    /// A close may overtake all other messages.
     pub(crate) close: Option<CloseCode>,
 }
 
@@ -62,23 +63,23 @@ impl Wire {
     }
 }
 
-/// A connection. What belongs to an end stands at the end's place: dialer first.
+/// A connection. The per-end arrays are indexed by [`DIALER`] and [`ACCEPTOR`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Connection {
-    /// The places of the two processes.
+    /// The process index of each end.
     pub(crate) places: [usize; 2],
-    /// Their boots; 0 for an acceptor that has seen nothing yet.
+    /// The boot ID of each end, or 0 for an acceptor that has received nothing yet.
     pub(crate) boots: [u8; 2],
-    /// Their epochs.
+    /// The epoch of each end.
     pub(crate) epochs: [u8; 2],
     pub(crate) generation: u64,
     pub(crate) stages: [Stage; 2],
-    /// What each end has sent.
+    /// The messages in flight from each end.
     pub(crate) wires: [Wire; 2],
 }
 
 impl Connection {
-    /// The end of the process at this place.
+    /// Returns the end that belongs to the process at `place`, if any.
     pub(crate) fn end_of(&self, place: usize) -> Option<usize> {
         self.places.iter().position(|at| *at == place)
     }

@@ -1,29 +1,29 @@
-//! Which steps are possible, and within which bounds.
+//! Determines which steps are possible in a state, given the remaining budget.
 
 use super::action::Action;
 use super::connection::{ACCEPTOR, Control, DIALER, Stage};
 use super::world::{BASE, CLONE, DRAIN, DialTask, IDLE, LARGER, Outcome, Rules, SMALLER, World};
 use quicraft_transport::connection_state::ConnectionState;
 
-/// The steps, in an order in which a fair schedule may take them.
+/// Categories of steps, in the priority order of a fair schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
-    /// What is under way arrives, and is acted upon.
+    /// A message arrives and is handled.
     Messages,
-    /// What ends by itself ends.
+    /// A timeout or a probe ends.
     Silence,
-    /// Calls are made.
+    /// A call is made.
     Calls,
-    /// Timers fire.
+    /// A timer fires.
     Timers,
-    /// A link is looked at, because it may have been idle for long.
+    /// A link is checked for idleness.
     Looks,
-    /// The longest of them.
+    /// The drain timer, which is the longest, fires.
     Drains,
 }
 
 impl World {
-    /// All steps that do not need a fault.
+    /// Appends all possible steps that are not faults to `steps`.
     pub(crate) fn natural(&self, steps: &mut Vec<(Kind, Action)>) {
         for slot in 0..self.connections.len() {
             if self.connections[slot].is_some() {
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// Whether it makes a difference that a candidate comes a second after the last probe.
+    /// Returns whether it matters that this message arrives a second after the last probe.
     fn is_judged_later(&self, slot: usize, to: usize, message: Control) -> bool {
         let judged = matches!(
             message,
@@ -98,7 +98,7 @@ impl World {
         if stage == Stage::Closed {
             return;
         }
-        // Nobody waits here: the dial is over, and its first packet may be lost.
+        // The acceptor has no state yet. Once the dial is over, its first packet may be lost.
         let unseen = end == ACCEPTOR && connection.boots[ACCEPTOR] == 0;
         if unseen {
             if connection.stages[DIALER] == Stage::Closed {
@@ -112,7 +112,7 @@ impl World {
         if let Stage::Probing { .. } = stage {
             let asked = self.incumbents(slot, end);
             let answers = asked.iter().any(|slot| self.is_answered(*slot));
-            // A Confirm that is under way arrives long before the window of the probe is over.
+            // A `Confirm` that is in flight arrives long before the probe times out.
             let soon = asked.iter().any(|slot| {
                 let connection = self.connections[*slot].as_ref();
                 self.is_reached(*slot)
@@ -151,7 +151,7 @@ impl World {
         }
     }
 
-    /// All steps of the explorer.
+    /// Returns all possible steps, including faults.
     pub(crate) fn steps(&self, rules: &Rules) -> Vec<Action> {
         let mut natural = Vec::new();
         self.natural(&mut natural);

@@ -1,5 +1,5 @@
-//! The explorer: every world that the steps lead to, breadth first, so that the trace to a broken
-//! promise is as short as it can be.
+//! Breadth-first search over all reachable states, which yields the shortest trace to any invariant
+//! violation.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -9,27 +9,27 @@ use super::action::Action;
 use super::settle::Order;
 use super::world::{Rules, World};
 
-/// What was explored.
+/// Statistics of one exploration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Explored {
     pub(crate) states: usize,
     pub(crate) steps: usize,
     pub(crate) depth: usize,
-    /// Worlds from which the way to rest was walked.
+    /// The number of states that were run to quiescence.
     pub(crate) settled: usize,
     pub(crate) took: Duration,
 }
 
-/// How a world was found.
+/// The step that first led to a state.
 struct Found {
     parent: u32,
     depth: u32,
     action: Option<Action>,
 }
 
-/// Explores all that is possible within the budget of the rules.
+/// Explores every state that is reachable within the budget in `rules`.
 ///
-/// One world in `settle_every`, and each in which no step is left, is run to rest.
+/// One in every `settle_every` states, and every terminal state, is also run to quiescence.
 pub(crate) fn explore(rules: &Rules, settle_every: usize) -> Explored {
     let started = Instant::now();
     let mut explorer = Explorer {
@@ -58,7 +58,7 @@ pub(crate) fn explore(rules: &Rules, settle_every: usize) -> Explored {
             next.apply(rules, action);
             let broken = next.broken(rules).or_else(|| next.broken_since(&world));
             if let Some(broken) = broken {
-                let last = action.told(&world);
+                let last = action.describe(&world);
                 explorer.fail(number, &[last], &next, &broken);
             }
             explorer.meet(next, number, Some(action));
@@ -76,15 +76,15 @@ pub(crate) fn explore(rules: &Rules, settle_every: usize) -> Explored {
 
 struct Explorer<'a> {
     rules: &'a Rules,
-    /// The fingerprints of the worlds. Two of 128 bits are never the same.
-    seen: HashMap<u128, u32, BuildHasherDefault<Taken>>,
+    /// The 128-bit fingerprints of visited states. Collisions are assumed not to occur.
+    seen: HashMap<u128, u32, BuildHasherDefault<PassThrough>>,
     found: Vec<Found>,
     open: VecDeque<(u32, World)>,
 }
 
 impl Explorer<'_> {
     fn meet(&mut self, world: World, parent: u32, action: Option<Action>) {
-        let number = u32::try_from(self.found.len()).expect("fewer worlds");
+        let number = u32::try_from(self.found.len()).expect("the state count fits in u32");
         let mut fingerprint = Fingerprint::default();
         world.hash(&mut fingerprint);
         if self.seen.contains_key(&fingerprint.value()) {
@@ -105,16 +105,16 @@ impl Explorer<'_> {
 
     fn settle(&self, number: u32, world: &World) {
         for order in [Order::First, Order::Last] {
-            let (told, broken) = world.clone().settle(self.rules, order);
+            let (described, broken) = world.clone().settle(self.rules, order);
             if let Some(broken) = broken {
                 let mut last = vec![format!("-- the faults end (schedule: {order:?}) --")];
-                last.extend(told);
+                last.extend(described);
                 self.fail(number, &last, world, &broken);
             }
         }
     }
 
-    /// Tells how it came to this.
+    /// Panics with the trace that led to the violation.
     fn fail(&self, number: u32, last: &[String], world: &World, broken: &str) -> ! {
         let mut actions = Vec::new();
         let mut at = number;
@@ -125,7 +125,7 @@ impl Explorer<'_> {
         let mut before = World::new(self.rules);
         let mut trace = Vec::new();
         for action in actions.into_iter().rev() {
-            trace.push(action.told(&before));
+            trace.push(action.describe(&before));
             before.apply(self.rules, action);
         }
         trace.extend_from_slice(last);
@@ -142,7 +142,7 @@ impl Explorer<'_> {
     }
 }
 
-/// A hash of 128 bits that is cheap also where nothing is optimised.
+/// A 128-bit hash that is fast even in unoptimised builds.
 #[derive(Clone, Copy, Debug)]
 struct Fingerprint {
     one: u64,
@@ -204,11 +204,11 @@ impl Hasher for Fingerprint {
     }
 }
 
-/// Takes a fingerprint for what it is.
+/// A pass-through hasher for values that are already fingerprints.
 #[derive(Default)]
-struct Taken(u64);
+struct PassThrough(u64);
 
-impl Hasher for Taken {
+impl Hasher for PassThrough {
     fn write(&mut self, _: &[u8]) {}
     fn write_u128(&mut self, word: u128) {
         self.0 = word as u64;

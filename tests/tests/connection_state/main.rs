@@ -1,29 +1,38 @@
-//! The life of a link, explored: the pure machine of `quicraft_transport::connection_state` at both ends of a
-//! pair, with everything between them in the hands of an explorer.
+//! Model checking of the link lifecycle. The pure state machine in
+//! `quicraft_transport::connection_state` runs at both ends of a pair, and an explorer controls
+//! everything between them.
 //!
-//! A world is two processes (a third where a clone of the larger node is about), their machines,
-//! the connections between them with what is under way on each, the calls, and which faults are
-//! left. Every message of a handshake, every `Done`, call, answer and close arrives as its own step,
-//! a close may overtake the rest or be lost, every timer may fire at any time, and every fault may
-//! happen between any two steps: a crash and a restart, a pause, a partition, an orderly stop, a
-//! roster that bars and admits, a rotation, a need that ends.
+//! A state (`World`) holds two processes (plus, optionally, a clone of the larger node), their
+//! state machines, the connections with their messages in flight, the calls, and the remaining
+//! fault budget. Each handshake message, `Done`, call, response and close is delivered as a
+//! separate step. A close may overtake other messages or be lost, and any timer may fire at any
+//! time. Between any two steps there can be a crash and restart, a pause, a partition, a graceful
+//! stop, a roster change, a link renewal, or the end of the need for a link.
 //!
-//! What must hold (`promises`): in every world, an end has at most one live link, its machine and its
-//! connections tell the same, a barred peer has no link, no call is served twice, and where nothing
-//! is a fault none fails; from one world to the next, an incumbent that answers is not displaced by
-//! another boot. From one world in 4 to 16, and from each without a step left, the faults
-//! end and two fair schedules run (`settle`): when all has arrived, and before any timer fires, both
-//! ends name the same link; within 400 steps and 8 dials of an end there is rest, with exactly one
-//! connection and no call without an end.
+//! The invariants are in `promises`:
 //!
-//! The bounds of the gate: 1 or 2 dials of each end before the faults end, one call, one fault of a
-//! kind and the faults named beside each other in `faults`; some 300,000 worlds and 1.3 million steps
-//! in less than a minute of one core, unoptimised. Then 10,000 random orders of up to 60 events on three nodes
-//! (`walks`). The tests that are ignored do the same within larger bounds, up to 11 million worlds and
-//! 73 million steps: `cargo test -p quicraft-tests --test connection_state -- --ignored --nocapture`.
+//! - In every state, each end has at most one live link, its state machine agrees with its
+//!   connections, and a barred peer has no link. No call is served twice, and none fails without a
+//!   fault.
+//! - In every step, a responsive link is never displaced by another incarnation.
+//! - From one in every 4 to 16 states, and from every terminal state, the faults end and two fair
+//!   schedules run (`settle`). Once all messages have arrived, and before any timer fires, both
+//!   ends must agree on the link. Within 400 steps and 8 dials per end, the pair must be quiescent,
+//!   with exactly one connection and no pending call.
 //!
-//! Not explored: times within a timer's wait, datagrams that are lost or reordered (QUIC repairs them;
-//! what it cannot repair is the silence of an end), and several addresses of a peer.
+//! The default tests allow one or two dials per end before the faults end, one call, and one fault
+//! of each kind in the combinations listed in `faults`. That is about 300,000 states and 1.3
+//! million steps, and takes under a minute on one core, unoptimised. `walks` adds 10,000 random
+//! sequences of up to 60 events on three nodes. The ignored tests use larger bounds, up to 11
+//! million states and 73 million steps:
+//!
+//! ```text
+//! cargo test -p quicraft-tests --test connection_state -- --ignored --nocapture
+//! ```
+//!
+//! The model does not cover points in time within a timer's wait, peers with several addresses, or
+//! lost and reordered datagrams. QUIC repairs those, and any that it cannot repair appear as a
+//! silent peer.
 
 mod action;
 mod apply;

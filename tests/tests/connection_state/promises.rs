@@ -1,4 +1,4 @@
-//! The promises, as they hold in every world, from one world to the next, and at rest.
+//! The invariants that must hold in every state, across every step, and at quiescence.
 
 use quicraft_transport::connection_state::ConnectionState;
 
@@ -6,7 +6,7 @@ use super::connection::Stage;
 use super::world::{CLONE, DialTask, LARGER, NAMES, Outcome, Rules, SMALLER, World, number};
 
 impl World {
-    /// A promise that is broken in this world.
+    /// Returns a description of an invariant that this state violates, if any.
     pub(crate) fn broken(&self, rules: &Rules) -> Option<String> {
         for place in [SMALLER, LARGER, CLONE] {
             if let Some(broken) = self.broken_at(place) {
@@ -18,7 +18,7 @@ impl World {
                 return Some(format!("call {index} was served {} times", call.served));
             }
             if call.outcome == Outcome::Answered && call.served == 0 {
-                return Some(format!("call {index} was answered by nobody"));
+                return Some(format!("call {index} got a response but was never served"));
             }
             let allowed = self.overflowed || !rules.is_faultless();
             if call.outcome == Outcome::Failed && !allowed {
@@ -28,7 +28,7 @@ impl World {
         None
     }
 
-    /// The machine of a process and its connections tell the same.
+    /// Checks that a process's state machine agrees with its connections.
     fn broken_at(&self, place: usize) -> Option<String> {
         let process = self.processes[place].as_ref()?;
         let machine = &process.machine;
@@ -65,14 +65,14 @@ impl World {
         let dials = !matches!(process.dial, DialTask::None);
         if dials != machine.is_dialling() {
             return Some(format!(
-                "its dial is {:?}, the machine says else",
+                "its dial is {:?}, but the state machine disagrees",
                 process.dial
             ));
         }
         None
     }
 
-    /// A promise that is broken by the step from `before` to this world.
+    /// Returns a description of an invariant that the step from `before` violates, if any.
     pub(crate) fn broken_since(&self, before: &Self) -> Option<String> {
         for place in [SMALLER, LARGER, CLONE] {
             let (Some(old), Some(new)) = (&before.processes[place], &self.processes[place]) else {
@@ -92,26 +92,26 @@ impl World {
             };
             if boot(before, was) != boot(self, is) {
                 let name = NAMES[place];
-                return Some(format!("{name}: an incumbent that answers was displaced"));
+                return Some(format!("{name}: a responsive link was displaced"));
             }
         }
         None
     }
 
-    /// A promise that is broken in a world in which everything has arrived and no timer has fired
-    /// yet: the order of the connections alone makes both ends keep the same one.
+    /// Checks a state in which all messages have arrived and no timer has fired yet. The ranking of
+    /// connections alone must make both ends keep the same one.
     pub(crate) fn broken_in_calm(&self, larger: usize) -> Option<String> {
         let links = [SMALLER, larger].map(|place| self.link(place));
         match links {
-            [Some(one), Some(other)] if one != other => {
-                Some(format!("when all has arrived the links are {links:?}"))
-            }
+            [Some(one), Some(other)] if one != other => Some(format!(
+                "after all messages arrived, the links are {links:?}"
+            )),
             _ => None,
         }
     }
 
-    /// A promise that is broken in a world in which nothing happens any more by itself: both
-    /// nodes run, reach each other, and let each other in.
+    /// Checks a quiescent state in which both nodes are running, reachable and admitted by each
+    /// other.
     pub(crate) fn broken_at_rest(&self, larger: usize) -> Option<String> {
         let ends = [SMALLER, larger];
         let links = ends.map(|place| self.link(place));
@@ -128,7 +128,7 @@ impl World {
         let mut calls = self.calls.iter();
         let left = calls.position(|call| open(call.outcome) && ends.contains(&call.caller));
         if let Some(call) = left {
-            return Some(format!("at rest call {call} has no end"));
+            return Some(format!("at rest call {call} is still pending"));
         }
         None
     }

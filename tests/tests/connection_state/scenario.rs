@@ -1,9 +1,9 @@
-//! What is explored, and within which bounds. A bound of dials is one for each end; a world that
-//! has used its dials up still has to come to rest, with new ones.
+//! Scenario definitions and their bounds. The dial budget is per end. A state that has used it up
+//! gets new dials, and must still reach quiescence.
 
 use super::world::{Budget, LARGER, Rules, SMALLER};
 
-/// Two eager nodes that start at once, and one call of the smaller one.
+/// Returns a scenario with two eager nodes that start together, and one call from the smaller node.
 pub(crate) fn pair(name: &'static str, dials: [u8; 2], change: impl FnOnce(&mut Budget)) -> Rules {
     let mut budget = Budget {
         dials: [dials[SMALLER], dials[LARGER], 0],
@@ -29,39 +29,39 @@ impl Rules {
         self
     }
 
-    /// Links that end have not stood, so that the backoff goes on.
+    /// Treats every link as short-lived, so that the backoff is not reset.
     pub(crate) fn fleeting(mut self) -> Self {
         self.stood = false;
         self
     }
 
-    /// Restarts do not count: the epoch is always 0.
+    /// Disables epochs, so that the epoch is always 0.
     pub(crate) fn unordered(mut self) -> Self {
         self.ordered = false;
         self
     }
 
-    /// Links are kept only while they are used.
+    /// Dials on demand, and keeps links only while they are used.
     pub(crate) fn by_need(mut self) -> Self {
         self.eager = [false; 2];
         self.idle = true;
         self
     }
 
-    /// Links that nobody needs are given up.
+    /// Closes idle links that neither end needs.
     pub(crate) fn idle(mut self) -> Self {
         self.idle = true;
         self
     }
 
-    /// Another process of the larger node, of this epoch, dials at the same time.
+    /// Adds a second process for the larger node, which has this epoch and also dials.
     pub(crate) fn cloned(mut self, epoch: u8, dials: u8) -> Self {
         self.clone = Some(epoch);
         self.budget.dials[super::world::CLONE] = dials;
         self
     }
 
-    /// A connection may drain for so long that its limit ends it.
+    /// Lets a connection drain until the drain limit closes it.
     pub(crate) fn slow(mut self) -> Self {
         self.slow_drains = true;
         self

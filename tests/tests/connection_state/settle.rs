@@ -1,61 +1,65 @@
-//! Whether everything comes to rest once the faults are over, on a fair schedule.
+//! Checks that a state reaches quiescence under a fair schedule once the faults end.
 
 use super::action::Action;
 use super::enabled::Kind;
 use super::world::{Budget, CLONE, LARGER, Rules, SMALLER, World};
 
-/// More than twice what any world needed.
+/// The step limit, which is more than twice what any state needs.
 const STEPS_MAX: usize = 400;
-/// Dials of one end until there is rest: one that crosses, one that is refused, one that wins, and
-/// some for what the past has left.
+/// The dials that each end may use: one that crosses, one that is refused, one that succeeds, and
+/// some for leftovers from earlier steps.
 const DIALS_MAX: u8 = 8;
 
-/// Looks at the use of a link until nothing changes.
+/// The number of idle checks allowed before quiescence.
 const LOOKS_MAX: u8 = 20;
 
-/// In which order a fair schedule takes what is possible at the same time.
+/// The order in which a fair schedule picks among steps of equal priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// The oldest connection and the smaller node first.
+    /// The oldest connection and the smaller node come first.
     First,
-    /// The newest connection and the larger node first.
+    /// The newest connection and the larger node come first.
     Last,
 }
 
 impl World {
-    /// Ends all faults and runs to rest. Returns what was done, and the promise that is broken.
+    /// Ends all faults and runs to quiescence. Returns the trace and the violated invariant, if
+    /// any.
     pub(crate) fn settle(mut self, rules: &Rules, order: Order) -> (Vec<String>, Option<String>) {
-        let mut told = Vec::new();
-        let larger = self.mend(rules, &mut told);
+        let mut trace = Vec::new();
+        let larger = self.end_faults(rules, &mut trace);
         for _ in 0..STEPS_MAX {
             let mut steps = Vec::new();
             self.natural(&mut steps);
-            // Time passes only where nothing else is possible. A timer that does nothing but start
-            // again, as the look at a link's use does, is rest.
+            // Timers fire only when no other step is possible. A timer that merely rearms itself,
+            // such as the idle check, does not prevent quiescence.
             steps.retain(|(kind, action)| *kind < Kind::Timers || self.is_changed(rules, *action));
             let Some(kind) = steps.iter().map(|(kind, _)| *kind).min() else {
                 let broken = self.broken_at_rest(larger);
-                return (told, broken);
+                return (trace, broken);
             };
             if kind >= Kind::Timers
                 && let Some(broken) = self.broken_in_calm(larger)
             {
-                return (told, Some(broken));
+                return (trace, Some(broken));
             }
             steps.retain(|(known, _)| *known == kind);
             let (_, action) = match order {
                 Order::First => steps[0],
                 Order::Last => steps[steps.len() - 1],
             };
-            told.push(action.told(&self));
+            trace.push(action.describe(&self));
             let before = self.clone();
             self.apply(rules, action);
             let broken = self.broken(rules).or_else(|| self.broken_since(&before));
             if broken.is_some() {
-                return (told, broken);
+                return (trace, broken);
             }
         }
-        (told, Some(format!("no rest after {STEPS_MAX} steps")))
+        (
+            trace,
+            Some(format!("not quiescent after {STEPS_MAX} steps")),
+        )
     }
 
     fn is_changed(&self, rules: &Rules, action: Action) -> bool {
@@ -65,8 +69,8 @@ impl World {
         next != *self
     }
 
-    /// Ends all faults. Returns the place of the larger node that lives on.
-    fn mend(&mut self, rules: &Rules, told: &mut Vec<String>) -> usize {
+    /// Ends all faults, and returns the index of the larger node's surviving process.
+    fn end_faults(&mut self, rules: &Rules, trace: &mut Vec<String>) -> usize {
         let mut steps = Vec::new();
         self.budget = Budget {
             dials: [DIALS_MAX; 3],
@@ -96,20 +100,20 @@ impl World {
             }
         }
         for action in steps {
-            told.push(action.told(self));
+            trace.push(action.describe(self));
             self.apply(rules, action);
         }
         let larger = self.survivor();
         if self.processes[CLONE].is_some() {
             let place = CLONE + LARGER - larger;
             let action = Action::Crash { place };
-            told.push(action.told(self));
+            trace.push(action.describe(self));
             self.apply(rules, action);
         }
         larger
     }
 
-    /// Of a node and its clone the one that has to be let in when the other is gone.
+    /// Returns whichever of the larger node and its clone must be admitted once the other is gone.
     fn survivor(&self) -> usize {
         match &self.processes[CLONE] {
             Some(clone) if clone.epoch > self.process(LARGER).epoch => CLONE,

@@ -1,4 +1,5 @@
-//! The table at the head of `transport/src/connection_state`: what each state does with each event, as the machine has it.
+//! Checks that the transition table in the docs of `transport/src/connection_state` matches the
+//! state machine.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 const MS: Duration = Duration::from_millis(1);
 
-/// A machine of a peer that is needed, and the time.
+/// A state machine for a needed peer, and the current time.
 struct Sample {
     machine: ConnectionStateMachine,
     now: Instant,
@@ -63,7 +64,7 @@ impl Sample {
         }
     }
 
-    /// A machine in the state of this name.
+    /// Returns a state machine in the named state.
     fn at(state: &str) -> Self {
         let mut sample = Self::new(state != "Grace");
         if state == "Idle" {
@@ -84,7 +85,7 @@ impl Sample {
                 if state == "Leaving" {
                     sample.feed(ConnectionEvent::Leaving(ConnectionId::new(1)));
                 }
-                // It has stood.
+                // Let the link last long enough to count as stable.
                 sample.now += 500 * MS;
             }
             "Down" => drop(sample.feed(failed(DialError::Retry))),
@@ -97,7 +98,8 @@ impl Sample {
     }
 }
 
-/// Every state, in the order of the table. A new state does not compile without a row.
+/// Returns the name of the current state. The match is exhaustive, so a new state must be added
+/// here.
 fn name(machine: &ConnectionStateMachine) -> &'static str {
     match machine.state() {
         ConnectionState::Barred => "Barred",
@@ -166,7 +168,7 @@ const EVENTS: [Event; 14] = [
     }),
 ];
 
-/// What an event does: the new state where it is another, and the first thing that is done.
+/// Returns the table cell for an event: the new state, if it changed, and the resulting actions.
 fn cell(state: &str, event: Event) -> String {
     let mut sample = Sample::at(state);
     let dials = sample.machine.is_dialling();
@@ -184,11 +186,11 @@ fn cell(state: &str, event: Event) -> String {
             ConnectionAction::CheckUse(_) => "*look*",
         });
     }
-    assert!(!dials || !parts.contains(&"*dial*"), "two dials at once");
+    assert!(!dials || !parts.contains(&"*dial*"), "two concurrent dials");
     parts.join(", ")
 }
 
-/// One row for each event: the states are the columns.
+/// Renders the table, with one row per event and one column per state.
 fn table() -> String {
     let mut lines = vec![
         format!("| event | {} |", STATES.join(" | ")),
@@ -202,15 +204,15 @@ fn table() -> String {
 }
 
 #[test]
-fn the_code_shows_the_table_of_the_machine() {
+fn documented_table_matches_the_state_machine() {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../transport/src/connection_state/mod.rs"
     );
-    let source = std::fs::read_to_string(path).expect("it is there");
+    let source = std::fs::read_to_string(path).expect("present");
     let table = table();
     assert!(
         source.replace("//! ", "").contains(&table),
-        "the machine has another table than its head:\n{table}"
+        "the table in the module docs is outdated; replace it with:\n{table}"
     );
 }

@@ -1,17 +1,17 @@
-//! Long random orders of events with every fault together, on three nodes: three pairs, whose
-//! machines know nothing of each other, and whose nodes crash, pause and stop in all their pairs.
+//! Long random event sequences that combine all faults, on three nodes. The three pairs have
+//! independent state machines, but a node crashes, pauses or stops in all of its pairs together.
 
 use super::action::Action;
 use super::scenario::pair;
 use super::settle::Order;
 use super::world::{CLONE, Rules, World};
 
-/// The nodes of the pairs, the smaller first.
+/// The nodes of each pair, smaller first.
 const PAIRS: [[usize; 2]; 3] = [[0, 1], [0, 2], [1, 2]];
-/// More than any walk is long.
+/// A budget that exceeds the length of any walk.
 const ENOUGH: u8 = 250;
 
-/// A random number from a seed (splitmix64).
+/// A seeded pseudorandom number generator (splitmix64).
 struct Random(u64);
 
 impl Random {
@@ -24,10 +24,11 @@ impl Random {
     }
 }
 
-/// A step of the node at a place.
+/// Builds a step for the process with a given index.
 type OfNode = fn(usize) -> Action;
 
-/// What a step of one pair is for the node in it, if it happens to the node and not to the pair.
+/// If `action` affects a whole node rather than one pair, returns the process index and a
+/// constructor for the same step in other pairs.
 fn of_node(action: Action) -> Option<(usize, OfNode)> {
     match action {
         Action::Crash { place } => Some((place, |place| Action::Crash { place })),
@@ -44,7 +45,7 @@ struct Walk {
     rules: Rules,
     pairs: [World; 3],
     random: Random,
-    /// One step in so many is a fault, where one is possible.
+    /// Faults are considered in one of every `calm` steps.
     calm: usize,
     trace: Option<Vec<String>>,
 }
@@ -61,7 +62,7 @@ impl Walk {
             1 if rules.idle => [false; 2],
             _ => [true; 2],
         };
-        // A node that was once seen with an epoch is not let in without one.
+        // A node that has been seen with an epoch is never admitted without one.
         rules.clone = rules
             .clone
             .map(|epoch| if rules.ordered { epoch } else { 0 });
@@ -75,7 +76,7 @@ impl Walk {
         }
     }
 
-    /// Takes some steps, and then lets every pair come to rest.
+    /// Takes random steps, then runs every pair to quiescence.
     fn walk(&mut self, steps_max: usize) -> Result<(), String> {
         let steps = self.random.below(steps_max);
         for _ in 0..steps {
@@ -96,11 +97,11 @@ impl Walk {
         }
         for order in [Order::First, Order::Last] {
             for world in self.pairs.clone() {
-                let (told, broken) = world.settle(&self.rules, order);
+                let (described, broken) = world.settle(&self.rules, order);
                 if let Some(broken) = broken {
                     if let Some(trace) = &mut self.trace {
                         trace.push(format!("-- the faults end (schedule: {order:?}) --"));
-                        trace.extend(told);
+                        trace.extend(described);
                     }
                     return Err(broken);
                 }
@@ -127,7 +128,11 @@ impl Walk {
     fn take(&mut self, pair: usize, action: Action) -> Result<(), String> {
         let world = &mut self.pairs[pair];
         if let Some(trace) = &mut self.trace {
-            trace.push(format!("pair {:?}: {}", PAIRS[pair], action.told(world)));
+            trace.push(format!(
+                "pair {:?}: {}",
+                PAIRS[pair],
+                action.describe(world)
+            ));
         }
         let before = world.clone();
         world.apply(&self.rules, action);
@@ -138,12 +143,12 @@ impl Walk {
     }
 }
 
-/// Walks, one for each seed. A broken promise is told with its seed and its steps.
+/// Runs one walk per seed. A violation panics with the seed and the trace.
 fn walk_all(rules: &Rules, seeds: std::ops::Range<u64>, steps_max: usize) {
     for seed in seeds {
         if Walk::new(rules, seed, false).walk(steps_max).is_err() {
             let mut walk = Walk::new(rules, seed, true);
-            let broken = walk.walk(steps_max).expect_err("the same again");
+            let broken = walk.walk(steps_max).expect_err("the failure reproduces");
             let trace = walk.trace.unwrap_or_default().join("\n");
             panic!("{}, seed {seed}: {broken}\n{trace}", rules.name);
         }
@@ -166,7 +171,7 @@ fn faulty() -> Rules {
     rules.slow()
 }
 
-/// With another process of the larger node.
+/// Returns the faulty scenario with a second process for the larger node.
 fn cloned() -> Rules {
     let mut rules = faulty();
     rules.name = "walks with a clone";
@@ -174,23 +179,23 @@ fn cloned() -> Rules {
 }
 
 #[test]
-fn no_call_fails_in_2_000_orders_without_a_fault() {
+fn no_call_fails_in_2_000_walks_without_faults() {
     walk_all(&faultless(), 0..2_000, 60);
 }
 
 #[test]
-fn promises_hold_in_7_000_orders_with_every_fault() {
+fn invariants_hold_in_7_000_walks_with_every_fault() {
     walk_all(&faulty(), 0..7_000, 60);
 }
 
 #[test]
-fn promises_hold_in_1_000_orders_with_a_clone() {
+fn invariants_hold_in_1_000_walks_with_a_clone() {
     walk_all(&cloned(), 0..1_000, 60);
 }
 
 #[test]
-#[ignore = "minutes"]
-fn promises_hold_in_30_000_long_orders() {
+#[ignore = "takes minutes"]
+fn invariants_hold_in_30_000_long_walks() {
     walk_all(&faultless(), 0..10_000, 240);
     walk_all(&faulty(), 0..10_000, 240);
     walk_all(&cloned(), 0..10_000, 240);

@@ -1,5 +1,5 @@
-//! The whole state of a pair: the processes, the connections between them, the calls, and which
-//! faults are left.
+//! The complete model state of a pair: its processes, connections, calls and remaining fault
+//! budget.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -12,38 +12,38 @@ use tokio::time::Instant;
 
 use super::connection::{ACCEPTOR, Connection, Control, DIALER, Data, Stage, Wire};
 
-/// The process with the smaller id.
+/// The index of the process with the smaller node ID.
 pub(crate) const SMALLER: usize = 0;
-/// The one with the larger id.
+/// The index of the process with the larger node ID.
 pub(crate) const LARGER: usize = 1;
-/// Another process with the larger id.
+/// The index of a second process with the larger node ID.
 pub(crate) const CLONE: usize = 2;
-/// The names of the places in a trace.
+/// The names of the processes in a trace.
 pub(crate) const NAMES: [&str; 3] = ["A", "B", "B'"];
 
-/// Time stands still at this moment, except where a timer fires.
+/// The current time in the model. Time advances only for the step in which a timer fires.
 pub(crate) static BASE: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Timers that are armed at the base fire in the order of these; the explorer chooses when.
+/// Timer durations. Timers armed at [`BASE`] fire in this order, and the explorer chooses when.
 pub(crate) const PARKED: Duration = Duration::from_secs(20);
 pub(crate) const HANDOVER: Duration = Duration::from_secs(100);
 pub(crate) const IDLE: Duration = Duration::from_secs(1_000);
-/// From here on a timer is that of draining.
+/// A timer at least this long is the drain timer.
 pub(crate) const DRAIN: Duration = Duration::from_secs(10_000);
 
-/// Where the task that dials has come to.
+/// The state of a process's dial task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum DialTask {
     None,
-    /// It was started, and has not dialled yet: no dial is left, or none was free.
+    /// The task has not dialled yet, because no dial budget or slot is available.
     Queued,
-    /// It dials this connection.
+    /// The task is dialling the connection in this slot.
     Running(usize),
-    /// It has adopted a connection and not told the machine that it is over.
+    /// The task has adopted a connection but not yet told the state machine that it has finished.
     Linked,
 }
 
-/// A run of a node.
+/// One incarnation of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Process {
     pub(crate) boot: u8,
@@ -52,23 +52,23 @@ pub(crate) struct Process {
     pub(crate) dial: DialTask,
     pub(crate) paused: bool,
     pub(crate) stopping: bool,
-    /// Whether its roster lets the peer in.
+    /// Whether this process's roster admits the peer.
     pub(crate) admits: bool,
     pub(crate) eager: bool,
 }
 
-/// What became of a call.
+/// The outcome of a call so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Outcome {
-    /// It was not sent yet.
+    /// The call has not been sent yet.
     Waiting,
-    /// It is in flight on this connection.
+    /// The call is in flight on the connection in this slot.
     Sent(usize),
     Answered,
     Failed,
 }
 
-/// A call, from its caller's side.
+/// A call, as its caller sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Call {
     pub(crate) caller: usize,
@@ -76,7 +76,7 @@ pub(crate) struct Call {
     pub(crate) served: u8,
 }
 
-/// How often each fault may still happen.
+/// How many more times each event or fault may occur.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Budget {
     pub(crate) dials: [u8; 3],
@@ -89,23 +89,23 @@ pub(crate) struct Budget {
     pub(crate) stops: u8,
     pub(crate) bars: u8,
     pub(crate) lulls: u8,
-    /// Looks at the use of a link.
+    /// Idle checks of a link.
     pub(crate) looks: u8,
 }
 
-/// What does not change while a scenario is explored.
+/// The fixed parameters of a scenario.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
     pub(crate) name: &'static str,
-    /// Whether restarts count up the epoch; else it is 0.
+    /// Whether restarts increment the epoch. If not, the epoch is always 0.
     pub(crate) ordered: bool,
-    /// Whether a link that ends has always stood.
+    /// Whether every link counts as stable when it ends, which resets the backoff.
     pub(crate) stood: bool,
     pub(crate) eager: [bool; 2],
     pub(crate) idle: bool,
-    /// The epoch of a clone of the larger node, which dials too.
+    /// The epoch of the larger node's clone, if there is one. The clone also dials.
     pub(crate) clone: Option<u8>,
-    /// Whether a connection may drain for so long that its limit ends it.
+    /// Whether a connection may drain until the drain limit closes it.
     pub(crate) slow_drains: bool,
     pub(crate) calls: [u8; 2],
     pub(crate) budget: Budget,
@@ -125,7 +125,7 @@ impl Rules {
         }
     }
 
-    /// Whether nothing that happens here may cost a call.
+    /// Returns whether the scenario has no fault that could fail a call.
     pub(crate) fn is_faultless(&self) -> bool {
         let Budget {
             lost_closes,
@@ -141,22 +141,23 @@ impl Rules {
     }
 }
 
-/// Everything that there is.
+/// One state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct World {
     pub(crate) processes: [Option<Process>; 3],
-    /// How many runs each place has seen.
+    /// How many times each process has been started.
     pub(crate) runs: [u8; 3],
     pub(crate) connections: Vec<Option<Connection>>,
     pub(crate) partitioned: bool,
     pub(crate) calls: Vec<Call>,
     pub(crate) budget: Budget,
-    /// More connections drained than may: the oldest was closed, and its calls with it.
+    /// Whether too many connections drained concurrently, so that the oldest was closed along with
+    /// its calls.
     pub(crate) overflowed: bool,
 }
 
 impl World {
-    /// Two nodes that have just started and know each other.
+    /// Returns two newly started nodes that know each other.
     pub(crate) fn new(rules: &Rules) -> Self {
         let calls = [SMALLER, LARGER].into_iter().flat_map(|caller| {
             let call = Call {
@@ -183,7 +184,7 @@ impl World {
         world
     }
 
-    /// Starts a run of the node at this place.
+    /// Starts a new incarnation of the process at `place`.
     pub(crate) fn start(&mut self, rules: &Rules, place: usize) {
         self.runs[place] += 1;
         let run = self.runs[place];
@@ -192,7 +193,7 @@ impl World {
             _ if rules.ordered => run,
             _ => 0,
         };
-        // The clone is as eager as the node whose name it bears.
+        // The clone has the same eagerness as the larger node.
         let eager = rules.eager[place.min(LARGER)];
         self.processes[place] = Some(Process {
             boot: run + 10 * u8::try_from(place + 1).expect("three places"),
@@ -209,35 +210,35 @@ impl World {
     }
 
     pub(crate) fn process(&self, place: usize) -> &Process {
-        self.processes[place].as_ref().expect("it runs")
+        self.processes[place].as_ref().expect("still running")
     }
 
     pub(crate) fn process_mut(&mut self, place: usize) -> &mut Process {
-        self.processes[place].as_mut().expect("it runs")
+        self.processes[place].as_mut().expect("still running")
     }
 
     pub(crate) fn connection(&self, slot: usize) -> &Connection {
-        self.connections[slot].as_ref().expect("it is there")
+        self.connections[slot].as_ref().expect("present")
     }
 
     pub(crate) fn connection_mut(&mut self, slot: usize) -> &mut Connection {
-        self.connections[slot].as_mut().expect("it is there")
+        self.connections[slot].as_mut().expect("present")
     }
 
-    /// The connections, with their slots.
+    /// Returns the existing connections and their slots.
     pub(crate) fn known(&self) -> impl Iterator<Item = (usize, &Connection)> {
         let slots = self.connections.iter().enumerate();
         slots.filter_map(|(slot, connection)| Some((slot, connection.as_ref()?)))
     }
 
-    /// The process at this place runs and takes events.
+    /// Returns whether the process at `place` is running and not paused.
     pub(crate) fn acts(&self, place: usize) -> bool {
         self.processes[place]
             .as_ref()
             .is_some_and(|process| !process.paused)
     }
 
-    /// The link of the process at this place.
+    /// Returns the slot of the link of the process at `place`, if it has one.
     pub(crate) fn link(&self, place: usize) -> Option<usize> {
         let id = self.processes[place].as_ref()?.machine.record().link()?;
         self.known()
@@ -245,7 +246,7 @@ impl World {
             .find(|slot| number(*slot) == id)
     }
 
-    /// Whether both ends of a connection could hear each other now.
+    /// Returns whether the two ends of a connection can currently reach each other.
     pub(crate) fn is_reached(&self, slot: usize) -> bool {
         let places = self.connections[slot]
             .as_ref()
@@ -254,7 +255,7 @@ impl World {
             && !self.partitioned
     }
 
-    /// Whether a ping on a connection would be answered now.
+    /// Returns whether a ping on a connection would currently get a response.
     pub(crate) fn is_answered(&self, slot: usize) -> bool {
         let stages = self.connections[slot]
             .as_ref()
@@ -263,7 +264,7 @@ impl World {
             && self.is_reached(slot)
     }
 
-    /// Starts a dial in the first free slot.
+    /// Starts a dial in the first free slot, or queues it if the dial budget is used up.
     pub(crate) fn dial(&mut self, place: usize) {
         if self.budget.dials[place] == 0 {
             self.process_mut(place).dial = DialTask::Queued;
@@ -275,7 +276,7 @@ impl World {
             self.connections.push(None);
             self.connections.len() - 1
         });
-        // The address of the larger node leads to its clone when it is gone itself.
+        // While the larger node is down, its address leads to the clone.
         let cloned = self.processes[LARGER].is_none() && self.processes[CLONE].is_some();
         let acceptor = match place {
             SMALLER if cloned => CLONE,
@@ -296,7 +297,7 @@ impl World {
         });
     }
 
-    /// Forgets what can have no effect any more, so that equal worlds look equal.
+    /// Discards state that can no longer have any effect, so that equivalent states compare equal.
     pub(crate) fn tidy(&mut self) {
         for slot in 0..self.connections.len() {
             let Some(connection) = &mut self.connections[slot] else {
@@ -328,7 +329,7 @@ impl World {
         }
     }
 
-    /// The calls of one end on one connection.
+    /// Returns whether the process at `place` has calls in flight on the connection in `slot`.
     pub(crate) fn calls_on(&self, slot: usize, place: usize) -> bool {
         self.calls
             .iter()
@@ -346,7 +347,7 @@ impl World {
     }
 }
 
-/// The number of the connection in a slot, as both machines know it.
+/// Returns the ID that both state machines use for the connection in `slot`.
 pub(crate) fn number(slot: usize) -> ConnectionId {
     ConnectionId::new(slot as u64)
 }

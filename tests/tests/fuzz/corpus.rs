@@ -1,4 +1,4 @@
-//! The committed corpus: small messages, good and bad ones, from which a fuzzer starts.
+//! The committed corpus: small valid and invalid inputs that seed the fuzzer.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,17 +8,17 @@ use quicraft_tests::fuzz::TARGETS;
 
 use crate::samples::samples;
 
-/// Bytes of all files together: a start for the fuzzer, not what it has found in a day.
+/// The limit on the total size. The corpus holds seeds, not the output of a long fuzzing run.
 const CORPUS_BYTES_MAX: usize = 100 << 10;
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz")
 }
 
-/// The files of a target's corpus with their names.
+/// Returns the name and contents of each file in a target's corpus.
 pub(crate) fn files(target: &str) -> Vec<(String, Vec<u8>)> {
-    let folder = folder().join("corpus").join(target);
-    let entries = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{folder:?}: {error}"));
+    let directory = directory().join("corpus").join(target);
+    let entries = fs::read_dir(&directory).unwrap_or_else(|error| panic!("{directory:?}: {error}"));
     let mut files: Vec<_> = entries
         .map(|entry| {
             let entry = entry.expect("an entry of the corpus");
@@ -31,7 +31,7 @@ pub(crate) fn files(target: &str) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn the_corpus_is_taken_and_refused_as_it_says() {
+fn corpus_files_are_accepted_or_refused_as_named() {
     let mut bytes = 0;
     for (target, run) in TARGETS {
         let files = files(target);
@@ -46,7 +46,8 @@ fn the_corpus_is_taken_and_refused_as_it_says() {
     assert!(bytes <= CORPUS_BYTES_MAX, "the corpus has {bytes} bytes");
 }
 
-/// The samples are written by hand or by today's code; when the wire changes, so does the corpus.
+/// The samples are written by hand or by the current encoder, so the corpus must be updated when
+/// the wire format changes.
 #[test]
 fn the_corpus_holds_the_samples() {
     for (target, samples) in samples() {
@@ -54,7 +55,7 @@ fn the_corpus_holds_the_samples() {
         for sample in samples {
             assert!(
                 files.contains(&sample),
-                "{target}/{}: run the writer",
+                "{target}/{} is missing or outdated: run the ignored test write_the_corpus",
                 sample.0
             );
         }
@@ -63,7 +64,7 @@ fn the_corpus_holds_the_samples() {
 
 #[test]
 fn every_target_has_its_wrapper() {
-    let entries = fs::read_dir(folder().join("fuzz_targets")).expect("the wrappers");
+    let entries = fs::read_dir(directory().join("fuzz_targets")).expect("the wrappers");
     let wrappers: BTreeSet<_> = entries
         .map(|entry| {
             entry
@@ -79,7 +80,7 @@ fn every_target_has_its_wrapper() {
         .collect();
     assert_eq!(wrappers, expected);
     for (name, _) in TARGETS {
-        let path = folder().join("fuzz_targets").join(format!("{name}.rs"));
+        let path = directory().join("fuzz_targets").join(format!("{name}.rs"));
         let text = fs::read_to_string(path).expect("a wrapper");
         assert!(
             text.contains(&format!("quicraft_tests::fuzz::{name}(data)")),
@@ -89,13 +90,13 @@ fn every_target_has_its_wrapper() {
 }
 
 #[test]
-#[ignore = "writes the committed corpus anew"]
+#[ignore = "rewrites the committed corpus"]
 fn write_the_corpus() {
     for (target, samples) in samples() {
-        let folder = folder().join("corpus").join(target);
-        fs::create_dir_all(&folder).expect("a folder of the corpus");
+        let directory = directory().join("corpus").join(target);
+        fs::create_dir_all(&directory).expect("a corpus directory");
         for (name, data) in samples {
-            fs::write(folder.join(name), data).expect("a file of the corpus");
+            fs::write(directory.join(name), data).expect("a file of the corpus");
         }
     }
 }

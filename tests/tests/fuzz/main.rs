@@ -1,5 +1,5 @@
-//! The fuzz targets in the gate: each over its committed corpus, and over some thousand inputs that
-//! are changed or made up. What looks for more, for as long as one likes, is `make fuzz`.
+//! Runs each fuzz target on its committed corpus, and on a few thousand mutated or random inputs in
+//! total. Use `make fuzz` for longer fuzzing.
 
 mod corpus;
 mod random;

@@ -1,4 +1,4 @@
-//! A short smoke of every target: files of the corpus with a few bytes changed, and any bytes.
+//! A smoke test of every fuzz target, with mutated corpus files and arbitrary bytes.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -6,10 +6,10 @@ use quicraft_tests::fuzz::TARGETS;
 
 use crate::corpus::files;
 
-/// Inputs of each kind for each target: some seconds for all of them, unoptimised.
+/// The number of inputs of each kind per target. All of them take a few seconds, unoptimised.
 const CASES: u32 = 200;
 
-/// What a fuzzer does to a file of the corpus.
+/// A mutation of a corpus file.
 #[derive(Clone, Debug)]
 enum Change {
     Set(usize, u8),
@@ -34,7 +34,8 @@ fn change() -> impl Strategy<Value = Change> {
 
 fn config() -> Config {
     Config {
-        // What is found becomes a file of the corpus; nothing is written beside the sources.
+        // Failing inputs belong in the corpus, so do not write regression files next to the
+        // sources.
         failure_persistence: None,
         ..Config::with_cases(CASES)
     }
@@ -57,7 +58,7 @@ fn changed(mut data: Vec<u8>, changes: &[Change], others: &[(String, Vec<u8>)]) 
 }
 
 #[test]
-fn changed_files_of_the_corpus_break_no_promise() {
+fn mutated_corpus_files_violate_no_invariant() {
     for (target, run) in TARGETS {
         let files = files(target);
         let inputs = (0..files.len(), proptest::collection::vec(change(), 1..6));
@@ -72,7 +73,7 @@ fn changed_files_of_the_corpus_break_no_promise() {
 }
 
 #[test]
-fn any_bytes_break_no_promise() {
+fn arbitrary_bytes_violate_no_invariant() {
     for (target, run) in TARGETS {
         let inputs = proptest::collection::vec(any::<u8>(), 0..400);
         let mut runner = TestRunner::new(config());

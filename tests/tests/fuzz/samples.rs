@@ -1,4 +1,4 @@
-//! Where the corpus comes from: the golden bytes of the wire, and what is wrong with each in turn.
+//! Generates the corpus from the golden wire bytes and invalid variants of them.
 
 use bytes::{Bytes, BytesMut};
 use quicraft_tests::sim::{RawHello, confirm};
@@ -6,10 +6,11 @@ use quicraft_transport::frame::{Frame, FrameKind, Lane, PROTOCOL_VERSION};
 use quicraft_transport::openraft_010::{CODEC_ID, RAFT_WIRE_VERSION};
 use quicraft_transport::{GroupId, TraceContext};
 
-/// A file of the corpus: its name, which says whether it is good, and its bytes.
+/// A corpus file: its name, which says whether it is valid, and its contents.
 type Sample = (String, Vec<u8>);
 
-/// The samples of each target. Those of `identity` are certificates, which only `certs` can make.
+/// Returns the samples for each target, except `identity`, whose certificates only `certs` can
+/// generate.
 pub(crate) fn samples() -> Vec<(&'static str, Vec<Sample>)> {
     let mut all = vec![
         ("frame_reader", frames()),
@@ -35,9 +36,9 @@ fn bad(name: &str, bytes: impl Into<Vec<u8>>) -> Sample {
     (format!("invalid-{name}"), bytes.into())
 }
 
-// --- Frames ---------------------------------------------------------------------------------------
+// --- Frames --------------------------------------------------------------------------------------
 
-/// Frames as the target reads them: the length of its pieces, and the stream.
+/// Encodes frames in the target's input format: a chunk size, followed by the stream.
 fn stream(piece: u8, frames: &[Frame]) -> Vec<u8> {
     let mut bytes = BytesMut::from(&[piece][..]);
     for frame in frames {
@@ -79,7 +80,7 @@ fn frames() -> Vec<Sample> {
     ]
 }
 
-// --- Handshake ------------------------------------------------------------------------------------
+// --- Handshake -----------------------------------------------------------------------------------
 
 fn hello(change: impl FnOnce(&mut RawHello)) -> Vec<u8> {
     let mut hello = RawHello::new(2, 1);
@@ -132,7 +133,8 @@ fn hellos() -> Vec<Sample> {
     ]
 }
 
-/// A welcome by hand, from PROTOCOL.md, H3: what a hello says from `cluster_uid` on.
+/// Builds a `Welcome` by hand, following PROTOCOL.md, H3. From `cluster_uid` on, it has the same
+/// fields as a `Hello`.
 fn welcome(version: u16, you: u64, change: impl FnOnce(&mut RawHello)) -> Vec<u8> {
     let hello = hello(change);
     let said = &hello[8 + 2 + 2 + 8..];
@@ -212,7 +214,7 @@ fn uris() -> Vec<Sample> {
     ]
 }
 
-// --- Calls ----------------------------------------------------------------------------------------
+// --- Calls ---------------------------------------------------------------------------------------
 
 fn transfer_heads() -> Vec<Sample> {
     vec![
@@ -253,7 +255,7 @@ fn close_texts() -> Vec<Sample> {
     ]
 }
 
-/// Lists of events from a seed (splitmix64), as long as a fuzzer can take in one.
+/// Returns seeded pseudorandom event sequences (splitmix64) of a length that suits the fuzzer.
 fn walks(seed: u64) -> Vec<Sample> {
     let walk = |number: u64| {
         let mut state = seed * 100 + number;
@@ -271,7 +273,7 @@ fn walks(seed: u64) -> Vec<Sample> {
     samples
 }
 
-// --- Raft -----------------------------------------------------------------------------------------
+// --- Raft ----------------------------------------------------------------------------------------
 
 fn hex(text: &str) -> Vec<u8> {
     let digit = |byte: u8| char::from(byte).to_digit(16).expect("a hexadecimal digit");
@@ -282,7 +284,7 @@ fn hex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// The golden bytes of `raft/wire/golden.rs`.
+/// Returns samples based on the golden bytes in `openraft_010/wire/golden.rs`.
 fn raft_messages() -> Vec<(&'static str, Vec<Sample>)> {
     let of = |goods: &[&str], bads: &[&str]| {
         let named = |kind: &str, texts: &[&str]| -> Vec<Sample> {
@@ -300,7 +302,7 @@ fn raft_messages() -> Vec<(&'static str, Vec<Sample>)> {
     let append = "0f000000030101010201fb2c01010201fb2b01\
                   090000000301fb2d0101026162\
                   070000000301fb2e010100";
-    // The entry of `raft/wire/golden_table.rs`, around bytes.
+    // The entry from `openraft_010/wire/golden_table.rs`, with a byte string as its payload.
     let named_head = "0b0000000301010103010401030104";
     let named = format!(
         "{named_head}3f00000000\
@@ -333,7 +335,7 @@ fn raft_messages() -> Vec<(&'static str, Vec<Sample>)> {
                 &[&named],
                 &[
                     &named[..named.len() - 2],
-                    // Nested too deeply, and a length without its elements.
+                    // Excessive nesting, and an array length without its elements.
                     &format!("{named_head}c900000000{}", "91".repeat(200)),
                     &format!("{named_head}0600000000ddffffffff"),
                 ],

@@ -50,8 +50,11 @@ async fn a_snapshot_and_a_purge_report_what_they_did() {
         ..managed.cluster.spec().raft.clone()
     };
     let kept = start_group(&managed.managers[&1], "kept", 2, &raft).await;
-    let group = &kept.expect("it starts").group;
-    group.found(vec![managed.record(1)]).await.expect("founded");
+    let group = &kept.expect("the group starts").group;
+    group
+        .found(vec![managed.record(1)])
+        .await
+        .expect("bootstrapped");
     let purge = |upto| GroupAction::Purge { upto };
     assert_no_op(&act_on(group, purge(1)).await, "no snapshot");
     let last = write(group, 20).await;

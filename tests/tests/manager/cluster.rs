@@ -93,11 +93,11 @@ impl Managed {
         let mut members = BTreeMap::new();
         for node in cluster.nodes() {
             let handle = node.transport.handle();
-            let manager = RaftManager::new(handle, config.clone()).expect("valid");
+            let manager = RaftManager::new(handle, config.clone()).expect("a valid config");
             if on.contains(&node.id) {
                 let raft = &cluster.spec().raft;
                 let member = start_group(&manager, "orders/0", 1, raft).await;
-                members.insert(node.id, member.expect("it starts"));
+                members.insert(node.id, member.expect("the group starts"));
             }
             managers.insert(node.id, manager);
         }
@@ -108,7 +108,7 @@ impl Managed {
         };
         let voters = on.iter().map(|&node| managed.record(node)).collect();
         let founder = managed.group(on[0]);
-        founder.found(voters).await.expect("founded");
+        founder.found(voters).await.expect("bootstrapped");
         managed.led().await;
         managed
     }
@@ -126,7 +126,7 @@ impl Managed {
     pub(crate) async fn open(&mut self, node: u64) {
         let raft = self.cluster.spec().raft.clone();
         let member = start_group(&self.managers[&node], "orders/0", 1, &raft).await;
-        self.members.insert(node, member.expect("it starts"));
+        self.members.insert(node, member.expect("the group starts"));
     }
 
     /// Requests membership steps on node `on` until `goal` is reached, and returns the steps.
@@ -168,7 +168,7 @@ impl Managed {
     /// timeout, which is slightly longer than the configured one because groups are staggered.
     pub(crate) fn lease(&self) -> u64 {
         let mut groups = self.members.values().map(|member| &member.group);
-        let group = groups.next().expect("it is hosted somewhere");
+        let group = groups.next().expect("the group has a member");
         group.raft().config().election_timeout_max
     }
 
@@ -196,7 +196,7 @@ impl Managed {
         member.log.fail();
         let options = RequestOptions::until(Instant::now() + LIMIT);
         let last = member.group.propose(Command::new("last"), options).await;
-        let error = last.expect_err("it cannot be stored");
+        let error = last.expect_err("the disk has failed");
         assert!(matches!(error, RequestError::Failed { .. }), "{error}");
         leader
     }

@@ -37,10 +37,13 @@ fn number(cluster: &ManagedCluster, group: &GroupName) -> u64 {
 }
 
 async fn write(cluster: &ManagedCluster, node: u64, body: &str) {
-    let hosted = cluster.members(&queue()).remove(&node).expect("it is open");
+    let hosted = cluster
+        .members(&queue())
+        .remove(&node)
+        .expect("the group is open");
     let options = RequestOptions::until(deadline());
     let written = hosted.group.propose(Command::new(body.to_owned()), options);
-    written.await.expect("it is led");
+    written.await.expect("the group has a leader");
 }
 
 /// Node 1 creates a group on nodes 2 and 3. The group is written to locally and remotely, then
@@ -55,7 +58,9 @@ async fn group_is_created_and_deleted_on_the_chosen_nodes() {
         .await
         .expect("creating is idempotent");
     let both = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [2, 3];
-    cluster.until(LIMIT, "it is open on both", both).await;
+    cluster
+        .until(LIMIT, "the group is open on both nodes", both)
+        .await;
     write(&cluster, 3, "a").await;
     let id = number(&cluster, &queue());
     let far = manager.remote_group::<TypeConfig>(queue(), GroupId::new(id), || vec![2, 3]);
@@ -67,11 +72,11 @@ async fn group_is_created_and_deleted_on_the_chosen_nodes() {
     let again = manager.delete_group(&queue(), deadline()).await;
     again.expect("deleting is idempotent");
     let nowhere = |cluster: &ManagedCluster| hosts(cluster, &queue()).is_empty();
-    cluster.until(LIMIT, "it is closed", nowhere).await;
+    cluster.until(LIMIT, "the group is closed", nowhere).await;
     assert_eq!(hosts(&cluster, &orders(0)), [1, 2, 3]);
 
     // The name can be reused for a new, empty group, but the group ID cannot.
-    create(manager, group.clone()).await.expect("created anew");
+    create(manager, group.clone()).await.expect("created again");
     assert!(number(&cluster, &queue()) > id);
     write(&cluster, 2, "c").await;
     let machine = cluster.members(&queue())[&2].machine.clone();
@@ -126,10 +131,10 @@ async fn retried_deletion_spares_a_new_group_with_the_same_name() {
     let mut states = cluster.node(1).meta.meta().changes();
     let gone = states.wait_for(|state| !state.groups.contains_key(&queue()));
     let gone = timeout(LIMIT, gone).await.expect("in time");
-    drop(gone.expect("it runs"));
+    drop(gone.expect("still running"));
     let host = |node: u64| cluster.address(node).ip();
     cluster.switch.partition(&[host(2)], &[host(1), host(3)]);
-    create(manager, group).await.expect("created anew");
+    create(manager, group).await.expect("created again");
     write(&cluster, 1, "new").await;
     // The response could still arrive until the link is lost.
     let lost = |it: &ManagedCluster| it.node(2).link(1).links == 0;
@@ -156,7 +161,7 @@ async fn hanging_log_does_not_block_other_groups() {
     log.set_flush_delay(1_000 * LIMIT);
     let hanging = NewGroup::new(queue(), [1]).numbered(9);
     let created = manager.create_group(hanging.clone(), Instant::now() + 10 * SECOND);
-    created.await.expect_err("nothing is on its disk");
+    created.await.expect_err("the membership is not on disk");
     let other = NewGroup::new(orders(9), [1]);
     create(&manager, other).await.expect("created");
     log.set_flush_delay(Duration::ZERO);
@@ -179,19 +184,19 @@ async fn partitioned_node_does_not_bootstrap_a_group() {
     let group = NewGroup::new(queue(), [3]);
     let soon = Instant::now() + 5 * SECOND;
     let created = manager.create_group(group, soon).await;
-    created.expect_err("it is not open yet");
+    created.expect_err("the group is not open yet");
     let host = |node: u64| cluster.address(node).ip();
     cluster.switch.partition(&[host(3)], &[host(1), host(2)]);
     let deleted = manager.delete_group(&queue(), deadline()).await;
     deleted.expect("deleted");
     let open = |it: &ManagedCluster| hosts(it, &queue()) == [3];
-    cluster.until(LIMIT, "it is open", open).await;
+    cluster.until(LIMIT, "the group is open", open).await;
     sleep(10 * SECOND).await;
     let status = cluster.members(&queue())[&3].group.status();
     assert_eq!(status.last_log_index, None, "{status:?}");
     cluster.switch.heal();
     let nowhere = |it: &ManagedCluster| hosts(it, &queue()).is_empty();
-    cluster.until(LIMIT, "it is closed", nowhere).await;
+    cluster.until(LIMIT, "the group is closed", nowhere).await;
 }
 
 /// A node fails to delete a group's data. It retries, reports the reason in the meantime, and does
@@ -203,7 +208,9 @@ async fn failed_deletion_of_group_data_is_retried() {
     let group = NewGroup::new(queue(), [1, 2]);
     create(manager, group.clone()).await.expect("created");
     let both = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [1, 2];
-    cluster.until(LIMIT, "it is open on both", both).await;
+    cluster
+        .until(LIMIT, "the group is open on both nodes", both)
+        .await;
     write(&cluster, 1, "old").await;
     cluster.node(2).opened.refuse(&queue());
     let deleted = manager.delete_group(&queue(), deadline()).await;
@@ -223,7 +230,9 @@ async fn failed_deletion_of_group_data_is_retried() {
     assert!(problem.contains("on purpose"), "{problem}");
     assert_eq!(hosts(&cluster, &queue()), [1]);
     cluster.node(2).opened.allow(&queue());
-    cluster.until(LIMIT, "it is open on both", both).await;
+    cluster
+        .until(LIMIT, "the group is open on both nodes", both)
+        .await;
     write(&cluster, 2, "new").await;
     let machine = cluster.members(&queue())[&2].machine.clone();
     assert_eq!(machine.applied().len(), 1, "no data from the deleted group");
@@ -238,19 +247,23 @@ async fn leftover_data_of_a_deleted_group_is_not_reused() {
     let both = |cluster: &ManagedCluster| hosts(cluster, &queue()) == [1, 2];
     let manager = cluster.node(1).manager.clone();
     create(&manager, group.clone()).await.expect("created");
-    cluster.until(LIMIT, "it is open on both", both).await;
+    cluster
+        .until(LIMIT, "the group is open on both nodes", both)
+        .await;
     write(&cluster, 1, "old").await;
     cluster.node(2).opened.refuse(&queue());
     let deleted = manager.delete_group(&queue(), deadline()).await;
     deleted.expect("deleted");
     let nowhere = |cluster: &ManagedCluster| hosts(cluster, &queue()).is_empty();
-    cluster.until(LIMIT, "it is closed", nowhere).await;
+    cluster.until(LIMIT, "the group is closed", nowhere).await;
     cluster.crash(2);
     create(&manager, group)
         .await
         .expect("node 1 bootstraps the group");
     cluster.begin(2).await;
-    cluster.until(LIMIT, "it is open on both", both).await;
+    cluster
+        .until(LIMIT, "the group is open on both nodes", both)
+        .await;
     write(&cluster, 2, "new").await;
     for (node, member) in cluster.members(&queue()) {
         assert_eq!(member.bodies(), ["new"], "node {node}");
@@ -267,12 +280,14 @@ async fn group_data_is_eventually_deleted_after_leaving() {
     let groups = GroupSelection::Some([orders(0)].into());
     let options = ChangeOptions::until(deadline());
     let left = cluster.node(1).manager.place(3, groups, None, &options);
-    left.await.expect("it is out");
+    left.await.expect("the node is removed from the group");
     assert_eq!(hosts(&cluster, &orders(0)), [1, 2]);
     assert_eq!(node.opener.stored(), 2);
     node.opened.allow(&orders(0));
     let destroyed = |cluster: &ManagedCluster| cluster.node(3).opener.stored() == 1;
-    cluster.until(LIMIT, "it is destroyed", destroyed).await;
+    cluster
+        .until(LIMIT, "the group data is deleted", destroyed)
+        .await;
 }
 
 /// A node is removed from a group during a partition, so it cannot be notified. It finds out once
@@ -285,7 +300,7 @@ async fn node_removed_during_a_partition_closes_the_group_later() {
     let groups = GroupSelection::Some([orders(0)].into());
     let options = ChangeOptions::until(deadline());
     let left = cluster.node(1).manager.place(3, groups, None, &options);
-    left.await.expect("it is out");
+    left.await.expect("the node is removed from the group");
     assert_eq!(hosts(&cluster, &orders(0)), [1, 2, 3]);
     cluster.switch.heal();
     let ended =
@@ -314,7 +329,9 @@ async fn slowly_opening_group_opens_without_blocking_others() {
     assert!(begun.elapsed() < 3 * SECOND, "{:?}", begun.elapsed());
     assert_eq!(hosts(&cluster, &queue()), [1, 2]);
     let all = |it: &ManagedCluster| hosts(it, &queue()) == [1, 2, 3];
-    cluster.until(LIMIT, "it is open everywhere", all).await;
+    cluster
+        .until(LIMIT, "the group is open on every node", all)
+        .await;
     assert!(begun.elapsed() < 13 * SECOND, "{:?}", begun.elapsed());
 }
 
@@ -367,7 +384,9 @@ async fn group_data_is_deleted_after_the_last_entry_is_applied() {
     let group = NewGroup::new(queue(), [1, 2, 3]);
     create(manager, group).await.expect("created");
     let all = |it: &ManagedCluster| hosts(it, &queue()) == [1, 2, 3];
-    cluster.until(LIMIT, "it is open everywhere", all).await;
+    cluster
+        .until(LIMIT, "the group is open on every node", all)
+        .await;
     let machine = cluster.members(&queue())[&3].machine.clone();
     machine.set_stall(SECOND);
     for number in 0..WRITES {
@@ -376,10 +395,12 @@ async fn group_data_is_deleted_after_the_last_entry_is_applied() {
     let groups = GroupSelection::Some([queue()].into());
     let options = ChangeOptions::until(deadline());
     let left = manager.place(3, groups, None, &options);
-    left.await.expect("it is out");
+    left.await.expect("the node is removed from the group");
     assert!(machine.applied().len() < WRITES, "nothing is queued");
     let destroyed = |it: &ManagedCluster| it.node(3).opener.stored() == 1;
-    cluster.until(LIMIT, "it is destroyed", destroyed).await;
+    cluster
+        .until(LIMIT, "the group data is deleted", destroyed)
+        .await;
     let applied = machine.applied().len();
     sleep(LIMIT).await;
     assert_eq!(machine.applied().len(), applied);
@@ -435,9 +456,13 @@ async fn a_new_group_has_its_learners() {
     create(manager, group).await.expect("created");
     write(&cluster, 1, "a").await;
     let all = |it: &ManagedCluster| hosts(it, &queue()) == [1, 2, 3];
-    cluster.until(LIMIT, "it is open everywhere", all).await;
+    cluster
+        .until(LIMIT, "the group is open on every node", all)
+        .await;
     let learned = |it: &ManagedCluster| learned(it, &queue(), &[2, 3], 1);
-    cluster.until(LIMIT, "both have its log", learned).await;
+    cluster
+        .until(LIMIT, "both learners have the log", learned)
+        .await;
 }
 
 /// The cluster's bootstrap node may be a learner in the data groups.
@@ -473,6 +498,6 @@ async fn node_is_removed_only_after_bootstrapping_its_groups() {
     removed.expect("removed once the group was bootstrapped");
     let moved = |it: &ManagedCluster| hosts(it, &queue()) == [1, 2];
     cluster
-        .until(LIMIT, "it is open on the others", moved)
+        .until(LIMIT, "the group is open on the other nodes", moved)
         .await;
 }

@@ -79,7 +79,7 @@ async fn failed_member_does_not_block_requests_to_the_others() {
     for node in [4, failed] {
         let proposer = remote(&managed, node, &members);
         let proposed = proposer.propose(Command::new("once"), until()).await;
-        assert_ne!(proposed.expect("two are left").leader, failed);
+        assert_ne!(proposed.expect("two voters remain").leader, failed);
         let reader = remote(&managed, node, &members);
         let deadline = Instant::now() + LIMIT;
         let session = ClientSession::open_remote(&reader, SessionLimits::default(), deadline);
@@ -95,7 +95,7 @@ async fn lookup_by_name_works_on_the_leader_too() {
         let cluster = ManagedCluster::formed(ManagedSpec::new(founders, 1)).await;
         for node in cluster.nodes() {
             let placed = node.manager.placed::<TypeConfig>(&orders(0));
-            let group = placed.expect("the cluster has it");
+            let group = placed.expect("the group exists");
             let written = group.propose(Command::new("x"), until()).await;
             written.unwrap_or_else(|error| panic!("node {}: {error}", node.id));
             let deadline = Instant::now() + LIMIT;
@@ -115,12 +115,12 @@ async fn request_finds_a_group_opened_locally_in_the_meantime() {
         sleep(200 * MS).await;
         let raft = &managed.cluster.spec().raft;
         let member = start_group(manager, "orders/1", 2, raft).await;
-        let member = member.expect("it starts");
+        let member = member.expect("the group starts");
         let founded = member.group.found(vec![managed.record(1)]).await;
-        founded.expect("founded");
+        founded.expect("bootstrapped");
     };
     let (written, ()) = tokio::join!(group.propose(Command::new("x"), until()), opening);
-    assert_eq!(written.expect("it is open by then").leader, 1);
+    assert_eq!(written.expect("the group opens in time").leader, 1);
 }
 
 /// A node that does not host a group can inspect it, transfer its leadership and change its
@@ -133,16 +133,22 @@ async fn node_that_hosts_nothing_can_administer_a_group() {
     let named = Arc::clone(&members);
     let far: FarGroup =
         managed.managers[&5].far_group(name("orders/0"), GroupId::new(1), move || {
-            named.lock().expect("whole").clone()
+            named.lock().expect("the lock is not poisoned").clone()
         });
     let deadline = || Instant::now() + LIMIT;
-    let progress = far.progress(deadline()).await.expect("it is led");
+    let progress = far
+        .progress(deadline())
+        .await
+        .expect("the group has a leader");
     assert_eq!(
         (progress.leader, &progress.voters[..]),
         (leader, &[1, 2, 3][..])
     );
     let to = leader % 3 + 1;
-    let moved = far.transfer(to, deadline()).await.expect("it moves");
+    let moved = far
+        .transfer(to, deadline())
+        .await
+        .expect("the transfer succeeds");
     assert_eq!((moved.from, moved.to), (leader, to));
     managed.open(4).await;
     let goal = managed.goal(4, Some(GroupRole::Voter));
@@ -157,9 +163,14 @@ async fn node_that_hosts_nothing_can_administer_a_group() {
     assert!(steps.contains("promote"), "{steps:?}");
     managed.settled(&[1, 2, 3, 4], &[]).await;
     // Replace all previously known members with a single new one.
-    far.transfer(4, deadline()).await.expect("it moves");
-    *members.lock().expect("whole") = vec![4];
-    let progress = far.progress(deadline()).await.expect("it is led");
+    far.transfer(4, deadline())
+        .await
+        .expect("the transfer succeeds");
+    *members.lock().expect("the lock is not poisoned") = vec![4];
+    let progress = far
+        .progress(deadline())
+        .await
+        .expect("the group has a leader");
     assert_eq!(progress.leader, 4);
 }
 
@@ -175,7 +186,7 @@ async fn request_for_an_unknown_group_fails_at_the_deadline() {
         let error = far
             .progress(start + LIMIT)
             .await
-            .expect_err("nobody has it");
+            .expect_err("no node has the group");
         assert_eq!(start.elapsed(), LIMIT);
         assert!(
             matches!(&error, OperationError::NoLeader { leader: None, .. }),

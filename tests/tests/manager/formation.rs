@@ -187,7 +187,7 @@ async fn w06_late_node_joins_while_a_newer_node_leads() {
         .await;
     cluster.add(1, 4).await;
     let meta = cluster.node(1).manager.operations(&meta_name());
-    let meta = meta.expect("here");
+    let meta = meta.expect("the group is open");
     let moved = meta.transfer(4, Instant::now() + LIMIT).await;
     moved.expect("4 leads");
     cluster.begin(3).await;
@@ -319,7 +319,7 @@ async fn waiting_for_formation_accepts_the_maximum_duration() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1], 0)).await;
     let manager = &cluster.node(1).manager;
     let formed = manager.wait_for_cluster_formation(Duration::MAX).await;
-    assert!(formed.expect("it is formed").is_done());
+    assert!(formed.expect("the cluster is formed").is_done());
 }
 
 /// Initializing a second time succeeds and changes nothing, even with different members.

@@ -28,7 +28,7 @@ async fn duplicate_name_or_group_id_is_refused() {
     // Neither failed attempt reserved its name or ID.
     start_group(manager, "orders/1", 2, raft)
         .await
-        .expect("free");
+        .expect("the group ID is free");
     assert_eq!(manager.group_names(), [name("orders/0"), name("orders/1")]);
 }
 
@@ -93,7 +93,7 @@ async fn removed_group_serves_no_requests() {
     let raft = &managed.cluster.spec().raft;
     start_group(manager, "orders/0", 1, raft)
         .await
-        .expect("free again");
+        .expect("the group ID is free again");
 }
 
 /// The leader is partitioned, and its disk stalls for longer than `shutdown_timeout`. Requests

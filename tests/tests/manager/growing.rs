@@ -52,7 +52,9 @@ async fn voters(cluster: &ManagedCluster, voters: &[u64]) {
             })
         })
     };
-    cluster.until(LIMIT, "all know the voters", settled).await;
+    cluster
+        .until(LIMIT, "all nodes know the voters", settled)
+        .await;
     assert_voters(cluster, voters);
 }
 
@@ -171,11 +173,11 @@ async fn w05_removed_node_is_notified_and_cannot_rejoin() {
     let excluded = timeout(LIMIT, cluster.node(4).manager.excluded()).await;
     let why = excluded
         .expect("the node learns of its removal")
-        .expect("it is in a cluster");
+        .expect("the node is in a cluster");
     assert!(matches!(why, ClusterError::Gone { node: 4, .. }), "{why}");
     // No peer would respond, so a proposal fails immediately instead of searching for a leader.
     let placed = cluster.node(4).manager.placed::<TypeConfig>(&orders(0));
-    let (placed, start) = (placed.expect("it knows the group"), Instant::now());
+    let (placed, start) = (placed.expect("the group is known"), Instant::now());
     let refused_here = placed.propose(Command::new("late"), RequestOptions::until(start + LIMIT));
     let refused_here = refused_here.await;
     assert!(
@@ -199,7 +201,7 @@ async fn w05_removed_node_is_notified_and_cannot_rejoin() {
             .manager
             .wait_for_cluster_formation(LIMIT)
             .await;
-        waited.expect_err("it is in no cluster");
+        waited.expect_err("the node is not in a cluster");
         assert_eq!(cluster.node(4).opened.names(), []);
     }
     let manager = &cluster.node(1).manager;
@@ -225,7 +227,9 @@ async fn excluded_returns_on_shutdown() {
     let manager = &cluster.node(3).manager;
     let waiting = timeout(LIMIT, manager.excluded());
     let (told, _) = tokio::join!(waiting, manager.shut_down());
-    let why = told.expect("it ends").expect("it is in a cluster");
+    let why = told
+        .expect("the wait ends")
+        .expect("the node is in a cluster");
     assert!(matches!(why, ClusterError::ShuttingDown), "{why}");
 }
 
@@ -288,7 +292,7 @@ async fn w09_returning_node_accepts_an_unknown_leader() {
             .node(2)
             .manager
             .operations(&meta_name())
-            .expect("here");
+            .expect("the group is open");
         meta.transfer(5, Instant::now() + LIMIT)
             .await
             .expect("moved");
@@ -318,7 +322,7 @@ async fn w10_moved_node_is_reached_at_its_new_address() {
     let moved = cluster.record(3).addresses;
     let manager = &cluster.node(1).manager;
     let changed = manager.change_address(3, moved.clone(), &until()).await;
-    assert_eq!(changed.expect("noted").groups.len(), 3);
+    assert_eq!(changed.expect("recorded").groups.len(), 3);
     cluster.begin(3).await;
     let met = |cluster: &ManagedCluster| {
         let linked = |node: u64| {
@@ -399,7 +403,7 @@ async fn w02_dead_node_does_not_hang_a_change() {
     let added = manager
         .add_node(cluster.record(4), GroupSelection::All, &options)
         .await;
-    let error = added.expect_err("it does not run");
+    let error = added.expect_err("the node is not running");
     assert!(
         matches!(error, ClusterError::NotSeated { node: 4, .. }),
         "{error}"
@@ -426,7 +430,7 @@ async fn new_node_joins_despite_an_isolated_peer() {
     let options = ChangeOptions::until(Instant::now() + SECOND);
     let manager = &cluster.node(2).manager;
     let added = manager.add_node(cluster.record(4), GroupSelection::All, &options);
-    added.await.expect_err("it does not run");
+    added.await.expect_err("the node is not running");
     cluster.begin(4).await;
     let told = |it: &ManagedCluster| it.node(1).state().nodes[&4].seated;
     cluster
@@ -486,7 +490,7 @@ async fn meta_keeps_its_number_of_voters() {
     }
     let assert_meta = |cluster: &ManagedCluster, voters: [u64; 7]| {
         let meta = cluster.node(7).manager.operations(&meta_name());
-        assert_eq!(meta.expect("here").status().voters, voters);
+        assert_eq!(meta.expect("the group is open").status().voters, voters);
         let state = cluster.node(7).state();
         let noted = &state.groups[&meta_name()].voters;
         assert_eq!(*noted, BTreeSet::from(voters));
@@ -510,15 +514,18 @@ async fn meta_keeps_its_number_of_voters() {
 async fn self_removed_leader_is_not_reported_as_leader() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let group = cluster.spec().groups[0].clone();
-    let leader = cluster.node(1).leader(&group).expect("it is led");
+    let leader = cluster
+        .node(1)
+        .leader(&group)
+        .expect("the group has a leader");
     let others: BTreeSet<u64> = [1, 2, 3].into_iter().filter(|&it| it != leader).collect();
     let raft = cluster.members(&group)[&leader].group.raft().clone();
     let left = raft.change_membership(others, false).await;
-    left.expect("the others commit it");
+    left.expect("the other voters commit the change");
     cluster.crash(leader);
     cluster.begin(leader).await;
     let open = |cluster: &ManagedCluster| cluster.members(&group).contains_key(&leader);
-    cluster.until(LIMIT, "it is open again", open).await;
+    cluster.until(LIMIT, "the group is open again", open).await;
     let known = cluster.node(leader).manager.operations(&group);
     assert_eq!(known.expect("open").status().leader, None);
 }

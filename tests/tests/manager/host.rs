@@ -22,7 +22,7 @@ async fn opened(nodes: u64) -> ManagedCluster {
     let members: BTreeMap<_, _> = (1..=nodes).map(|id| (id, BasicNode::default())).collect();
     let first = cluster.node(1).opened.get(&orders(0)).expect("opened");
     let founded = first.group.raft().initialize(members).await;
-    founded.expect("founded");
+    founded.expect("bootstrapped");
     cluster
 }
 
@@ -121,11 +121,11 @@ async fn application_notes_survive_crashes() {
         let meta = opening.await.expect("opened");
         if run == 0 {
             let alone = BTreeMap::from([(1, BasicNode::default())]);
-            meta.raft().initialize(alone).await.expect("founded");
+            meta.raft().initialize(alone).await.expect("bootstrapped");
         }
         let options = RequestOptions::until(Instant::now() + LIMIT);
         let noted = meta.propose(MetaEntry::Note(format!("run {run}")), options);
-        noted.await.expect("noted");
+        noted.await.expect("recorded");
         if run == 1 {
             meta.raft().trigger().snapshot().await.expect("a snapshot");
         }

@@ -24,13 +24,25 @@ async fn cluster_grows_and_shrinks_with_zero_based_raft_ids() {
     removed.expect("removed");
     load.more(20, LIMIT).await;
 
-    let hosted = cluster.node(4).opened.get(&orders(0)).expect("it is open");
+    let hosted = cluster
+        .node(4)
+        .opened
+        .get(&orders(0))
+        .expect("the group is open");
     assert_eq!(*hosted.group.raft().node_id(), 3);
     assert_eq!(hosted.group.status().leader, Some(4));
-    let progress = hosted.group.progress(until).await.expect("it leads");
+    let progress = hosted
+        .group
+        .progress(until)
+        .await
+        .expect("this node is the leader");
     assert_eq!((progress.leader, progress.voters), (4, vec![2, 3, 4]));
     assert!(progress.lag.keys().eq(&[2, 3, 4]));
-    let sample = hosted.group.sample().followers.expect("it leads");
+    let sample = hosted
+        .group
+        .sample()
+        .followers
+        .expect("this node is the leader");
     assert!(sample.iter().map(|follower| follower.node).eq([2, 3]));
     let requests = load.finish().await;
     assert_eq!(requests.failed_writes, Vec::<String>::new());

@@ -109,7 +109,7 @@ impl Kind {
                     .node(1)
                     .manager
                     .operations(&orders(0))
-                    .expect("here");
+                    .expect("the group is open");
                 group
                     .transfer(4, Instant::now() + LIMIT)
                     .await
@@ -161,7 +161,9 @@ async fn places(kind: Kind) -> BTreeSet<CrashPoint> {
     let manager = cluster.node(2).manager.clone();
     let made = kind.call(manager, cluster.record(4), options).await;
     made.unwrap_or_else(|error| panic!("{kind:?}: {error}"));
-    cluster.until(LIMIT, "it is made", |it| kind.made(it)).await;
+    cluster
+        .until(LIMIT, "the change is complete", |it| kind.made(it))
+        .await;
     holder.passed()
 }
 
@@ -206,7 +208,7 @@ async fn killed_at(kind: Kind, place: CrashPoint, seed: u64) -> bool {
     again.unwrap_or_else(|error| panic!("{kind:?} after {place:?}: {error}"));
     cluster.begin(2).await;
     let made = |cluster: &ManagedCluster| kind.made(cluster);
-    cluster.until(LIMIT, "it is made", made).await;
+    cluster.until(LIMIT, "the change is complete", made).await;
     load.more(10, LIMIT).await;
     let requests = load.finish().await;
     assert_eq!(
@@ -299,13 +301,13 @@ async fn change_survives_a_crash_of_each_driver() {
     }
     cluster.add(4, 4).await;
     cluster
-        .until(LIMIT, "it is made", |it| Kind::Add.made(it))
+        .until(LIMIT, "the change is complete", |it| Kind::Add.made(it))
         .await;
     let meta = cluster
         .node(1)
         .manager
         .operations(&meta_name())
-        .expect("here");
+        .expect("the group is open");
     assert_eq!(meta.status().voters, [1, 2, 3, 4]);
     let requests = load.finish().await;
     cluster.assert_kept(&requests).await;
@@ -326,14 +328,14 @@ async fn leaving_node_keeps_its_replica_until_it_is_removed() {
     let options = ChangeOptions::until(Instant::now() + LIMIT).observed(observer);
     let mut held = holder.held.subscribe();
     tokio::select! {
-        reached = held.wait_for(|&held| held) => drop(reached.expect("the holder is here")),
+        reached = held.wait_for(|&held| held) => drop(reached.expect("the observer is alive")),
         left = leaving(options) => panic!("it was not held: {left:?}"),
     }
     // Node 3 checks its membership several times during this wait.
     sleep(LIMIT).await;
     assert_eq!(cluster.members(&orders(0)).len(), 3);
     let left = leaving(ChangeOptions::until(Instant::now() + LIMIT)).await;
-    left.expect("it is out");
+    left.expect("the node is removed from the group");
     assert_eq!(cluster.members(&orders(0)).len(), 2);
 }
 
@@ -376,7 +378,10 @@ impl ChangeObserver for Outdated {
         if (point.step, point.done) != (ChangeStep::Close, false) {
             return async {}.boxed();
         }
-        let group = self.manager.operations(&orders(0)).expect("it is open");
+        let group = self
+            .manager
+            .operations(&orders(0))
+            .expect("the group is open");
         let goal = GroupGoal::new(self.node.clone(), Some(GroupRole::Voter));
         async move {
             let deadline = Instant::now() + LIMIT;
@@ -404,7 +409,7 @@ async fn node_keeps_a_replica_that_its_group_still_needs() {
     let until = || ChangeOptions::until(Instant::now() + LIMIT);
     let options = until();
     let left = manager.place(2, groups(), None, &options);
-    left.await.expect("it leaves");
+    left.await.expect("the node leaves the group");
     let outdated: Arc<dyn ChangeObserver> = Arc::new(Outdated {
         manager: manager.clone(),
         node: cluster.record(3),
@@ -415,7 +420,7 @@ async fn node_keeps_a_replica_that_its_group_still_needs() {
     load.more(10, LIMIT).await;
     let options = until();
     let left = manager.place(3, groups(), None, &options);
-    left.await.expect("it leaves for good");
+    left.await.expect("the second removal succeeds");
     let alone = |it: &ManagedCluster| {
         let group = it.node(1).manager.operations(&orders(0));
         let is_alone = group.is_ok_and(|group| group.status().voters == [1]);
@@ -454,7 +459,7 @@ async fn restarted_node_opens_every_group_that_needs_its_vote() {
     let options = ChangeOptions::until(Instant::now() + LIMIT);
     let manager = cluster.node(1).manager.clone();
     let back = manager.place(3, groups(), Some(GroupRole::Voter), &options);
-    back.await.expect("it votes again");
+    back.await.expect("the node is a voter again");
     late.0.send_replace(Recording::Allowed);
     comes_to(Recording::Done).await;
     let needed = |it: &ManagedCluster| {
@@ -471,9 +476,11 @@ async fn restarted_node_opens_every_group_that_needs_its_vote() {
     cluster.begin(2).await;
     let options = ChangeOptions::until(Instant::now() + LIMIT);
     let left = manager.place(3, groups(), None, &options).await;
-    left.expect("it leaves");
+    left.expect("the node leaves the group");
     let destroyed = |it: &ManagedCluster| it.node(3).opener.stored() == 0;
-    cluster.until(LIMIT, "it is destroyed", destroyed).await;
+    cluster
+        .until(LIMIT, "the group data is deleted", destroyed)
+        .await;
     let requests = load.finish().await;
     cluster.assert_kept(&requests).await;
 }
@@ -500,7 +507,7 @@ async fn leaver_killed_at(cluster_too: bool, at: Option<CrashPoint>) -> BTreeSet
     let mut held = holder.held.subscribe();
     tokio::select! {
         biased;
-        reached = held.wait_for(|&held| held) => drop(reached.expect("the holder is here")),
+        reached = held.wait_for(|&held| held) => drop(reached.expect("the observer is alive")),
         left = leaving(options) => {
             left.unwrap_or_else(|error| panic!("{at:?}: {error}"));
             assert_eq!(at, None, "the crash point was never reached");
@@ -515,7 +522,7 @@ async fn leaver_killed_at(cluster_too: bool, at: Option<CrashPoint>) -> BTreeSet
         left.unwrap_or_else(|error| panic!("node 2 died at {at:?}: {error}"));
     }
     for group in [orders(0), orders(1)] {
-        let group = manager.operations(&group).expect("here");
+        let group = manager.operations(&group).expect("the group is open");
         assert_eq!(group.status().voters, [1], "{at:?}");
     }
     load.more(10, LIMIT).await;

@@ -34,7 +34,7 @@ impl Shards {
             .nodes()
             .map(|node| {
                 let manager = RaftManager::new(node.transport.handle(), config.clone());
-                (node.id, manager.expect("valid"))
+                (node.id, manager.expect("a valid config"))
             })
             .collect();
         let members: BTreeMap<_, _> = (1..=3).map(|id| (id, BasicNode::default())).collect();
@@ -47,7 +47,10 @@ impl Shards {
                 group.insert(node, member.expect("started"));
             }
             let founder = group[&1].group.raft();
-            founder.initialize(members.clone()).await.expect("founded");
+            founder
+                .initialize(members.clone())
+                .await
+                .expect("bootstrapped");
             groups.push(group);
         }
         let shards = Self {
@@ -297,7 +300,12 @@ async fn a_shutdown_of_the_last_node_is_bounded() {
     let alone = start_group(manager, "alone", 99, &shards.cluster.spec().raft).await;
     let alone = alone.expect("started");
     let only = BTreeMap::from([(1, BasicNode::default())]);
-    alone.group.raft().initialize(only).await.expect("founded");
+    alone
+        .group
+        .raft()
+        .initialize(only)
+        .await
+        .expect("bootstrapped");
     shards.cluster.pause(2);
     shards.cluster.pause(3);
     sleep(Duration::from_secs(4)).await;

@@ -38,7 +38,7 @@ fn assert_out(cluster: &ManagedCluster, lost: u64) {
 /// Returns the voters of the meta group.
 fn meta_voters(cluster: &ManagedCluster) -> Vec<u64> {
     let meta = cluster.node(2).manager.operations(&meta_name());
-    meta.expect("every node has it").status().voters
+    meta.expect("every node hosts meta").status().voters
 }
 
 /// One of three nodes loses its disk (the bootstrap node in one case). The others stay available,
@@ -122,10 +122,10 @@ async fn replacement_inherits_recently_created_groups() {
             create_on_the_old(&cluster).await;
         }
         cluster.begin(5).await;
-        let replaced = replacing.ended().await.expect("it lives");
+        let replaced = replacing.ended().await.expect("the node is running");
         replaced.unwrap_or_else(|error| panic!("{cut_off}: {error}"));
         let group = cluster.node(1).manager.operations(&orders(9));
-        let voters = group.expect("here").status().voters;
+        let voters = group.expect("the group is open").status().voters;
         assert_eq!(voters, [1, 2, 5], "cut off: {cut_off}");
     }
 }
@@ -200,7 +200,7 @@ async fn w07_a_disk_that_is_lost_while_joining_is_noticed() {
 async fn a_learner_that_dies_before_its_first_entry_comes_back() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let meta = cluster.node(1).manager.operations(&meta_name());
-    let meta = meta.expect("here");
+    let meta = meta.expect("the group is open");
     let led = meta.transfer(1, Instant::now() + LIMIT).await;
     led.expect("1 leads");
     let host = |node: u64| cluster.address(node).ip();
@@ -218,8 +218,8 @@ async fn a_learner_that_dies_before_its_first_entry_comes_back() {
     cluster.crash(4);
     cluster.switch.heal();
     cluster.begin(4).await;
-    let added = adding.ended().await.expect("it lives");
-    added.expect("it is added");
+    let added = adding.ended().await.expect("the node is running");
+    added.expect("the learner is added");
     cluster.all_formed(LIMIT).await;
     let state = cluster.node(4).state();
     assert_eq!(state.standing(4), Some(NodeStanding::Member));

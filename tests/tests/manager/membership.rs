@@ -148,7 +148,7 @@ async fn the_last_voter_stays() {
     for role in [None, LEARNER] {
         let goal = managed.goal(2, role);
         let error = managed.group(2).change(goal, Instant::now() + LIMIT).await;
-        let error = error.expect_err("nobody would be left");
+        let error = error.expect_err("no voter would remain");
         assert!(
             matches!(
                 &error,
@@ -219,7 +219,7 @@ async fn stale_leader_does_not_report_a_change_as_done() {
         .group(leader)
         .change(goal.clone(), Instant::now() + LIMIT)
         .await;
-    let error = error.expect_err("it does not lead");
+    let error = error.expect_err("the node is no longer the leader");
     assert!(
         matches!(error, OperationError::NoLeader { .. }),
         "{error:?}"

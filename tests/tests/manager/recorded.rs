@@ -14,11 +14,11 @@ struct Series(Mutex<Vec<f64>>);
 
 impl Series {
     fn values(&self) -> Vec<f64> {
-        self.0.lock().expect("whole").clone()
+        self.0.lock().expect("the lock is not poisoned").clone()
     }
 
     fn push(&self, next: impl FnOnce(f64) -> f64) {
-        let mut values = self.0.lock().expect("whole");
+        let mut values = self.0.lock().expect("the lock is not poisoned");
         let last = values.last().copied().unwrap_or_default();
         values.push(next(last));
     }
@@ -75,7 +75,7 @@ impl Recorded {
 
     /// Returns all values of a series, given as `name{label=value,...}`.
     pub(crate) fn values(&self, series: &str) -> Vec<f64> {
-        let all = self.series.lock().expect("whole");
+        let all = self.series.lock().expect("the lock is not poisoned");
         all.get(series).map_or_else(Vec::new, |it| it.values())
     }
 
@@ -86,13 +86,19 @@ impl Recorded {
 
     /// Returns the metric name and label names of every recorded series.
     pub(crate) fn labels(&self) -> BTreeSet<(String, Vec<String>)> {
-        self.labels.lock().expect("whole").clone()
+        self.labels
+            .lock()
+            .expect("the lock is not poisoned")
+            .clone()
     }
 
     fn of(&self, key: &Key) -> Arc<Series> {
         let labels = || key.labels().map(|label| label.key().to_owned()).collect();
         let named = (key.name().to_owned(), labels());
-        self.labels.lock().expect("whole").insert(named);
+        self.labels
+            .lock()
+            .expect("the lock is not poisoned")
+            .insert(named);
         let labels = key.labels();
         let labels = labels.map(|label| format!("{}={}", label.key(), label.value()));
         let labels = labels.collect::<Vec<_>>().join(",");
@@ -101,7 +107,7 @@ impl Recorded {
         } else {
             format!("{}{{{labels}}}", key.name())
         };
-        let mut all = self.series.lock().expect("whole");
+        let mut all = self.series.lock().expect("the lock is not poisoned");
         Arc::clone(all.entry(name).or_default())
     }
 }

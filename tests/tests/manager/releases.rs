@@ -14,7 +14,7 @@ async fn knows(node: &ManagedNode, expected: u64) {
     let mut events = node.manager.events();
     let rising = async {
         while node.manager.lowest_release() != Some(expected) {
-            events.recv().await.expect("none is lost");
+            events.recv().await.expect("no event is lost");
         }
     };
     if timeout(LIMIT, rising).await.is_err() {
@@ -27,7 +27,7 @@ async fn knows(node: &ManagedNode, expected: u64) {
 async fn announced(events: &mut Receiver<Event>, expected: u64) {
     let telling = async {
         loop {
-            let event = events.recv().await.expect("none is lost");
+            let event = events.recv().await.expect("no event is lost");
             if let Event::ClusterReleaseChanged { to, .. } = event
                 && to == Some(expected)
             {
@@ -35,7 +35,9 @@ async fn announced(events: &mut Receiver<Event>, expected: u64) {
             }
         }
     };
-    timeout(LIMIT, telling).await.expect("it is announced");
+    timeout(LIMIT, telling)
+        .await
+        .expect("the release is announced");
 }
 
 async fn all_know(cluster: &ManagedCluster, expected: u64) {

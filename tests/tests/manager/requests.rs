@@ -22,7 +22,7 @@ fn until(limit: Duration) -> RequestOptions {
 }
 
 fn side(node: u64) -> std::net::IpAddr {
-    host(u8::try_from(node).expect("small"))
+    host(u8::try_from(node).expect("the value fits"))
 }
 
 /// A proposal is applied once, whichever node receives it. It takes one more round trip on a
@@ -91,7 +91,10 @@ async fn read_on_any_node_sees_acknowledged_writes() {
 async fn a_proposal_waits_out_an_election() {
     let mut managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
-    let gone = managed.members.remove(&leader).expect("it leads");
+    let gone = managed
+        .members
+        .remove(&leader)
+        .expect("this node is the leader");
     let others: Vec<_> = [1, 2, 3]
         .into_iter()
         .filter(|&n| n != leader)
@@ -105,7 +108,7 @@ async fn a_proposal_waits_out_an_election() {
         .group(follower)
         .propose(Command::new("late"), until(LIMIT))
         .await;
-    let proposed = proposed.expect("the next leader takes it");
+    let proposed = proposed.expect("the next leader accepts the command");
     assert_ne!(proposed.leader, leader);
     let applied = managed.members[&proposed.leader].applied();
     assert_eq!(applied, [b"late".to_vec()]);
@@ -128,7 +131,7 @@ async fn graceful_leader_stop_does_not_fail_peer_requests() {
     let first = managed
         .group(asker)
         .propose(Command::new("a"), until(LIMIT));
-    let first = first.await.expect("it is led").log_id.index;
+    let first = first.await.expect("the group has a leader").log_id.index;
     // Without a quorum, the leader accepts requests but cannot complete them.
     for other in (1..=5).filter(|other| ![leader, asker].contains(other)) {
         managed.cluster.cut(leader, other);
@@ -146,7 +149,7 @@ async fn graceful_leader_stop_does_not_fail_peer_requests() {
     let ending = async {
         let mut metrics = managed.group(leader).raft().metrics();
         while metrics.borrow_watched().last_log_index <= Some(first) {
-            metrics.changed().await.expect("it runs");
+            metrics.changed().await.expect("still running");
         }
         let orders = name("orders/0");
         let removed = managed.managers[&leader].remove_group(&orders).await;
@@ -156,8 +159,11 @@ async fn graceful_leader_stop_does_not_fail_peer_requests() {
         ended
     };
     let (read, write, (own, told), ended) = tokio::join!(read, write, own, ending);
-    assert!(read.expect("the next leader answers") >= first);
-    assert_ne!(write.expect("the next leader takes it").leader, leader);
+    assert!(read.expect("the next leader responds") >= first);
+    assert_ne!(
+        write.expect("the next leader accepts the command").leader,
+        leader
+    );
     assert!(matches!(own, Err(RequestError::Stopped { .. })), "{own:?}");
     let retry = RaftManagerConfig::default().retry_max;
     assert!(told <= ended + retry, "{:?}", told - ended);
@@ -178,18 +184,18 @@ async fn no_request_waits_for_a_leader_that_was_replaced() {
     let mut members = BTreeMap::new();
     for (node, manager) in &managed.managers {
         let member = start_group(manager, "hasty/0", 2, &hasty).await;
-        members.insert(*node, member.expect("it starts"));
+        members.insert(*node, member.expect("the group starts"));
     }
     let voters = [1, 2, 3].map(|node| managed.record(node));
     let founded = members[&1].group.found(voters.into()).await;
-    founded.expect("founded");
+    founded.expect("bootstrapped");
     let first = members[&1].group.propose(Command::new("a"), until(LIMIT));
-    let leader = first.await.expect("it is led").leader;
+    let leader = first.await.expect("the group has a leader").leader;
     let follower = leader % 3 + 1;
     let group = &members[&follower].group;
     // Make sure that the follower knows the leader.
     let known = group.propose(Command::new("b"), until(LIMIT)).await;
-    assert_eq!(known.expect("it is led").leader, leader);
+    assert_eq!(known.expect("the group has a leader").leader, leader);
 
     let others = [1, 2, 3].into_iter().filter(|&node| node != leader);
     let others: Vec<_> = others.map(side).collect();
@@ -197,7 +203,7 @@ async fn no_request_waits_for_a_leader_that_was_replaced() {
     let twice = group.propose(Command::new("c"), until(LIMIT).idempotent());
     let once = group.propose(Command::new("d"), until(LIMIT));
     let (twice, once) = tokio::join!(twice, once);
-    assert_ne!(twice.expect("two are left").leader, leader);
+    assert_ne!(twice.expect("two voters remain").leader, leader);
     assert!(
         matches!(once, Err(RequestError::Unknown { .. })),
         "{once:?}"
@@ -227,7 +233,7 @@ async fn transfer_after_index(
 ) {
     let wait = managed.group(follower).raft().wait(Some(LIMIT));
     let appended = wait.log_index_at_least(Some(index), "the command").await;
-    appended.expect("it is replicated");
+    appended.expect("the entry is replicated");
     slow_down_all_but(managed, follower, flush);
     let moved = managed
         .group(leader)
@@ -244,7 +250,7 @@ async fn gracefully_stopping_leader_responds_to_forwarded_commands() {
     let (follower, leader) = managed.follower_and_leader().await;
     let group = managed.group(follower);
     let before = group.propose(Command::new("a"), until(LIMIT)).await;
-    let index = before.expect("it is led").log_id.index + 1;
+    let index = before.expect("the group has a leader").log_id.index + 1;
     slow_down_all_but(&managed, follower, 300 * MS);
     let stopping = async {
         transfer_after_index(&managed, index, leader, follower, 300 * MS).await;
@@ -269,7 +275,7 @@ async fn replaced_leader_has_one_second_to_report_an_outcome() {
         let (follower, leader) = managed.follower_and_leader().await;
         let group = managed.group(follower);
         let before = group.propose(Command::new("a"), until(LIMIT)).await;
-        let index = before.expect("it is led").log_id.index + 1;
+        let index = before.expect("the group has a leader").log_id.index + 1;
         slow_down_all_but(&managed, follower, 300 * MS);
         let handing_over = transfer_after_index(&managed, index, leader, follower, first_commit);
         let (proposed, ()) =
@@ -353,13 +359,13 @@ async fn node_with_a_failed_replica_forwards_to_other_voters() {
     let failed = managed.fail_leader().await;
     let group = managed.group(failed);
     let proposed = group.propose(Command::new("once"), until(LIMIT)).await;
-    assert_ne!(proposed.expect("two are left").leader, failed);
+    assert_ne!(proposed.expect("two voters remain").leader, failed);
 
     let alone = Managed::start(&[2], RaftManagerConfig::default()).await;
     alone.fail_leader().await;
     let start = Instant::now();
     let proposed = alone.group(2).propose(Command::new("no"), until(LIMIT));
-    let error = proposed.await.expect_err("nobody is left");
+    let error = proposed.await.expect_err("no other voter exists");
     assert!(matches!(error, RequestError::Failed { .. }), "{error}");
     assert!(start.elapsed() < ROUND_TRIP, "{:?}", start.elapsed());
 }
@@ -373,7 +379,7 @@ async fn idempotent_command_survives_a_leader_failure() {
     managed.members[&leader].log.fail();
     let group = managed.group(follower);
     let proposed = group.propose(Command::new("a"), until(LIMIT).idempotent());
-    assert_ne!(proposed.await.expect("two are left").leader, leader);
+    assert_ne!(proposed.await.expect("two voters remain").leader, leader);
 }
 
 /// A command too large for followers to accept is refused on every node, because its entry would
@@ -399,7 +405,7 @@ async fn oversized_command_is_refused() {
     // The encoding puts a 5-byte length before the command.
     let at = limits[0] - 5;
     let largest = following.propose(Command::new(vec![7_u8; at]), until(LIMIT));
-    largest.await.expect("followers take it");
+    largest.await.expect("followers accept the entry");
     let past = led.propose(Command::new(vec![7_u8; at + 1]), until(LIMIT));
     let past = past.await.expect_err("one byte too many");
     assert!(matches!(past, RequestError::TooLarge { .. }), "{past}");
@@ -413,7 +419,7 @@ async fn oversized_forwarded_command_is_refused() {
     let (follower, leader) = managed.follower_and_leader().await;
     let mut body = bytes::BytesMut::new();
     let large = Command::new(vec![7_u8; ENTRY_BYTES_MAX]);
-    RaftCodec::encode(&large, &mut body).expect("it has an encoding");
+    RaftCodec::encode(&large, &mut body).expect("the command encodes");
     let (group, propose) = (GroupId::new(1), 0x100);
     let node = managed.cluster.node(follower);
     let answer = node
@@ -452,5 +458,5 @@ async fn request_waits_for_an_expired_lease_to_be_renewed() {
         managed.cluster.switch.heal();
     };
     let (proposed, ()) = tokio::join!(proposing, heal);
-    proposed.expect("it goes on after the partition");
+    proposed.expect("the proposal succeeds after the partition");
 }

@@ -18,7 +18,7 @@ const SEEN_AFTER: Duration = Duration::from_millis(3_400);
 
 async fn status(cluster: &ManagedCluster, by: u64) -> ClusterStatus {
     let asked = cluster.node(by).manager.status(Instant::now() + SECOND);
-    asked.await.expect("it is in a cluster")
+    asked.await.expect("the node is in a cluster")
 }
 
 fn received(events: &mut Receiver<Event>) -> Vec<Event> {
@@ -34,7 +34,9 @@ async fn w23_cluster_status_is_accurate_when_nodes_crash() {
         let first = leaders.next().flatten();
         first.is_some() && leaders.all(|leader| leader == first)
     };
-    cluster.until(LIMIT, "all know a leader", led).await;
+    cluster
+        .until(LIMIT, "all nodes agree on a leader", led)
+        .await;
     sleep(SECOND).await;
     let before = status(&cluster, 1).await;
     assert_eq!((before.nodes.len(), before.groups.len()), (3, 3));
@@ -42,7 +44,7 @@ async fn w23_cluster_status_is_accurate_when_nodes_crash() {
     assert!(before.groups.iter().all(|group| group.settled));
     for node in &before.nodes {
         assert_eq!(node.standing, Some(NodeStanding::Member));
-        let report = node.reach.report().expect("it runs");
+        let report = node.reach.report().expect("still running");
         assert_eq!((report.uid, report.groups.len()), (before.uid, 3));
         assert_eq!(report.formation, FormationStage::Formed);
         assert!(report.host.memory_total > 0, "{:?}", report.host);
@@ -50,7 +52,9 @@ async fn w23_cluster_status_is_accurate_when_nodes_crash() {
     let led: usize = before.nodes.iter().map(|node| node.leads).sum();
     assert_eq!(led, 3);
     let orders_0 = before.groups.iter().find(|group| group.name == orders(0));
-    let leader = orders_0.and_then(|group| group.leader).expect("it is led");
+    let leader = orders_0
+        .and_then(|group| group.leader)
+        .expect("the group has a leader");
 
     // A crashed leader is no longer reported as the leader, even before a new one is elected.
     cluster.crash(leader);
@@ -58,7 +62,7 @@ async fn w23_cluster_status_is_accurate_when_nodes_crash() {
     sleep(SECOND / 2).await;
     let between = status(&cluster, witness).await;
     let view = between.groups.iter().find(|group| group.name == orders(0));
-    assert_eq!(view.expect("it is there").leader, None);
+    assert_eq!(view.expect("present").leader, None);
     let another = |cluster: &ManagedCluster| {
         let leaders = cluster.nodes().map(|node| node.leader(&orders(0)));
         let mut others = leaders.map(|known| known.is_some_and(|known| known != leader));
@@ -89,13 +93,13 @@ async fn action_runs_on_all_selected_nodes() {
         let (nodes, manager) = (nodes.map(Into::into), &cluster.node(1).manager);
         let (deadline, snapshot) = (Instant::now() + SECOND, GroupAction::Snapshot);
         let acted = manager.act_everywhere(nodes, chosen.clone(), snapshot, deadline);
-        acted.await.expect("it is in a cluster")
+        acted.await.expect("the node is in a cluster")
     };
     let made = |acted: &NodeActed| {
-        let groups = acted.groups.as_ref().expect("it answers");
+        let groups = acted.groups.as_ref().expect("the node responds");
         assert_eq!(groups.len(), 1, "{groups:?}");
         assert_eq!(groups[0].group, orders(0));
-        let outcome = groups[0].outcome.as_ref().expect("it is done");
+        let outcome = groups[0].outcome.as_ref().expect("the action succeeds");
         assert!(
             matches!(outcome, ActionOutcome::Snapshot { index: 1.. }),
             "{outcome:?}"
@@ -105,14 +109,19 @@ async fn action_runs_on_all_selected_nodes() {
     let acted = snapshots(&cluster, None).await;
     assert_eq!(acted.iter().map(made).collect::<Vec<_>>(), [1, 2, 3]);
     for node in cluster.nodes() {
-        let group = |shard| node.opened.get(&orders(shard)).expect("it is here").group;
+        let group = |shard| {
+            node.opened
+                .get(&orders(shard))
+                .expect("the group is open")
+                .group
+        };
         assert!(group(0).status().snapshot_index.is_some());
         assert_eq!(group(1).status().snapshot_index, None);
     }
     cluster.crash(3);
     let acted = snapshots(&cluster, Some([2, 3])).await;
     assert_eq!((made(&acted[0]), acted[1].node, acted.len()), (2, 3, 2));
-    let why = acted[1].groups.as_ref().expect_err("it is dead");
+    let why = acted[1].groups.as_ref().expect_err("the node is down");
     assert!(why.contains("node 3"), "{why}");
 }
 

@@ -126,7 +126,8 @@ impl Cluster {
         let mut managers = BTreeMap::new();
         for node in sim.nodes() {
             let handle = node.transport.handle();
-            let manager = RaftManager::new(handle, RaftManagerConfig::default()).expect("valid");
+            let manager =
+                RaftManager::new(handle, RaftManagerConfig::default()).expect("a valid config");
             managers.insert(node.id, manager.clone());
             if node.id > 3 {
                 continue;
@@ -140,12 +141,16 @@ impl Cluster {
                 machine.clone(),
                 MemorySnapshots::new(),
             );
-            let group = manager.start_group(spec).await.expect("it starts");
+            let group = manager.start_group(spec).await.expect("the group starts");
             groups.insert(node.id, group);
             machines.insert(node.id, machine);
         }
         let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, BasicNode::default())).collect();
-        groups[&1].raft().initialize(nodes).await.expect("founded");
+        groups[&1]
+            .raft()
+            .initialize(nodes)
+            .await
+            .expect("bootstrapped");
         Self {
             sim,
             managers,
@@ -175,7 +180,7 @@ impl Cluster {
 }
 
 fn side(node: u64) -> IpAddr {
-    host(u8::try_from(node).expect("small"))
+    host(u8::try_from(node).expect("the value fits"))
 }
 
 /// The leader runs a command and is partitioned before it can respond. The proposer retries on the

@@ -23,14 +23,14 @@ const DEAD_AFTER: Duration = Duration::from_secs(2);
 const HEARTBEAT: Duration = Duration::from_millis(200);
 
 fn side(node: u64) -> std::net::IpAddr {
-    host(u8::try_from(node).expect("small"))
+    host(u8::try_from(node).expect("the value fits"))
 }
 
 /// Waits for an event for which `pick` returns `Some`, and returns that value.
 async fn event<T>(events: &mut Receiver<Event>, mut pick: impl FnMut(&Event) -> Option<T>) -> T {
     let wanted = async {
         loop {
-            let event = events.recv().await.expect("none is lost");
+            let event = events.recv().await.expect("no event is lost");
             if let Some(picked) = pick(&event) {
                 return picked;
             }
@@ -55,11 +55,11 @@ fn orders(manager: &RaftManager) -> GroupReport {
     let mut groups = report.groups.into_iter();
     groups
         .find(|group| group.status.name == name("orders/0"))
-        .expect("it is here")
+        .expect("the group is open")
 }
 
 fn follower(manager: &RaftManager, node: u64) -> FollowerReport {
-    let followers = orders(manager).followers.expect("it leads");
+    let followers = orders(manager).followers.expect("this node is the leader");
     let mut followers = followers.into_iter();
     followers.find(|it| it.node == node).expect("a follower")
 }
@@ -156,7 +156,11 @@ async fn group_first_seen_by_a_report_is_watched() {
     let mut events = manager.events();
     assert_eq!(manager.report().groups.len(), 2);
     let alone = BTreeMap::from([(1, BasicNode::default())]);
-    late.group.raft().initialize(alone).await.expect("founded");
+    late.group
+        .raft()
+        .initialize(alone)
+        .await
+        .expect("bootstrapped");
     let led = event(&mut events, |event| match event {
         Event::LeaderChanged { group, to, .. } if *group == name("late") => Some(*to),
         _ => None,

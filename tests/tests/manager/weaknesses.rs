@@ -44,12 +44,15 @@ async fn w01_a_node_is_added_to_groups_that_others_lead() {
             started.expect("started");
         }
         let of = |node| managed.managers[&node].operations(&name(&text));
-        let group = of(1).expect("it is here");
+        let group = of(1).expect("the group is open");
         let voters = (1..=3).map(|node| managed.record(node)).collect();
-        group.found(voters).await.expect("founded");
+        group.found(voters).await.expect("bootstrapped");
         let deadline = Instant::now() + LIMIT;
-        group.transfer(leader, deadline).await.expect("it moves");
-        groups.push((leader, of(2).expect("it is here")));
+        group
+            .transfer(leader, deadline)
+            .await
+            .expect("the transfer succeeds");
+        groups.push((leader, of(2).expect("the group is open")));
     }
     for (leader, group) in groups {
         let goal = managed.goal(4, VOTER);
@@ -158,7 +161,7 @@ async fn w04_concurrent_changes_lose_no_voter() {
             let now = metrics.borrow_watched().membership_config.clone();
             let voters: BTreeSet<_> = now.voter_ids().collect();
             assert!(voters.is_superset(&BTreeSet::from([1, 2, 3])), "{voters:?}");
-            metrics.changed().await.expect("it runs");
+            metrics.changed().await.expect("still running");
         }
     };
     let goals = [4, 5, 6].map(|node| managed.goal(node, VOTER));
@@ -172,7 +175,7 @@ async fn w04_concurrent_changes_lose_no_voter() {
         )
     };
     tokio::select! {
-        () = seen => unreachable!("it watches until all is done"),
+        () = seen => unreachable!("the watcher never returns"),
         _ = changing => {}
     }
     managed.settled(&[1, 2, 3, 4, 5, 6], &[]).await;
@@ -207,7 +210,7 @@ async fn w10_a_corrected_address_replaces_the_old_one() {
                 },
                 "the address",
             );
-            seen.await.expect("it is corrected");
+            seen.await.expect("the address is updated");
             assert_eq!(managed.drive(3, &goal).await, [GroupStep::Done]);
         }
         managed.drive(1, &managed.goal(4, None)).await;
@@ -229,10 +232,10 @@ async fn w11_a_former_leader_forwards() {
         let written = managed
             .group(leader)
             .propose(Command::new("a"), until(LIMIT));
-        written.await.expect("it is forwarded").leader
+        written.await.expect("the proposal is forwarded").leader
     };
     let (moved, by) = tokio::join!(moving, writing);
-    moved.expect("it moves");
+    moved.expect("the transfer succeeds");
     assert_eq!(by, follower);
     // Propose on a leader that was partitioned while another was elected.
     isolate(&managed, follower);
@@ -240,13 +243,16 @@ async fn w11_a_former_leader_forwards() {
     // The first attempt may go to the partitioned leader, so allow retries.
     let options = until(LIMIT).idempotent();
     let written = managed.group(other).propose(Command::new("b"), options);
-    assert_ne!(written.await.expect("two are left").leader, follower);
+    assert_ne!(written.await.expect("two voters remain").leader, follower);
     assert_eq!(managed.members[&follower].leader(), Some(follower));
     managed.cluster.switch.heal();
     let written = managed
         .group(follower)
         .propose(Command::new("c"), until(LIMIT));
-    assert_ne!(written.await.expect("it is forwarded").leader, follower);
+    assert_ne!(
+        written.await.expect("the proposal is forwarded").leader,
+        follower
+    );
 }
 
 /// Old bug: writes gave up before an election could finish, so every failover failed some of them.
@@ -302,14 +308,14 @@ async fn w14_a_leader_that_is_cut_off_serves_no_read() {
     let written = managed
         .group(leader)
         .propose(Command::new("old"), until(LIMIT));
-    written.await.expect("it leads");
+    written.await.expect("this node is the leader");
     isolate(&managed, leader);
     // The first attempt may go to the partitioned leader, so allow retries.
     let options = until(LIMIT).idempotent();
     let written = managed
         .group(follower)
         .propose(Command::new("new"), options);
-    assert_ne!(written.await.expect("two are left").leader, leader);
+    assert_ne!(written.await.expect("two voters remain").leader, leader);
     assert_eq!(managed.members[&leader].leader(), Some(leader));
     for policy in [ReadPolicy::ReadIndex, ReadPolicy::LeaseRead] {
         let read = managed
@@ -334,7 +340,7 @@ async fn w22_a_leader_steps_down_under_writes() {
             .group(leader)
             .act(GroupAction::StepDown, start + LIMIT)
             .await;
-        let outcome = acted.expect("it steps down");
+        let outcome = acted.expect("the leader steps down");
         let ActionOutcome::SteppedDown { leader: next } = outcome else {
             panic!("{outcome:?}");
         };

@@ -1,4 +1,4 @@
-//! Raw datagrams on the switch: each knob at its limit and one past it.
+//! Tests each setting of the switch with raw datagrams, at its limit and one past it.
 
 use std::future::poll_fn;
 use std::io::{ErrorKind, IoSliceMut};
@@ -21,7 +21,7 @@ fn bind(switch: &Switch, address: SocketAddr) -> Arc<SwitchSocket> {
     switch.bind(address, SocketOptions::default()).unwrap()
 }
 
-/// The sockets of nodes 1 and 2 on a network with these conditions.
+/// Returns a switch with these conditions, and sockets for nodes 1 and 2.
 fn pair(seed: u64, conditions: Conditions) -> (Switch, Arc<SwitchSocket>, Arc<SwitchSocket>) {
     let switch = Switch::new(seed);
     switch.set_default(conditions);
@@ -48,8 +48,8 @@ const fn transmit(to: SocketAddr, contents: &[u8], size: Option<usize>) -> Trans
     }
 }
 
-/// The next datagram. A test that waits for one that never comes hangs under the paused clock, so
-/// it is given an hour of virtual time.
+/// Returns the next datagram. Times out after an hour of virtual time, so that a missing datagram
+/// does not hang the test.
 async fn receive(socket: &SwitchSocket) -> (Vec<u8>, RecvMeta) {
     timeout(Duration::from_secs(3_600), receive_forever(socket))
         .await
@@ -70,7 +70,7 @@ async fn receive_forever(socket: &SwitchSocket) -> (Vec<u8>, RecvMeta) {
     (buffer, meta[0])
 }
 
-/// Everything that this socket has received once nothing is under way any more.
+/// Waits until nothing is in flight, and returns all datagrams that the socket received.
 async fn receive_all(switch: &Switch, socket: &SwitchSocket) -> Vec<Vec<u8>> {
     let empty = async {
         while switch.under_way() > 0 {
@@ -87,7 +87,7 @@ async fn receive_all(switch: &Switch, socket: &SwitchSocket) -> Vec<Vec<u8>> {
     all
 }
 
-/// What the counters promise at any time.
+/// Asserts that every datagram is counted as delivered, dropped or in flight.
 fn assert_conserved(switch: &Switch) {
     let Counters {
         sent,
@@ -103,7 +103,7 @@ fn assert_conserved(switch: &Switch) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_datagram_arrives_after_the_delay_with_all_its_marks() {
+async fn datagram_arrives_after_the_delay_with_its_metadata() {
     let (switch, one, two) = pair(1, Conditions::delayed(25 * MS));
     let start = Instant::now();
     send(&one, address(2), b"hello");
@@ -119,7 +119,7 @@ async fn a_datagram_arrives_after_the_delay_with_all_its_marks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_direction_has_its_own_delay_and_changes_hold_at_once() {
+async fn delay_is_per_direction_and_changes_apply_immediately() {
     let (switch, one, two) = pair(1, Conditions::default());
     switch.set_path(host(1), host(2), Conditions::delayed(10 * MS));
     switch.set_path(host(2), host(1), Conditions::delayed(70 * MS));
@@ -131,7 +131,7 @@ async fn each_direction_has_its_own_delay_and_changes_hold_at_once() {
     receive(&one).await;
     assert_eq!(start.elapsed(), 80 * MS);
 
-    // What was sent before the change keeps its time, and what is sent after overtakes it.
+    // A datagram sent before the change keeps its delay, so a later one overtakes it.
     send(&two, address(1), b"slow");
     switch.change_path(host(2), host(1), |conditions| conditions.delay = 5 * MS);
     send(&two, address(1), b"fast");
@@ -162,7 +162,7 @@ async fn a_segmented_send_is_split_into_its_datagrams() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_card_that_refuses_segments_loses_the_first_of_them() {
+async fn socket_without_segmentation_support_drops_the_first_batch() {
     let (switch, _, two) = pair(1, Conditions::default());
     let options = SocketOptions {
         refuses_segments: true,
@@ -178,7 +178,7 @@ async fn a_card_that_refuses_segments_loses_the_first_of_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_send_buffer_takes_nothing_until_it_has_drained() {
+async fn full_send_buffer_blocks_until_drained() {
     let (switch, _, two) = pair(1, Conditions::default());
     let options = SocketOptions {
         full_after: NonZeroU32::new(2),
@@ -206,11 +206,11 @@ async fn a_send_over_the_largest_datagram_fails_as_a_whole() {
     send(&one, address(2), &most);
     assert_eq!(receive(&two).await.0.len(), MAX_DATAGRAM_BYTES);
 
-    // Eight segments of 8,952 bytes are 71,616: the kernel refuses them all.
+    // Eight segments of 8,952 bytes total 71,616, so the kernel would refuse the whole send.
     send_segmented(&one, address(2), &vec![0; 8 * 8_952], Some(8_952));
     assert!(receive_all(&switch, &two).await.is_empty());
     assert_eq!(switch.total().dropped.too_large, 1);
-    // Seven are 62,664, and pass.
+    // Seven segments total 62,664 bytes, which fits.
     send_segmented(&one, address(2), &vec![0; 7 * 8_952], Some(8_952));
     assert_eq!(receive_all(&switch, &two).await.len(), 7);
     assert_conserved(&switch);
@@ -230,7 +230,7 @@ async fn a_datagram_over_the_mtu_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_hits_its_share() {
+async fn loss_rate_matches_the_setting() {
     let conditions = Conditions {
         loss: 0.1,
         ..Conditions::default()
@@ -239,7 +239,7 @@ async fn loss_hits_its_share() {
     for _ in 0..10_000 {
         send(&one, address(2), b"x");
     }
-    // The deviation of 10,000 draws at 0.1 is 30; this is five of them.
+    // The standard deviation for 10,000 trials at 0.1 is 30. Allow five of them.
     let lost = switch.total().dropped.lost;
     assert!((850..=1_150).contains(&lost), "{lost} of 10,000 lost");
     assert_eq!(receive_all(&switch, &two).await.len() as u64, 10_000 - lost);
@@ -301,7 +301,7 @@ async fn reordering_lets_later_ones_overtake() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn duplication_delivers_a_copy_behind_the_original() {
+async fn duplication_delivers_a_copy_after_the_original() {
     let conditions = Conditions {
         duplication: 1.0,
         ..Conditions::delayed(MS)
@@ -326,7 +326,7 @@ async fn bandwidth_spaces_datagrams_and_the_queue_drops_its_tail() {
     for number in 0..5_u8 {
         send(&one, address(2), &[number; 1_000]);
     }
-    // Four fill the queue, the fifth does not fit.
+    // Four datagrams fill the queue, so the fifth is dropped.
     assert_eq!(switch.total().dropped.queue_full, 1);
     assert_eq!(switch.total().longest_queue_bytes, 4_000);
     for number in 0..4_u8 {
@@ -359,7 +359,7 @@ async fn a_full_receive_buffer_drops_until_it_is_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_blocked_path_loses_what_is_sent_and_what_is_under_way() {
+async fn blocked_path_drops_new_and_in_flight_datagrams() {
     let (switch, one, two) = pair(1, Conditions::delayed(10 * MS));
     send(&one, address(2), b"under way");
     switch.block_one_way(host(1), host(2));
@@ -374,7 +374,7 @@ async fn a_blocked_path_loses_what_is_sent_and_what_is_under_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_partition_separates_two_sides_and_nobody_else() {
+async fn partition_separates_only_the_two_sides() {
     let (switch, one, two) = pair(1, Conditions::default());
     let three = bind(&switch, address(3));
     let four = bind(&switch, address(4));
@@ -404,7 +404,7 @@ async fn an_address_belongs_to_one_socket_at_a_time() {
     let unspecified = switch.bind(unspecified, SocketOptions::default());
     assert_eq!(unspecified.unwrap_err().kind(), ErrorKind::AddrNotAvailable);
 
-    // Under way to the old socket: the new one at the same address gets it.
+    // A datagram in flight to the old socket reaches the new socket at the same address.
     send(&one, address(2), b"late");
     drop(two);
     let reborn = bind(&switch, address(2));
@@ -429,7 +429,7 @@ async fn port_zero_takes_a_free_port() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crashed_socket_is_cut_off_at_once_and_its_successor_is_not() {
+async fn crashed_socket_is_detached_but_its_successor_works() {
     let (switch, one, two) = pair(1, Conditions::delayed(10 * MS));
     send(&two, address(1), b"sent before the crash");
     send(&one, address(2), b"unread");
@@ -444,7 +444,7 @@ async fn a_crashed_socket_is_cut_off_at_once_and_its_successor_is_not() {
     assert_eq!(receive(&reborn).await.0, b"for the living");
     assert!(timeout(MS, receive_forever(&two)).await.is_err());
 
-    // The end of the dead socket must not take the address from the living one.
+    // Dropping the crashed socket must not unbind the new one.
     drop(two);
     send(&one, address(2), b"still there");
     assert_eq!(receive(&reborn).await.0, b"still there");
@@ -453,7 +453,7 @@ async fn a_crashed_socket_is_cut_off_at_once_and_its_successor_is_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_same_seed_makes_the_same_choices_and_another_makes_others() {
+async fn seed_determines_the_random_choices() {
     async fn arrivals(seed: u64, other_path_busy: bool) -> Vec<(Duration, u8)> {
         let conditions = Conditions {
             jitter: 20 * MS,

@@ -1,4 +1,4 @@
-//! The real quinn and TLS on the switch, in virtual time.
+//! Real quinn endpoints with TLS on the switch, in virtual time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 const MS: Duration = Duration::from_millis(1);
 
-/// Windows that never limit, an idle timeout of 5 s, and a first round-trip guess of 50 ms.
+/// Returns a config with windows too large to matter, a 5 s idle timeout and a 50 ms initial RTT.
 fn transport() -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
     transport
@@ -30,11 +30,11 @@ async fn connected(switch: &Switch) -> (Connection, Connection) {
     (dialled, accepted)
 }
 
-/// Answers every stream with its own bytes until the connection ends.
+/// Echoes every incoming stream until the connection ends.
 fn echo(connection: Connection) {
     tokio::spawn(async move {
         while let Ok((mut send, mut receive)) = connection.accept_bi().await {
-            // A caller that gave up resets its stream; the next one is served all the same.
+            // A caller that gives up resets its stream. Keep serving the following streams.
             if let Ok(bytes) = receive.read_to_end(1 << 20).await
                 && send.write_all(&bytes).await.is_ok()
             {
@@ -44,7 +44,7 @@ fn echo(connection: Connection) {
     });
 }
 
-/// One round trip of a stream.
+/// Sends `bytes` on a new stream and returns the response.
 async fn call(connection: &Connection, bytes: &[u8]) -> Vec<u8> {
     let (mut send, mut receive) = connection.open_bi().await.unwrap();
     send.write_all(bytes).await.unwrap();
@@ -58,10 +58,10 @@ async fn a_call_takes_exactly_one_round_trip() {
     switch.set_default(Conditions::delayed(50 * MS));
     let start = Instant::now();
     let (dialled, accepted) = connected(&switch).await;
-    // The dialler is connected after one round trip; the acceptor half a round trip later.
+    // The dialer connects after one round trip, and the acceptor half a round trip later.
     assert_eq!(start.elapsed(), 150 * MS);
     echo(accepted);
-    // Let the acknowledgements of the handshake pass, so that they are not in the way.
+    // Wait for the handshake acknowledgements, so that they do not affect the timing.
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     for _ in 0..10 {
@@ -95,7 +95,7 @@ async fn ten_megabytes_at_100_megabits_take_0_8_seconds() {
     let (_send, received) = tokio::join!(sending, receiving);
     assert_eq!(received.len(), 10_000_000);
     let took = start.elapsed();
-    // 0.8 s of payload, 3 % of packet headers, the delay, and the start of CUBIC.
+    // Allow 0.8 s for the payload, plus 3% for headers, the path delay and CUBIC's slow start.
     assert!((800 * MS..1_000 * MS).contains(&took), "{took:?}");
 }
 
@@ -133,15 +133,15 @@ async fn a_short_partition_is_survived_and_a_long_one_ends_the_connection() {
     switch.heal();
     assert_eq!(call(&dialled, b"y").await, b"y");
 
-    // Let all acknowledgements pass: an end that still repeats a packet would wait anew with it
-    // (RFC 9000, 10.1).
+    // Wait for all acknowledgements, because a retransmission would restart the idle timer (RFC
+    // 9000, section 10.1).
     tokio::time::sleep(Duration::from_secs(1)).await;
     let start = Instant::now();
     switch.block(host(1), host(2));
     assert_eq!(dialled.closed().await, ConnectionError::TimedOut);
     assert_eq!(accepted.closed().await, ConnectionError::TimedOut);
-    // Five seconds of silence. Up to one of them was before the block, and an end that sends one
-    // more packet into the silence starts anew with it.
+    // The idle timeout is five seconds. Up to one of them elapsed before the block, and an end that
+    // sends another packet restarts its timer.
     let took = start.elapsed();
     assert!((4_000 * MS..6_000 * MS).contains(&took), "{took:?}");
 }
@@ -194,7 +194,7 @@ async fn the_same_seed_gives_the_same_datagrams() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn half_a_minute_of_virtual_time_is_no_time_at_all() {
+async fn virtual_time_runs_much_faster_than_real_time() {
     let real = std::time::Instant::now();
     let virtual_start = Instant::now();
     let switch = Switch::new(1);
@@ -205,7 +205,8 @@ async fn half_a_minute_of_virtual_time_is_no_time_at_all() {
         call(&dialled, b"tick").await;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    // It takes some 20 ms; ten times as much is a loaded machine, a tenth of real time is a fault.
+    // This normally takes about 20 ms. A loaded machine may be ten times slower, but a tenth of the
+    // virtual duration indicates a bug.
     assert!(real.elapsed() < Duration::from_secs(4));
 }
 
@@ -219,7 +220,7 @@ async fn a_crashed_endpoint_restarts_on_its_address() {
 
     assert!(switch.crash(address(2)));
     let reborn = bare_quinn::endpoint(&switch, address(2), &transport());
-    // The old end says goodbye, but it is dead and nobody hears it.
+    // The crashed endpoint's close frames are never delivered.
     old.close(VarInt::from_u32(1), b"never heard");
     two.close(VarInt::from_u32(1), b"never heard");
     let (accepted, again) = bare_quinn::connect(&one, &reborn).await;
@@ -232,7 +233,7 @@ async fn a_crashed_endpoint_restarts_on_its_address() {
     ));
 }
 
-/// The switch does not need the paused clock: here it runs in real time, on several threads.
+/// The switch also works without the paused clock, in real time and on several threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bulk_passes_in_real_time_on_several_threads() {
     let switch = Switch::new(9);

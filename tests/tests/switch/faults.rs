@@ -1,4 +1,4 @@
-//! What a test can do to hosts and sockets: each fault by raw datagrams.
+//! Tests each host and socket fault of the switch with raw datagrams.
 
 use std::future::poll_fn;
 use std::io::{ErrorKind, IoSliceMut};
@@ -24,7 +24,7 @@ fn bind(switch: &Switch, address: SocketAddr) -> Arc<SwitchSocket> {
     switch.bind(address, options).expect("a free address")
 }
 
-/// The sockets of nodes 1 and 2, which have room for ten bytes, 10 ms apart.
+/// Returns a switch and sockets for nodes 1 and 2, which have 10-byte buffers and are 10 ms apart.
 fn pair() -> (Switch, Arc<SwitchSocket>, Arc<SwitchSocket>) {
     let switch = Switch::new(1);
     switch.set_default(Conditions::delayed(10 * MS));
@@ -43,7 +43,7 @@ fn send(socket: &dyn AsyncUdpSocket, to: SocketAddr, contents: &str) {
     socket.try_send(&transmit).expect("sending never fails");
 }
 
-/// What this socket reads within 20 ms, each with its source and the address where it came in.
+/// Returns the datagrams that the socket reads, with their metadata, until 20 ms pass without one.
 async fn received(socket: &dyn AsyncUdpSocket) -> Vec<(String, RecvMeta)> {
     let mut all = Vec::new();
     loop {
@@ -66,22 +66,26 @@ async fn texts(socket: &dyn AsyncUdpSocket) -> Vec<String> {
     received.into_iter().map(|(text, _)| text).collect()
 }
 
-/// Only the guarded end opens, and only for the address that it sent to, up to and including 30 s.
+/// Only the guarded end can open the firewall, and only for the address that it sent to. The
+/// opening lasts up to and including 30 s.
 #[tokio::test(start_paused = true)]
-async fn a_firewall_lets_in_what_was_asked_for() {
+async fn firewall_admits_only_responses() {
     let (switch, one, two) = pair();
     let other_port = bind(&switch, SocketAddr::new(host(1), 7_001));
     switch.guard(host(2), host(1), KEEP);
 
     send(&*one, address(2), "knock");
-    assert!(texts(&*two).await.is_empty(), "nobody asked for it");
+    assert!(
+        texts(&*two).await.is_empty(),
+        "unsolicited datagrams are dropped"
+    );
     send(&*two, address(1), "ask");
     assert_eq!(texts(&*one).await, ["ask"], "the way out is open");
     send(&*one, address(2), "answer");
     send(&*other_port, address(2), "another");
     assert_eq!(texts(&*two).await, ["answer"], "to that address alone");
 
-    // What comes in keeps nothing open; the last datagram of 2 left 60 ms before this wait.
+    // Inbound traffic does not keep the firewall open. Node 2 sent its last datagram 60 ms ago.
     sleep(KEEP - 70 * MS).await;
     send(&*one, address(2), "just");
     assert_eq!(texts(&*two).await, ["just"], "it arrives at 30 s sharp");
@@ -112,18 +116,18 @@ async fn a_rebound_socket_lives_on_at_its_new_address() {
     let at_one = received(&*one).await;
     assert_eq!(at_one.len(), 1);
     assert_eq!(at_one[0].0, "new");
-    // The socket does not know.
+    // The socket is unaware of its new address.
     assert_eq!(at_one[0].1.dst_ip, Some(host(1)));
     assert_eq!(one.local_addr().expect("bound"), address(1));
     assert_eq!(switch.counters(host(2), host(1)).dropped.unbound, 2);
 
-    // The old address is free, the new one is not.
+    // The old address is now free, and the new one is in use.
     let error = switch.bind(address(11), SocketOptions::default());
     assert_eq!(error.expect_err("taken").kind(), ErrorKind::AddrInUse);
     let error = switch.rebind(address(2), address(11));
     assert_eq!(error.expect_err("taken").kind(), ErrorKind::AddrInUse);
     let error = switch.rebind(address(1), address(12));
-    let error = error.expect_err("nobody is there");
+    let error = error.expect_err("no socket is bound there");
     assert_eq!(error.kind(), ErrorKind::AddrNotAvailable);
     let error = switch.rebind(address(2), address_v6(2));
     let error = error.expect_err("two families");
@@ -134,7 +138,7 @@ async fn a_rebound_socket_lives_on_at_its_new_address() {
     assert!(texts(&*two).await.is_empty());
 }
 
-/// Both ways are bounded by the socket's ten bytes.
+/// Both directions buffer at most the socket's 10 bytes.
 #[tokio::test(start_paused = true)]
 async fn a_paused_process_sends_and_reads_later() {
     let (switch, one, two) = pair();
@@ -160,9 +164,9 @@ async fn a_paused_process_sends_and_reads_later() {
     assert_eq!(texts(&*two).await, ["abcde"; 2]);
     send(&*one, address(2), "on");
     assert_eq!(texts(&*two).await, ["on"]);
-    assert!(!switch.pause(address(3)), "nobody is there");
+    assert!(!switch.pause(address(3)), "no socket is bound there");
 
-    // What leaves after a move has the new source.
+    // Datagrams released after a rebind have the new source address.
     switch.pause(address(1));
     send(&*one, address(2), "moved");
     switch
@@ -172,7 +176,7 @@ async fn a_paused_process_sends_and_reads_later() {
     assert_eq!(received(&*two).await[0].1.addr, address(11));
 }
 
-/// A reader that waits when the pause ends is woken by it.
+/// Resuming a socket wakes a pending reader.
 #[tokio::test(start_paused = true)]
 async fn a_waiting_reader_is_woken_by_the_end_of_a_pause() {
     let (switch, one, two) = pair();
@@ -186,7 +190,7 @@ async fn a_waiting_reader_is_woken_by_the_end_of_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silenced_host_hears_and_is_not_heard() {
+async fn silenced_host_receives_but_cannot_send() {
     let (switch, one, two) = pair();
     let three = bind(&switch, address(3));
     send(&*one, address(2), "under way");
@@ -220,17 +224,17 @@ async fn a_socket_of_both_families_sees_ipv4_at_mapped_addresses() {
         let back = received(&**socket).await;
         assert_eq!((back[0].0.as_str(), back[0].1.addr), ("back", from));
     }
-    // A socket of one family reaches nobody of the other.
+    // A single-stack socket cannot reach the other address family.
     send(&*four, address_v6(1), "lost");
     send(&*six, address(1), "lost");
     assert!(received(&*both).await.is_empty());
     assert_eq!(switch.total().dropped.no_route, 2);
-    // A crash takes both addresses.
+    // A crash frees both addresses.
     assert!(switch.crash(address(1)));
     let _again = switch.dual_socket(address_v6(1), address(1));
 }
 
-/// A corrupted datagram arrives as long as it was, with one byte changed; the others arrive as they were sent.
+/// A corrupted datagram keeps its length and has one byte changed. Other datagrams arrive intact.
 #[tokio::test(start_paused = true)]
 async fn corruption_changes_one_byte() {
     let (switch, one, two) = pair();

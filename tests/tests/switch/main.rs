@@ -1,4 +1,5 @@
-//! The switch does what its knobs say: with raw datagrams, and with real quinn endpoints on it.
+//! Tests that the simulated switch behaves as configured, with raw datagrams and real quinn
+//! endpoints.
 
 mod datagrams;
 mod endpoints;
