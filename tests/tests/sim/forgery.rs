@@ -111,7 +111,7 @@ async fn raft_with_a_mismatched_id_refuses_requests() {
         match answer.await {
             Err(CallError::Refused { refusal, .. }) => {
                 assert_eq!(refusal.code, RefusalCode::Internal, "{refusal}");
-                for named in ["made as node 3", "that of node 1"] {
+                for named in ["created as node 3", "is for node 1"] {
                     assert!(refusal.text.contains(named), "{refusal}");
                 }
             }

@@ -232,7 +232,7 @@ async fn skipped_release_is_refused_until_the_intermediate_one_is_installed() {
         let heard = Refusals::heard(&mut events).await;
         let own = range(own);
         let words = format!(
-            "it speaks versions {} to {}, we speak {own}",
+            "the peer supports versions {} to {}, but this node supports {own}",
             versions.0, versions.1
         );
         assert_eq!(heard.own, Some((mismatch, words)));
