@@ -59,7 +59,10 @@ impl<I, N, S> Clients<I, N, S> {
         if let (Some(peer), Some(known)) = (peer, known.filter(|known| !known.is_empty()))
             && let Err(error) = handle.roster().remember(peer, known)
         {
-            tracing::warn!(target: "quicraft::raft", peer = peer.get(), %error, "failed to add the peer's addresses to the roster");
+            tracing::warn!(
+                target: "quicraft::raft",
+                peer = peer.get(), %error, "failed to add the peer's addresses to the roster"
+            );
         }
         let peer = peer.map(|id| handle.peer(id));
         Client {

@@ -174,7 +174,10 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
             ReceiveError::Short { .. } | ReceiveError::WrongHash { .. } => RefusalCode::Corrupt,
             ReceiveError::Store(source) => {
                 // Log the details locally, so that the peer does not see file paths.
-                tracing::error!(target: "quicraft::snapshot", error = %source, "failed to store a snapshot");
+                tracing::error!(
+                    target: "quicraft::snapshot",
+                    error = %source, "failed to store a snapshot"
+                );
                 return internal(format_args!(
                     "the snapshot could not be stored: {}",
                     source.kind()
