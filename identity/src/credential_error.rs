@@ -91,7 +91,7 @@ pub enum CredentialError {
         detail: String,
     },
     /// The private key does not match the certificate.
-    #[error("the key in {key} does not match the first certificate in {certificate}")]
+    #[error("the key in {key} does not belong to the first certificate in {certificate}")]
     KeyMismatch {
         /// The path of the key file.
         key: String,

@@ -76,7 +76,7 @@ impl RevocationList {
 /// operator has had a chance to react.
 pub const CRL_NOTICE: Duration = Duration::from_secs(12 * 60 * 60);
 
-/// How close a CRL is to expiring. Later stages compare as greater.
+/// The stages that a CRL passes through as it expires. Later stages compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum CrlStage {
@@ -98,7 +98,7 @@ pub struct CrlDue {
     pub issuer: String,
     /// The time when the next CRL is due, as a Unix timestamp.
     pub next_update: u64,
-    /// How close the CRL is to expiring.
+    /// The CRL's current expiry stage.
     pub stage: CrlStage,
 }
 

@@ -27,7 +27,7 @@ pub use issue::IssueOptions;
 pub use node::{IssuedNode, NodeCertificate};
 pub use request::{CertificateRequest, NodeRequest};
 
-/// How far certificates are backdated, to tolerate clock differences between nodes.
+/// The amount by which certificates are backdated, to tolerate clock differences between nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
 /// A certificate authority (CA) for the nodes of one cluster.

@@ -77,7 +77,12 @@ fn missing_or_mismatched_files_are_errors() {
     dir.fails("doctor none", 1, "is not a directory");
     dir.ok("node csr --cluster prod.example --id 2 --out two");
     std::fs::copy(dir.path("two/node-2.key"), dir.path("one/node-1.key")).unwrap();
-    finds(&dir, "one", 1, &["does not match the first certificate"]);
+    finds(
+        &dir,
+        "one",
+        1,
+        &["does not belong to the first certificate"],
+    );
     std::fs::remove_file(dir.path("one/node-1.key")).unwrap();
     finds(&dir, "one", 1, &["node-1.key cannot be read"]);
     std::fs::remove_file(dir.path("one/ca.crt")).unwrap();
