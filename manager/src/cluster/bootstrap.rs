@@ -1,4 +1,4 @@
-//! The host's door to the cluster: how it is begun, and how its forming is waited for.
+//! The application's entry points for starting a cluster and waiting for it to form.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,30 +20,37 @@ use crate::group::GroupSpec;
 use crate::meta::{ClusterNode, Meta, MetaCommand, MetaReply};
 
 impl RaftManager {
-    /// Takes part in the cluster: founds it, is let into it, or comes back to it. Returns as soon as
-    /// that has begun; [`RaftManager::wait_for_cluster_formation`] waits for the end.
+    /// Starts this node's participation in the cluster by bootstrapping it, joining it or rejoining
+    /// it.
     ///
-    /// It is safe on every node and after every restart. Exactly one of the configured members
-    /// founds, the one with the lowest id, and only when all the others have answered that they
-    /// belong to no cluster ([`ClusterSpec::force_found`] waives that). Everybody else is taken in as
-    /// it comes, by the same path as with [`RaftManager::add_node`]. A single member is the same
-    /// path, and can grow.
+    /// Returns as soon as the process has started. Use [`RaftManager::wait_for_cluster_formation`]
+    /// to wait for it to finish.
     ///
-    /// `meta` is what the host's state machine of the meta group `group` feeds. Both hold what the
-    /// disk holds; a node whose disk was lost is told so, and neither founds nor votes.
+    /// It is safe to call this on every node and after every restart. Only the configured member
+    /// with the lowest ID bootstraps the cluster, and only after all others have responded that
+    /// they belong to no cluster ([`ClusterSpec::force_found`] skips that check). The other members
+    /// are added as they arrive, in the same way as with [`RaftManager::add_node`]. A single-node
+    /// cluster starts in the same way, and can grow later.
     ///
-    /// The transport's roster follows the cluster from then on: who stands there and is not in the cluster
-    /// is withdrawn. A second call on the same manager changes nothing, also after a failure.
+    /// `group` describes the meta group, and `meta` is the handle that its state machine updates.
+    /// Both must reflect what is on disk. A node that has lost its disk gets an error, and neither
+    /// bootstraps nor votes.
+    ///
+    /// From then on, the transport's roster follows the cluster's membership, and nodes that are
+    /// not in the cluster are withdrawn from it. A second call on the same manager has no effect,
+    /// even after a failure.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`] for what is wrong at once, such as a configuration that cannot be. What turns out
-    /// later, formation reports: [`ClusterError::LostIdentity`], [`ClusterError::OtherCluster`] and so on.
-    /// Mend the cause then, and start the process anew.
+    /// Returns a [`ClusterError`] for problems that can be detected immediately, such as an invalid
+    /// configuration. Later failures, such as [`ClusterError::LostIdentity`] and
+    /// [`ClusterError::OtherCluster`], are reported during formation. In that case, fix the cause
+    /// and restart the process.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the cluster was begun or not; call it again.
+    /// If the future is dropped, the cluster may or may not have been started. It is safe to call
+    /// again.
     pub async fn initialize_cluster<C, L, SM, S>(
         &self,
         spec: ClusterSpec,
@@ -84,26 +91,28 @@ impl RaftManager {
         self.begin_cluster(|| Cluster::start(self.clone(), spec, meta, name, factory, entrance))
     }
 
-    /// How far the forming of the cluster is, per node and per group, as this node sees it.
+    /// Returns the progress of cluster formation for each node and group, as seen by this node.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotStarted`].
+    /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
     pub fn formation(&self) -> Result<FormationReport, ClusterError> {
         Ok(self.cluster()?.report())
     }
 
-    /// Waits until every configured member and every group is where it is to be. Anybody may wait,
-    /// any number of times; each gets the same truth. `timeout` counts for a day at most.
+    /// Waits until every configured member has joined and every group is ready.
+    ///
+    /// Any number of callers may wait, any number of times, and all see the same state. `timeout`
+    /// is capped at one day.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotFormed`] names what is missing and why; any other says why this node is
-    /// not in the cluster.
+    /// Returns [`ClusterError::NotFormed`] on timeout, listing what is missing and why. Any other
+    /// error explains why this node is not in the cluster.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe; the forming goes on.
+    /// This method is cancel safe. Formation continues in the background.
     pub async fn wait_for_cluster_formation(
         &self,
         timeout: Duration,

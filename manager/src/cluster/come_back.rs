@@ -1,5 +1,5 @@
-//! A node comes back to a group that it left: learns what it must have, and waits until it has it. What it
-//! may do meanwhile, the group's own rule says.
+//! Brings a node back into a group that it left: fetches its floor (the entry that it must reach)
+//! and waits until the log has reached it. The group's rejoin rule restricts the node until then.
 
 use std::sync::Arc;
 
@@ -15,20 +15,21 @@ use crate::GroupName;
 use crate::group::{Group, Left, Returned};
 
 impl Cluster {
-    /// What is known of an earlier time of this node in a group that it opens.
+    /// Returns whether this node was previously a member of a group that it is opening.
     pub(crate) fn earlier(&self, name: &GroupName, id: GroupId) -> Left {
         let state = self.meta.state();
         let known = state.groups.get(name);
         let known = known.filter(|group| group.id == id.get() && *name != self.meta_name);
         match (self.notes.earlier(id.get()), known) {
-            // A group that the host opens for itself, or that nobody can have left.
+            // The application opened this group outside the cluster, or no node can have left it
+            // yet.
             (Left::Perhaps, None) => Left::Never,
             (Left::Perhaps, Some(group)) if !group.founded => Left::Never,
             (left, _) => left,
         }
     }
 
-    /// Brings this node back into a group, for as long as that takes.
+    /// Spawns a task that completes this node's rejoin of a group, however long that takes.
     pub(crate) fn bring_back<C, SM>(self: &Arc<Self>, group: Group<C, SM>)
     where
         C: RaftTypeConfig,
@@ -53,19 +54,22 @@ impl Cluster {
             let hindered = match self.ask_floor::<C>(name).await {
                 Ok(point) => match Returned::note(&point) {
                     Ok(floor) => {
-                        // Before anybody can count on this node: after a restart there may be no leader to ask.
+                        // Store the floor before the group relies on this node, because after a
+                        // restart there may be no leader to ask.
                         self.note_left(id, name, &floor).await;
                         returned.told(&point);
                         continue;
                     }
-                    Err(why) => format!("its floor cannot be noted: {why}"),
+                    Err(why) => format!("its rejoin point cannot be stored: {why}"),
                 },
-                // The first voters of a group have nobody to ask before they have voted.
+                // A group's initial voters have no leader to ask until they have voted.
                 Err(_) if !returned.certain && self.has_role(name, id) => {
                     returned.is_new();
                     continue;
                 }
-                Err(why) => format!("no leader has told it what it lacks: {why}"),
+                Err(why) => {
+                    format!("no leader has sent it the log position that it must reach: {why}")
+                }
             };
             self.waits(name, &hindered);
             self.pause().await;
@@ -79,7 +83,7 @@ impl Cluster {
         if let Left::Noted(floor) = noted
             && !floor.is_empty()
         {
-            // It may have left the group once more since: then that stays.
+            // Keep the record if the node has left the group again in the meantime.
             let whole =
                 |notes: &mut Notes| notes.left.retain(|&it, noted| it != id || *noted != floor);
             self.have_noted(name, whole).await;
@@ -87,7 +91,7 @@ impl Cluster {
         self.problem(name, None);
     }
 
-    /// Asks the group's leader for the floor of this node.
+    /// Asks the group's leader for this node's floor.
     async fn ask_floor<C>(&self, group: &GroupName) -> Result<ReadLogId<C>, String>
     where
         C: RaftTypeConfig,
@@ -98,7 +102,8 @@ impl Cluster {
         point.map_err(|error| error.to_string())
     }
 
-    /// Notes that this node left a group, with its floor if that is known, until the disk has it.
+    /// Records that this node left a group, with its floor if known. Retries until the record is on
+    /// disk.
     pub(super) async fn note_left(&self, id: u64, group: &GroupName, floor: &str) {
         let left = |notes: &mut Notes| drop(notes.left.insert(id, floor.to_owned()));
         self.have_noted(group, left).await;
@@ -106,13 +111,16 @@ impl Cluster {
 
     async fn have_noted(&self, group: &GroupName, change: impl Fn(&mut Notes)) {
         while let Err(why) = self.notes.change(&change).await {
-            let why = format!("node {} cannot note what it left: {why}", self.me());
+            let why = format!(
+                "node {} cannot record the groups that it left: {why}",
+                self.me()
+            );
             self.problem(group, Some(why));
             self.pause().await;
         }
     }
 
-    /// Waits until the disk has the log up to the floor. `false`: the group has ended before.
+    /// Waits until the log is durable up to the floor. Returns `false` if the group stops first.
     async fn reaches_floor<C, SM>(&self, group: &Group<C, SM>, returned: &Returned<C>) -> bool
     where
         C: RaftTypeConfig,
@@ -127,13 +135,13 @@ impl Cluster {
             match timeout(self.config().change_timeout, reached).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(_)) => return false,
-                Err(_) => self.waits(group.name(), "its log still lacks entries of before"),
+                Err(_) => self.waits(group.name(), "its log has not caught up yet"),
             }
         }
         true
     }
 
-    /// Says why the node does not count in a group yet, once in the log.
+    /// Records why the node cannot vote in a group yet, and logs it once.
     fn waits(&self, group: &GroupName, why: &str) {
         let why = format!(
             "node {} has come back to the group and does not vote yet: {why}; start a majority of the \

@@ -1,12 +1,17 @@
-//! The end of this node's part of a group that the cluster has no more, or no more here. The host
-//! deletes what it stored, however long that takes; whoever asked for it need not wait.
+//! Shuts down and deletes this node's replica of a group that was deleted or moved elsewhere. The
+//! application deletes the data in the background, so the requester does not have to wait.
 //!
-//! A node that was not told finds out by itself that it left a group. The applied state only makes it ask, because
-//! an old one is applied again after a restart; the group's leader and a read of `meta` decide. It ends its part
-//! before it looks: what it acknowledged after that look could be counted on and deleted. Whoever follows an older
-//! goal may have put it back into the group until then: if so, its part goes on, and ends later. What a host stores
-//! belongs to the group's number, which is never given again, so it is not taken for that of the next group of that
-//! name.
+//! A node that missed the notification finds out by itself that it left a group. The applied state
+//! only prompts it to check, because old states are applied again after a restart. The group's
+//! leader and a linearizable read of `meta` decide.
+//!
+//! The node shuts down its replica before the final check. Otherwise the group could rely on
+//! entries acknowledged after the check, which would then be deleted. A driver with an outdated
+//! goal may have added the node back by then, in which case the replica keeps running and is
+//! deleted later.
+//!
+//! The application stores data by group ID, which is never reused, so the data cannot be mistaken
+//! for that of a later group with the same name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +26,11 @@ use crate::meta::{MetaState, NodeStanding};
 use crate::{GroupName, OperationError};
 
 impl Cluster {
-    /// Ends what the cluster has no more, and what an earlier run has left and not deleted.
+    /// Deletes the stored groups that the cluster has deleted, and those that an earlier
+    /// incarnation left without deleting.
     pub(super) fn end_stored(self: &Arc<Self>, state: &MetaState) {
         for (id, name) in self.notes.stored() {
-            // Nobody counts on a node that left and does not know its floor.
+            // No group relies on a node that has left it and does not know its floor.
             let left = self.notes.earlier(id) == Left::Noted(String::new());
             if state.retired.contains(&id) || (left && !self.has_role(&name, id)) {
                 self.end_group(name, id);
@@ -32,8 +38,8 @@ impl Cluster {
         }
     }
 
-    /// Ends the groups that this node was taken out of while it could not be told, for as long as the
-    /// cluster runs.
+    /// Periodically deletes the groups that this node was removed from while it was unreachable.
+    /// Runs until the cluster stops.
     pub(super) async fn end_left(self: Arc<Self>) {
         let mut looks = interval(self.config().ask_timeout);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -41,24 +47,25 @@ impl Cluster {
             looks.tick().await;
             let state = self.meta.state();
             for (id, group) in self.notes.stored() {
-                // Only where it is to be nothing, as far as it knows.
+                // Check only groups in which this node has no role according to its applied state.
                 let known = state.groups.get(&group).filter(|known| known.id == id);
                 let left = known.is_some_and(|known| known.role(self.me()).is_none());
                 if left && self.is_out(&group).await {
-                    // What fails is tried again at the next look.
+                    // A failure is retried on the next tick.
                     drop(self.close_group(&Close { group, id }, self.ask_by()).await);
                 }
             }
         }
     }
 
-    /// Whether the leader of a group says that this node is in it no more. That it is to leave is noted
-    /// before: until it is out, others may count on what it has stored.
+    /// Returns whether the group's leader confirms that this node is no longer a member. A
+    /// departure is recorded before it happens, and until then the group may rely on this node's
+    /// data.
     async fn is_out(&self, group: &GroupName) -> bool {
         let state = self.meta.state();
         let (Some(own), Ok(group)) = (
             state.nodes.get(&self.me()),
-            // Its own part of the group may not know who is in it now.
+            // The local replica may have an outdated membership.
             self.manager.placed_group(group),
         ) else {
             return false;
@@ -68,7 +75,8 @@ impl Cluster {
         next.is_ok_and(|next| next.step == GroupStep::Done)
     }
 
-    /// Ends a group here that this node is in no more. Waits for the end only until the deadline.
+    /// Deletes the local replica of a group that this node no longer belongs to. Waits for
+    /// completion only until `deadline`.
     pub(crate) async fn close_group(
         self: &Arc<Self>,
         close: &Close,
@@ -85,12 +93,18 @@ impl Cluster {
         match timeout_at(self.answer_by(deadline), ended).await {
             Ok(_) if !self.notes.stored().contains_key(&close.id) => Ok(()),
             Ok(_) if self.has_role(&close.group, close.id) => Ok(()),
-            Ok(_) => Err(self.factory_fails(&close.group, "the group may still count on it")),
-            Err(_) => Err(self.factory_fails(&close.group, "it takes longer")),
+            Ok(_) => {
+                Err(self
+                    .factory_fails(&close.group, "the group may still rely on this node's data"))
+            }
+            Err(_) => {
+                Err(self.factory_fails(&close.group, "deleting its data has not finished yet"))
+            }
         }
     }
 
-    /// Ends this node's part of a group, and has the host delete what it stored until that is done.
+    /// Spawns a task that shuts down the local replica and has the application delete its data,
+    /// retrying until it succeeds.
     fn end_group(self: &Arc<Self>, name: GroupName, id: u64) {
         let begun = |ending: &mut BTreeMap<_, _>| ending.insert(id, name.clone()).is_none();
         if !self.ending.send_if_modified(begun) {
@@ -98,10 +112,10 @@ impl Cluster {
         }
         let cluster = Arc::clone(self);
         self.spawn(async move {
-            // What is still being opened is ended when it is open.
+            // If the group is still opening, wait for that to finish.
             let mut opening = cluster.opening.subscribe();
             drop(opening.wait_for(|opening| !opening.contains(&name)).await);
-            // That may have taken so long that the node was given the group again.
+            // The node may have been assigned to the group again during the wait.
             if !cluster.has_role(&name, id) {
                 cluster.shut_down_group(&name, id).await;
                 if cluster.leaves(&name, id).await {
@@ -114,10 +128,11 @@ impl Cluster {
         });
     }
 
-    /// Notes that this node leaves a group to which it may come back. `false`: it is to be in it again, or the group
-    /// may still count on it.
+    /// Records that this node is leaving a group that it may later rejoin. Returns `false` if the
+    /// node has been assigned to the group again, or if the group may still rely on it.
     ///
-    /// It acknowledges nothing any more when it looks, or the group could count on entries that are deleted.
+    /// The replica must already be shut down, or the group could rely on entries that are then
+    /// deleted.
     async fn leaves(&self, name: &GroupName, id: u64) -> bool {
         loop {
             let state = self.meta.state();
@@ -128,7 +143,8 @@ impl Cluster {
             }
             match self.current(self.ask_by()).await {
                 Ok(_) if self.has_role(name, id) => return false,
-                // One that has not learnt what it lacks since it left before has acknowledged nothing.
+                // A node that has not learned its floor since it last left has acknowledged
+                // nothing.
                 Ok(_)
                     if self.notes.earlier(id) != Left::Noted(String::new())
                         && !self.is_out(name).await =>
@@ -147,7 +163,8 @@ impl Cluster {
         }
     }
 
-    /// Whether this node is to be in the group of this number, by the state that is applied here.
+    /// Returns whether the locally applied state assigns this node to the group with this name and
+    /// ID.
     pub(super) fn has_role(&self, name: &GroupName, id: u64) -> bool {
         let state = self.meta.state();
         let group = state.groups.get(name).filter(|group| group.id == id);
@@ -155,15 +172,15 @@ impl Cluster {
     }
 
     async fn shut_down_group(&self, name: &GroupName, id: u64) {
-        // If the name was given again, what runs is the next group.
+        // If the name was reused, the running group is a different one.
         let open = self.manager.operations(name).ok();
         let Some(group) = open.filter(|group| group.id().get() == id) else {
             return;
         };
         let mut ended = self.manager.remove_group(name).await;
         while matches!(ended, Err(OperationError::Timeout { .. })) {
-            // It may still write, which must not happen behind the deletion.
-            let busy = self.factory_fails(name, "its state machine still applies");
+            // The group may still write, which must not happen after the deletion.
+            let busy = self.factory_fails(name, "its state machine is still applying entries");
             self.problem(name, Some(busy));
             ended = group.shut_down().await;
         }
@@ -172,24 +189,24 @@ impl Cluster {
         {
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.me(), group = %name, %error, "a group that ends has failed"
+                node = self.me(), group = %name, %error, "a group failed while shutting down"
             );
         }
     }
 
-    /// Has the host delete what it stored of a group, until that is done.
+    /// Has the application delete a group's data, retrying until it succeeds.
     async fn delete_group_data(&self, name: &GroupName, id: u64) {
         loop {
             let destroyed = self.factory.destroy(name.clone(), GroupId::new(id));
             let why = match timeout(self.config().change_timeout, destroyed).await {
                 Ok(Ok(())) => break,
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "it is not destroyed in time".to_owned(),
+                Err(_) => "deleting its data timed out".to_owned(),
             };
             self.problem(name, Some(self.factory_fails(name, why)));
             self.pause().await;
         }
-        // If that fails, the next run deletes it once more.
+        // If this fails, the next incarnation deletes the group again.
         drop(self.notes.change(|it| drop(it.stored.remove(&id))).await);
         self.problem(name, None);
     }

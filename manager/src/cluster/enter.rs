@@ -1,9 +1,10 @@
-//! The way of this node into its cluster: asks its peers who it is, keeps the uid, and starts the
-//! meta group. `identity` decides what the answers mean.
+//! Joins this node to its cluster: asks peers about its identity, stores the cluster ID, and starts
+//! the meta group. The `identity` module interprets the responses.
 //!
-//! What tells a lost disk from a new one is the uid on the disk. It is kept before the node is noted as seated, and
-//! no group is started before that. Whether a node was seated is answered from a current state only, because an old
-//! one would let an empty voter in.
+//! The cluster ID on disk distinguishes a new node from one that lost its disk. The node stores it
+//! before it is recorded as registered, and starts no group before that. Peers report a node as
+//! unregistered only from a current state, because a stale one could admit a voter with an empty
+//! disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,19 +18,19 @@ use super::{Cluster, MetaGroup, Phase};
 use crate::StartGroupError;
 use crate::control::wire::{Seated, method};
 
-/// What this node comes with.
+/// The local state of the meta group at startup.
 pub(crate) struct Entrance {
     /// Whether the meta group's log and state are empty.
     pub(crate) blank: bool,
-    /// The last entry of the meta group's log.
+    /// The index of the last entry in the meta group's log.
     pub(crate) last_log_index: Option<u64>,
-    /// Starts the meta group, whose types only the host knows.
+    /// Starts the meta group, whose types only the application knows.
     pub(crate) start: BoxFuture<'static, Result<Arc<dyn MetaGroup>, StartGroupError>>,
 }
 
 impl Cluster {
-    /// Starts the meta group as soon as this node may, and returns it with the log index before which what
-    /// is applied may be older than what this node was told.
+    /// Starts the meta group as soon as this node is allowed to. Returns the group and the log
+    /// index that must be applied before the local state counts as current.
     pub(super) async fn enter(
         &self,
         entrance: Entrance,
@@ -48,13 +49,13 @@ impl Cluster {
             match judge(&disk, &heard.await)? {
                 Verdict::Return => break false,
                 Verdict::Found { uid } => {
-                    self.keep_uid(if uid == 0 { random_uid() } else { uid })?;
+                    self.store_uid(if uid == 0 { random_uid() } else { uid })?;
                     break true;
                 }
                 Verdict::Sit { uid, via } => {
-                    self.keep_uid(uid)?;
+                    self.store_uid(uid)?;
                     disk.uid = uid;
-                    if let Some(index) = self.sit(via).await? {
+                    if let Some(index) = self.register(via).await? {
                         floor = index;
                         break false;
                     }
@@ -68,7 +69,7 @@ impl Cluster {
         let group = entrance.start.await;
         let group = group.map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
         if founds {
-            // It begins with this node alone; everybody else is taken in as any later node is.
+            // The group starts with this node alone. All other nodes are added like any later node.
             let founded = group
                 .found(self.spec.own().cloned().into_iter().collect())
                 .await;
@@ -77,9 +78,9 @@ impl Cluster {
         Ok((group, floor))
     }
 
-    /// Tells the cluster that the uid is kept, through the first of `via` that reaches it: one that was
-    /// removed meanwhile has no leader any more. `None` when it could not be told now.
-    async fn sit(&self, via: Vec<u64>) -> Result<Option<u64>, ClusterError> {
+    /// Registers this node through the first peer in `via` that reaches the meta leader. A peer
+    /// that has since been removed has no leader. Returns `None` if no peer succeeded.
+    async fn register(&self, via: Vec<u64>) -> Result<Option<u64>, ClusterError> {
         let mut why = BTreeMap::new();
         for peer in via {
             match self.ask(peer, method::SEAT, &(), self.ask_by()).await {
@@ -92,13 +93,13 @@ impl Cluster {
         Ok(None)
     }
 
-    fn keep_uid(&self, uid: u128) -> Result<(), ClusterError> {
+    fn store_uid(&self, uid: u128) -> Result<(), ClusterError> {
         let kept = self.handle().set_cluster_uid(uid);
         kept.map_err(|error| ClusterError::Uid(error.to_string()))
     }
 }
 
-/// Never 0, which stands for no cluster.
+/// Returns a random cluster ID. It is never 0, which means "no cluster".
 fn random_uid() -> u128 {
     chance::random::<u128>().max(1)
 }

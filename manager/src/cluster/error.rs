@@ -1,4 +1,4 @@
-//! What a host can get instead of a change of its cluster, sorted by what it should do next.
+//! The errors of cluster operations, organized by what the application should do next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,145 +8,146 @@ use quicraft_transport::AlreadyRegistered;
 use crate::meta::{InvalidNode, NodeStanding};
 use crate::{GroupName, InvalidGroupName, MetaRefusal, OperationError, RequestError};
 
-/// Why the cluster does not start here, or was not changed.
+/// An error from starting or changing a cluster.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {
-    /// The cluster was not started on this node; call `initialize_cluster` first. A manager that was shut
-    /// down says so too.
+    /// The cluster was not started on this node: call `initialize_cluster` first. A manager that
+    /// has been shut down also returns this error.
     #[error("no cluster was started on this node; call initialize_cluster first")]
     NotStarted,
-    /// A node that cannot be.
+    /// A node record is invalid.
     #[error(transparent)]
     Node(#[from] InvalidNode),
-    /// A name that cannot be.
+    /// A group name is invalid.
     #[error(transparent)]
     Name(#[from] InvalidGroupName),
     /// This node is not among the configured members.
-    #[error("node {node} is not among the configured members {members:?}; list it")]
+    #[error("node {node} is not among the configured members {members:?}; add it to the list")]
     NotConfigured {
-        /// This node.
+        /// This node's ID.
         node: u64,
-        /// The members.
+        /// The IDs of the configured members.
         members: BTreeSet<u64>,
     },
-    /// A member is configured twice, or one whose certificate this is not.
-    #[error("node {node} is configured twice, or is not the node of this certificate ({own})")]
+    /// A member is listed twice, or this node's configured ID does not match its certificate.
+    #[error("node {node} is configured twice, or does not match the certificate's node ID ({own})")]
     Misconfigured {
-        /// The node.
+        /// The offending node ID.
         node: u64,
-        /// The node of the certificate.
+        /// The node ID in this node's certificate.
         own: u64,
     },
-    /// The cluster knows this node with data, and its disk is empty: its votes and entries are lost, so
-    /// it may neither vote nor lead under its id any more. Give it another id and another port, and call
-    /// `replace_node(old, new)` on a member.
+    /// The cluster expects this node to have data, but its disk is empty. Its votes and entries are
+    /// lost, so it must never vote or lead under this ID again. Give it a new ID and a different
+    /// port, and call `replace_node(old, new)` on a member.
     #[error(
-        "node {node} has lost its disk: cluster {uid:032x} knows it with data; start it under a new \
-         id and at another port, and call replace_node({node}, new) on a member"
+        "node {node} has lost its disk: cluster {uid:032x} expects it to have data; start it \
+         with a new ID and a different port, and call replace_node({node}, new) on a member"
     )]
     LostIdentity {
-        /// The node.
+        /// This node's ID.
         node: u64,
-        /// The cluster.
+        /// The cluster ID.
         uid: u128,
     },
     /// This node was removed, or is being removed.
-    #[error("node {node} is {standing}; ids are not reused, so it needs another one to come back")]
+    #[error("node {node} is {standing}; IDs are not reused, so it needs a new ID to rejoin")]
     Gone {
-        /// The node.
+        /// This node's ID.
         node: u64,
-        /// How it stands.
+        /// The node's membership state.
         standing: NodeStanding,
     },
-    /// A configured peer belongs to another cluster than this node.
+    /// A configured peer belongs to a different cluster than this node.
     #[error("peer {peer} belongs to cluster {theirs:032x}, and this node to {ours:032x}")]
     OtherCluster {
-        /// The peer.
+        /// The peer's node ID.
         peer: u64,
-        /// Its cluster.
+        /// The peer's cluster ID.
         theirs: u128,
-        /// Ours.
+        /// This node's cluster ID.
         ours: u128,
     },
-    /// A configured peer lists other members, so that both could found a cluster.
+    /// A configured peer has a different member list, so the two nodes could bootstrap separate
+    /// clusters.
     #[error("peer {peer} is configured with the members {theirs:?}, this node with {ours:?}")]
     OtherMembers {
-        /// The peer.
+        /// The peer's node ID.
         peer: u64,
-        /// What it lists.
+        /// The peer's member list.
         theirs: BTreeSet<u64>,
-        /// What this node lists.
+        /// This node's member list.
         ours: BTreeSet<u64>,
     },
     /// The cluster is not formed yet.
     #[error("the cluster is not formed after {waited:?}: {}", list(pending))]
     NotFormed {
-        /// How long it was waited.
+        /// How long the call waited.
         waited: Duration,
-        /// What is missing, by node or group.
+        /// The nodes and groups that are not ready, each with the reason.
         pending: BTreeMap<String, String>,
     },
-    /// The cluster cannot be changed so; nothing was changed.
+    /// The meta group refused the change. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] MetaRefusal),
-    /// The meta group has not answered that it took the change, which may be noted all the same. It can be
-    /// made again.
-    #[error("the meta group has not taken the change")]
+    /// The meta group did not confirm the change, which may still have been recorded. It is safe to
+    /// retry.
+    #[error("the meta group has not confirmed the change")]
     Meta(#[source] RequestError),
-    /// Some groups did not get there in time. Call the same again: it goes on where it stopped.
+    /// Some groups did not complete the change in time. Repeat the call to resume it.
     #[error("node {node}: {} of {total} groups are not done; call it again; {}", failed.len(), first(failed))]
     Groups {
-        /// The node.
+        /// The ID of the node being changed.
         node: u64,
-        /// Groups that the change is about.
+        /// The number of groups that the change affects.
         total: usize,
-        /// Those that are not done, and why.
+        /// The unfinished groups, each with its error.
         failed: BTreeMap<GroupName, OperationError>,
     },
-    /// The node has not taken its seat in time: it does not run, or does not reach the cluster. Call
-    /// the same again when it does.
-    #[error("node {node} has not answered within {waited:?}; start it, and call it again")]
+    /// The node did not register in time, because it is not running or cannot reach the cluster.
+    /// Fix that and repeat the call.
+    #[error("node {node} has not registered within {waited:?}; start it, and call it again")]
     NotSeated {
-        /// The node.
+        /// The ID of the node being added.
         node: u64,
-        /// How long it was waited.
+        /// How long the call waited.
         waited: Duration,
     },
-    /// The change is noted, but this node has not applied it in time, so it cannot go on with it. Call
-    /// the same again, here or on another node.
+    /// The change was recorded, but this node did not apply it in time and cannot continue. Repeat
+    /// the call on this or another node.
     #[error(
         "node {node} has not applied entry {index} of the meta group within {waited:?}; call it again"
     )]
     NotApplied {
-        /// This node.
+        /// This node's ID.
         node: u64,
-        /// The entry that notes the change.
+        /// The index of the entry that records the change.
         index: u64,
-        /// How long it was waited.
+        /// How long the call waited.
         waited: Duration,
     },
-    /// The host's factory failed.
-    #[error("group {group} does not open on node {node}: {reason}")]
+    /// The application's group factory failed.
+    #[error("cannot open, bootstrap or delete group {group} on node {node}: {reason}")]
     Factory {
-        /// The node.
+        /// The node on which the factory failed.
         node: u64,
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// What the factory says.
+        /// The factory's error message.
         reason: String,
     },
-    /// The meta group does not start.
-    #[error("the meta group does not start: {0}")]
+    /// The meta group failed to start.
+    #[error("the meta group failed to start: {0}")]
     MetaGroup(String),
-    /// The uid cannot be kept.
-    #[error("the cluster's uid cannot be kept on this node: {0}")]
+    /// The cluster ID could not be stored.
+    #[error("cannot store the cluster ID on this node: {0}")]
     Uid(String),
-    /// Which groups this node stores and has left cannot be read from its disk, or not be kept there.
-    #[error("which groups this node stores and has left cannot be read or kept: {0}")]
+    /// The file that lists the groups this node stores and has left could not be read or written.
+    #[error("cannot read or write the list of groups that this node stores and has left: {0}")]
     GroupNotes(String),
-    /// Another service of this process has the manager's number.
-    #[error("the manager's own service is taken")]
+    /// Another service in this process is registered under the manager's reserved group ID.
+    #[error("the manager's control service is already registered on this transport")]
     Registered(#[from] AlreadyRegistered),
     /// The manager is being shut down.
     #[error("the manager is shutting down")]
@@ -166,8 +167,8 @@ fn first(failed: &BTreeMap<GroupName, OperationError>) -> String {
 }
 
 impl ClusterError {
-    /// Whether the same call may succeed later without anything else being done. Every change of a
-    /// cluster may be made again.
+    /// Returns whether the same call may succeed later without other intervention. Every cluster
+    /// change is safe to repeat.
     pub const fn is_retryable(&self) -> bool {
         matches!(
             self,

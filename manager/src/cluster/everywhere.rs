@@ -1,4 +1,5 @@
-//! What an operator asks of several nodes at once: each node does it and says what happened.
+//! Operator requests that are sent to several nodes concurrently, each of which reports its own
+//! result.
 
 use std::collections::BTreeSet;
 
@@ -14,43 +15,45 @@ use crate::meta::GroupSelection;
 use crate::watch::{ClusterStatus, assemble};
 use crate::{GroupName, RaftManager};
 
-/// What came of an action in one group of one node.
+/// The result of an action in one group on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupActed {
-    /// The group.
+    /// The group's name.
     pub group: GroupName,
-    /// What happened, or why nothing did.
+    /// The action's outcome, or an error message.
     pub outcome: Result<ActionOutcome, String>,
 }
 
-/// What came of an action on one node.
+/// The result of an action on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeActed {
-    /// The node.
+    /// The node's ID.
     pub node: u64,
-    /// What came of it in each of its groups that were meant, or why the node has not answered.
+    /// The result in each selected group on the node, or the reason why the node did not respond.
     pub groups: Result<Vec<GroupActed>, String>,
 }
 
 impl RaftManager {
-    /// The whole cluster: every node is asked for its report at once, and one that does not answer
-    /// before the deadline is named with why. True when nodes die: what is not answered is not
-    /// remembered.
+    /// Returns the status of the whole cluster, by requesting a report from every node
+    /// concurrently.
+    ///
+    /// A node that does not respond before `deadline` is listed with the reason. Nothing is cached,
+    /// so a dead node is never shown with stale data.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotStarted`].
+    /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn status(&self, deadline: Instant) -> Result<ClusterStatus, ClusterError> {
         let cluster = self.cluster()?;
         let state = cluster.meta().state();
         let nodes = state.admitted().map(|entry| entry.record.node);
-        // Also a node that the cluster does not know, or no more, says how it stands.
+        // Include this node's report even if it is not, or no longer, in the cluster.
         let own = self.report();
         let mut reports = cluster.ask_all(nodes, method::STATUS, &(), deadline).await;
         reports.insert(cluster.me(), Ok(own));
@@ -59,7 +62,7 @@ impl RaftManager {
         Ok(status)
     }
 
-    /// Does something in these groups of this node, with a bound on the groups at a time.
+    /// Runs `action` in the selected groups on this node, with bounded concurrency.
     pub(crate) async fn act_here(
         &self,
         groups: &GroupSelection,
@@ -80,18 +83,19 @@ impl RaftManager {
         acted.collect()
     }
 
-    /// Does something in these groups on every node of the cluster, or on those of `nodes`: a
-    /// snapshot, a purge, an election, a step down. Each node says what happened, not what was
-    /// queued; one that does not answer is named with why, and one that the cluster does not have is left
-    /// out.
+    /// Runs `action` (a snapshot, purge, election or step-down) in the selected groups on `nodes`,
+    /// or on every node if `nodes` is `None`.
+    ///
+    /// Each node reports the outcome after the action has finished. A node that does not respond is
+    /// listed with the reason, and a node that is not in the cluster is omitted.
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotStarted`].
+    /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the nodes that were asked go on.
+    /// If the future is dropped, nodes that have received the request continue with the action.
     pub async fn act_everywhere(
         &self,
         nodes: Option<BTreeSet<u64>>,

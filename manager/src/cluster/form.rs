@@ -1,11 +1,12 @@
-//! The forming of the cluster: whoever leads the meta group notes the founding, and takes in the
-//! configured members as they come; where it joined later itself, the others do that. A crash in the
-//! middle is nothing special: the next leader goes on.
+//! Forms the cluster. The meta group's leader records the bootstrap and adds the configured members
+//! as they arrive. If the leader is not a configured member, the other nodes add them. After a
+//! crash, the next leader simply continues.
 //!
-//! The cluster begins with one node, which founds `meta` with itself alone and notes all others as joining. So
-//! there is one path for one node and for nine, for the first day and for any other. Other groups are founded by
-//! one of their voters with all voters that have come, so that leaders are spread from the start. A node that is
-//! added with a call is left to whoever adds it, who may want to see each step.
+//! The cluster starts with one node, which bootstraps `meta` by itself and records all others as
+//! joining. One code path therefore serves any cluster size, both at bootstrap and later. Every
+//! other group is bootstrapped by one of its voters, with all voters that have registered, so
+//! leaders are spread out from the start. A node added through an API call is left to that caller,
+//! which may want to observe each step.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +19,10 @@ use super::{Cluster, MetaGroup};
 use crate::meta::{MetaState, NodeStanding};
 
 impl Cluster {
-    /// Forms the cluster for as long as it runs.
+    /// Drives cluster formation until the cluster stops.
     pub(super) async fn form(self: Arc<Self>, group: Arc<dyn MetaGroup>) {
         let (mut changes, mut moves) = (self.meta.changes(), group.moves().fuse());
-        // Each node by itself: one may wait for a group that another one founds.
+        // Add nodes independently, because one may wait for a group that another bootstraps.
         let mut entering = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         loop {
@@ -35,8 +36,9 @@ impl Cluster {
             } else if leads && state.uid == 0 {
                 again = !self.note_founding(&*group).await;
             } else {
-                // One that does not lead may itself be a node that was added: that is up to who adds it.
-                let joiners = self.seated_joiners(&state).into_iter();
+                // A non-leader may itself be joining through an API call, which is the caller's job
+                // to finish.
+                let joiners = self.registered_joiners(&state).into_iter();
                 for node in joiners.filter(|&node| leads || node != self.me()) {
                     if busy.insert(node) {
                         entering.push(self.enter_once(node));
@@ -45,7 +47,7 @@ impl Cluster {
             }
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return; },
-                // Another node may lead.
+                // The leader may have changed.
                 Some(()) = moves.next() => {}
                 Some(node) = entering.next() => {
                     busy.remove(&node);
@@ -55,13 +57,13 @@ impl Cluster {
         }
     }
 
-    /// Whether the leader is none of the configured members: it joined later, and need not list them. So all
-    /// that do take them in.
+    /// Returns whether the leader is not a configured member. Such a leader joined later and may
+    /// not list the configured members, so every node that does list them adds them.
     fn is_stranger(&self, leader: Option<u64>) -> bool {
         leader.is_some_and(|leader| !self.spec.configured().contains(&leader))
     }
 
-    /// Returns whether it was noted; the state changes with it.
+    /// Proposes the bootstrap command, and returns whether it was recorded.
     async fn note_founding(&self, group: &dyn MetaGroup) -> bool {
         let (uid, number) = (self.handle().cluster_uid(), group.id().get());
         let founding = self.spec.founding(uid, &self.meta_name, Some(number));
@@ -71,9 +73,9 @@ impl Cluster {
         noted.is_ok()
     }
 
-    /// The configured members that can be taken in now. Of the others it is noted that they have not
-    /// come.
-    fn seated_joiners(&self, state: &MetaState) -> Vec<u64> {
+    /// Returns the configured members that have registered and can be added now. Records a problem
+    /// for those that have not.
+    fn registered_joiners(&self, state: &MetaState) -> Vec<u64> {
         let joining = state.nodes.values().filter(|entry| {
             let node = entry.record.node;
             let configured = self.spec.members.iter().any(|it| it.node == node);
@@ -81,13 +83,14 @@ impl Cluster {
         });
         let (seated, absent): (Vec<_>, Vec<_>) = joining.partition(|entry| entry.seated);
         for entry in absent {
-            let why = Some("it has not come yet".to_owned());
+            let why = Some("it has not registered yet".to_owned());
             self.problem(format_args!("node {}", entry.record.node), why);
         }
         seated.iter().map(|entry| entry.record.node).collect()
     }
 
-    /// Takes a node in, and returns it. What failed is begun again a moment later.
+    /// Adds a node to its groups and returns its ID. After a failure, pauses before the caller
+    /// retries.
     async fn enter_once(self: &Arc<Self>, node: u64) -> u64 {
         let options = ChangeOptions::until(Instant::now() + self.config().change_timeout);
         let failed = Change::new(self, node, &options).take_in().await.err();

@@ -1,5 +1,6 @@
-//! Who this node is: a member that comes back, a founder, one that is let in, or one that lost its
-//! disk. Pure: what its disk holds and what its peers answered come in, a verdict comes out, or why it must not start.
+//! Decides whether this node is a restarting member, the bootstrap node, a joining node, or a node
+//! that lost its disk. This module is pure: it maps the local state and the peers' responses to a
+//! verdict, or to the reason why the node must not start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,38 +8,39 @@ use super::error::ClusterError;
 use crate::control::wire::Identity;
 use crate::meta::NodeStanding;
 
-/// What this node finds on its own disk, and in its configuration.
+/// This node's stored state and configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Disk {
-    /// This node.
+    /// This node's ID.
     pub(super) me: u64,
-    /// The uid that the transport keeps; 0 if there is none.
+    /// The cluster ID that the transport has stored, or 0 if there is none.
     pub(super) uid: u128,
     /// Whether the meta group's log and state are empty.
     pub(super) blank: bool,
-    /// The configured members, this node among them.
+    /// The configured members, including this node.
     pub(super) configured: BTreeSet<u64>,
-    /// Whether the operator vouches that there is no cluster yet.
+    /// Whether the operator asserts that no cluster exists yet.
     pub(super) force_found: bool,
 }
 
-/// The answers of the peers, or in words why there is none.
+/// Each peer's response, or the reason why there is none.
 type Heard = BTreeMap<u64, Result<Identity, String>>;
 
-/// What this node is, and does next.
+/// The next action for this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// A member that comes back: it starts its groups.
+    /// The node is a restarting member, and starts its groups.
     Return,
-    /// It founds the cluster: with this uid if it began to do so before, or with a new one.
+    /// The node bootstraps the cluster. `uid` is the ID from an interrupted attempt, or 0 to
+    /// generate a new one.
     Found { uid: u128 },
-    /// It is let in: it keeps the uid, tells the cluster through one of `via`, and starts its groups.
+    /// The node joins: it stores `uid`, registers through a peer in `via`, and starts its groups.
     Sit { uid: u128, via: Vec<u64> },
-    /// Nothing can be said yet. Per peer, why.
+    /// No decision is possible yet. Holds the reason for each peer.
     Wait(BTreeMap<u64, String>),
 }
 
-/// Decides. A node whose disk holds a cluster asks nobody.
+/// Decides what this node does next. A node that has cluster data on disk needs no responses.
 pub(super) fn judge(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError> {
     if !disk.blank {
         return Ok(Verdict::Return);
@@ -77,25 +79,28 @@ pub(super) fn judge(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError>
             .filter(|_| silent.is_empty())
     });
     if let Some(founder) = founder {
-        silent.insert(founder, "it founds the cluster, and has not yet".to_owned());
+        silent.insert(
+            founder,
+            "it is the bootstrap node and has not bootstrapped the cluster yet".to_owned(),
+        );
     }
     Ok(Verdict::Wait(silent))
 }
 
-/// Exactly one of the configured members founds: the one with the lowest id.
+/// Returns whether `me` is the bootstrap node: the configured member with the lowest ID.
 pub(super) fn is_founder(me: u64, configured: &BTreeSet<u64>) -> bool {
     configured.first() == Some(&me)
 }
 
-/// The first that may found without the others and has answered: a configuration that forces is often
-/// that of all nodes, and they must not found one cluster each.
+/// Returns the first responding peer with a lower ID that also forces a bootstrap. All nodes often
+/// share one configuration, and must not each bootstrap their own cluster.
 fn forced_before(disk: &Disk, heard: &Heard) -> Option<u64> {
     let mut before = heard.range(..disk.me);
     let forced = before.find(|(_, it)| matches!(it, Ok(Identity::Empty { forced: true, .. })));
     forced.map(|(peer, _)| *peer)
 }
 
-/// What a blank node is to a cluster that a peer belongs to, if one does.
+/// Returns the verdict for a blank node if any peer already belongs to a cluster.
 fn known_to_a_cluster(disk: &Disk, heard: &Heard) -> Result<Option<Verdict>, ClusterError> {
     let lost = |uid| {
         let node = disk.me;
@@ -131,8 +136,8 @@ fn known_to_a_cluster(disk: &Disk, heard: &Heard) -> Result<Option<Verdict>, Clu
                 let node = disk.me;
                 return Err(ClusterError::Gone { node, standing });
             }
-            // Its disk keeps the uid from before it is seated, and the meta group's log from before
-            // it is a member.
+            // A node stores the cluster ID before it registers, and part of the meta group's log
+            // before it becomes a member.
             Some(NodeStanding::Joining) if *seated && disk.uid == 0 => return lost(uid),
             Some(NodeStanding::Member) if *seated => return lost(uid),
             Some(NodeStanding::Joining | NodeStanding::Member) => {
@@ -188,7 +193,7 @@ mod tests {
         Err("down".to_owned())
     }
 
-    /// The verdict, or the whole text of why there is none.
+    /// Returns the verdict, or the full error message.
     fn judged(disk: &Disk, heard: &Heard) -> Result<Verdict, String> {
         judge(disk, heard).map_err(|stop| stop.to_string())
     }
@@ -201,9 +206,9 @@ mod tests {
     const JOINING: Option<NodeStanding> = Some(NodeStanding::Joining);
     const MEMBER: Option<NodeStanding> = Some(NodeStanding::Member);
 
-    /// M5: one founds, and only where nobody has.
+    /// M5: only one node bootstraps, and only if no cluster exists.
     #[test]
-    fn only_the_lowest_founds_and_only_when_all_are_empty() {
+    fn only_the_lowest_id_bootstraps_and_only_when_all_are_empty() {
         let found = Ok(Verdict::Found { uid: 0 });
         assert_eq!(of(1, [empty(), empty()]), found);
         assert!(
@@ -216,14 +221,14 @@ mod tests {
         forced.force_found = true;
         let heard = BTreeMap::from([(1, silent()), (3, empty())]);
         assert_eq!(judged(&forced, &heard), found);
-        // Not even by force beside a cluster.
+        // Even a forced node does not bootstrap if a peer has a cluster.
         let heard = BTreeMap::from([(1, silent()), (3, cluster(7, None, false))]);
         assert!(matches!(judged(&forced, &heard), Ok(Verdict::Wait(_))));
     }
 
-    /// One configuration for all nodes that forces: those that hear of each other found one cluster.
+    /// If all nodes force a bootstrap, those that can reach each other form one cluster.
     #[test]
-    fn of_those_that_are_forced_the_first_founds() {
+    fn lowest_forced_node_bootstraps() {
         let mut forced = disk(2);
         forced.force_found = true;
         let found = Ok(Verdict::Found { uid: 0 });
@@ -231,41 +236,42 @@ mod tests {
         assert!(matches!(judged(&forced, &before), Ok(Verdict::Wait(why)) if why.contains_key(&1)));
         let behind = BTreeMap::from([(1, silent()), (3, empty_and(true))]);
         assert_eq!(judged(&forced, &behind), found);
-        // One that waits for a third holds nobody up.
+        // A lower peer that is waiting for a third node does not block a forced one.
         let waiting = BTreeMap::from([(1, empty()), (3, silent())]);
         assert_eq!(judged(&forced, &waiting), found);
     }
 
     #[test]
-    fn a_founder_that_was_interrupted_goes_on_with_its_uid() {
+    fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
         let mut begun = disk(1);
         begun.uid = 7;
         let heard = BTreeMap::from([(2, empty()), (3, empty())]);
         assert_eq!(judged(&begun, &heard), Ok(Verdict::Found { uid: 7 }));
     }
 
-    /// M3, M4: who was seated and is empty has lost its disk.
+    /// M3, M4: a node that registered earlier and is now empty has lost its disk.
     #[test]
-    fn one_that_joins_is_let_in_once_and_a_lost_disk_never() {
+    fn joining_node_is_admitted_unless_it_lost_its_disk() {
         let via = |via: &[u64]| {
             let via = via.to_vec();
             Ok(Verdict::Sit { uid: 7, via })
         };
         let sit = via(&[2]);
-        // The first may have left the cluster, and not know it.
+        // Both peers are listed, because the first may have been removed without knowing it.
         let both = [cluster(7, JOINING, false), cluster(7, MEMBER, false)];
         assert_eq!(of(1, both), via(&[2, 3]));
         assert_eq!(of(1, [cluster(7, JOINING, false), silent()]), sit);
-        // The cluster takes it for a member before it has heard that it is there.
+        // The cluster lists the node as a member before it has registered.
         assert_eq!(of(1, [cluster(7, MEMBER, false), silent()]), sit);
         let (node, uid) = (1, 7);
         let lost = Err(ClusterError::LostIdentity { node, uid }.to_string());
         assert_eq!(of(1, [cluster(7, JOINING, true), empty()]), lost);
         assert_eq!(of(1, [cluster(7, MEMBER, true), empty()]), lost);
-        // One peer that lags does not hide what another knows.
+        // A lagging peer does not hide what another peer knows.
         let both = [cluster(7, JOINING, false), cluster(7, MEMBER, true)];
         assert_eq!(of(1, both), lost);
-        // It kept the uid, and was interrupted before the cluster heard of it or its log began.
+        // The node stored the cluster ID, but was interrupted before it registered or received any
+        // log.
         let mut begun = disk(1);
         begun.uid = 7;
         for seated in [false, true] {
@@ -277,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn one_without_a_cluster_waits_for_one_that_starts() {
+    fn blank_node_waits_for_a_starting_peer() {
         let starting = Ok(Identity::Starting { uid: 7 });
         assert!(
             matches!(of(1, [starting, empty()]), Ok(Verdict::Wait(why)) if why.contains_key(&2))
@@ -285,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_elsewhere_stops() {
+    fn other_cluster_other_members_or_removal_is_an_error() {
         let mut ours = disk(1);
         ours.uid = 8;
         for theirs in [
@@ -320,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_comes_back_asks_nobody() {
+    fn restarting_member_needs_no_responses() {
         let mut member = disk(2);
         member.blank = false;
         assert_eq!(judged(&member, &BTreeMap::new()), Ok(Verdict::Return));
@@ -343,8 +349,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever peers answer: nobody founds beside a cluster, and nobody whom a cluster knows
-        /// with data starts with an empty disk.
+        /// For any responses, no node bootstraps next to an existing cluster, and no node that
+        /// should have data starts with an empty disk.
         #[test]
         fn no_second_cluster_and_no_lost_disk(
             me in 1..4_u64,

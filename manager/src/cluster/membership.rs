@@ -1,6 +1,6 @@
-//! The host's door to the members of the cluster: nodes and groups come, move and go.
+//! The application's entry points for adding, moving and removing nodes and groups.
 //!
-//! Every call here may be made again, on any node: it goes on where the one before it stopped.
+//! Every call here can be repeated on any node, and resumes where the previous one stopped.
 
 use tokio::time::Instant;
 
@@ -14,22 +14,23 @@ use crate::meta::{
 use crate::{GroupName, RaftManager};
 
 impl RaftManager {
-    /// Takes a node into the cluster, as a voter of these groups.
+    /// Adds a node to the cluster as a voter of `groups`.
     ///
-    /// It may enter from then on; it is waited for until it runs, becomes a learner of each group and
-    /// is given its vote as soon as it lags little. Groups are changed at their own leaders, wherever
-    /// these are.
+    /// The node is admitted immediately. The call waits until the node is running, adds it to each
+    /// group as a learner, and promotes it once it has nearly caught up. Each group is changed by
+    /// its own leader, on whichever node that runs.
     ///
-    /// A node that is in the cluster already is taken into the groups that it is not in. In the others it
-    /// stays what it is: [`RaftManager::promote`] makes a learner a voter.
+    /// If the node is already in the cluster, it is added to those of `groups` that it is not in
+    /// yet, and keeps its role in the others. Use [`RaftManager::promote`] to make a learner a
+    /// voter.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`]; [`ClusterError::is_retryable`] says whether to call it again.
+    /// Returns a [`ClusterError`]. Use [`ClusterError::is_retryable`] to decide whether to retry.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the change stops where it is; call it again, on any node.
+    /// If the future is dropped, the change stops partway. Call again on any node to resume it.
     pub async fn add_node(
         &self,
         record: NodeRecord,
@@ -39,15 +40,16 @@ impl RaftManager {
         self.join(record, groups, GroupRole::Voter, options).await
     }
 
-    /// Takes a node into the cluster that gets the logs of these groups and does not vote.
+    /// Adds a node to the cluster as a learner of `groups`, which receives their logs but does not
+    /// vote.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     ///
     /// # Cancel safety
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     pub async fn add_learner(
         &self,
         record: NodeRecord,
@@ -77,15 +79,15 @@ impl RaftManager {
         Ok(change.into_report())
     }
 
-    /// Makes a node a voter of these groups.
+    /// Makes a node a voter of `groups`.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     ///
     /// # Cancel safety
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     pub async fn promote(
         &self,
         node: u64,
@@ -96,18 +98,18 @@ impl RaftManager {
             .await
     }
 
-    /// Makes a node of the cluster a voter or a learner of these groups, or takes it out of them.
+    /// Sets the role of a cluster node in `groups`, or removes it from them if `role` is `None`.
     ///
-    /// A node leaves `meta` only with [`RaftManager::remove_node`], so [`GroupSelection::All`] without a role
-    /// is refused.
+    /// A node can leave `meta` only through [`RaftManager::remove_node`], so
+    /// [`GroupSelection::All`] with no role is refused.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     ///
     /// # Cancel safety
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     pub async fn place(
         &self,
         node: u64,
@@ -130,24 +132,26 @@ impl RaftManager {
         Ok(change.into_report())
     }
 
-    /// Takes a node out of all groups and of the cluster, for good: its id is never taken again.
+    /// Permanently removes a node from all groups and from the cluster. Its ID can never be used
+    /// again.
     ///
-    /// It need not run. Its leaderships go to others first, then its votes. When it has left all
-    /// groups, all nodes cut their links to it, and tell it that it was removed.
+    /// The node does not have to be running. It first loses its leaderships, then its votes. Once
+    /// it has left all groups, every node closes its link to it and tells it that it was removed.
     ///
-    /// If it votes in `meta`, where [not all nodes do](crate::META_VOTERS_MAX), another one that answers
-    /// gets a vote there first.
+    /// If the node is a voter of `meta`, where [not all nodes vote](crate::META_VOTERS_MAX),
+    /// another responsive node is promoted there first.
     ///
-    /// A group keeps a voter that it needs while others are silent, and the error names these: start
-    /// them again, or remove them first.
+    /// A group does not give up a voter that it needs for a quorum while other voters are
+    /// unresponsive. The error names those voters: restart them, or remove them first.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::add_node`]; [`MetaRefusal::LastVoter`] names a group that it cannot leave.
+    /// See [`RaftManager::add_node`]. [`MetaRefusal::LastVoter`] names a group whose only voter is
+    /// this node.
     ///
     /// # Cancel safety
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     pub async fn remove_node(
         &self,
         node: u64,
@@ -163,19 +167,20 @@ impl RaftManager {
         Ok(change.into_report())
     }
 
-    /// Puts another node in the place of one that is lost: the new one gets the groups and roles of
-    /// the old one, which then leaves as in [`RaftManager::remove_node`]. This is the way out of
+    /// Replaces a lost node with a new one. Use this to recover from
     /// [`ClusterError::LostIdentity`].
     ///
-    /// Returns what was done for the new node and for the old one.
+    /// The new node gets the groups and roles of the old one, which is then removed as by
+    /// [`RaftManager::remove_node`]. Returns the reports for the new node and the old node, in that
+    /// order.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     ///
     /// # Cancel safety
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     pub async fn replace_node(
         &self,
         old: u64,
@@ -185,7 +190,7 @@ impl RaftManager {
         let cluster = self.cluster()?;
         let mut change = Change::new(&cluster, new.node, options);
         change.succeed(old, &new).await?;
-        // That takes as long as its data, and the old one may be given another group meanwhile.
+        // Copying the data takes time, during which the old node may be assigned another group.
         while has_more(&*cluster.current(options.deadline).await?, old, new.node) {
             change.succeed(old, &new).await?;
         }
@@ -194,15 +199,15 @@ impl RaftManager {
         Ok((taken_in, left))
     }
 
-    /// Notes where a node is reached from now on, in the roster of every node and in its groups.
+    /// Changes a node's addresses in the roster of every node and in the memberships of its groups.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     ///
     /// # Cancel safety
     ///
-    /// As [`RaftManager::add_node`].
+    /// See [`RaftManager::add_node`].
     pub async fn change_address(
         &self,
         node: u64,
@@ -217,16 +222,17 @@ impl RaftManager {
         Ok(change.into_report())
     }
 
-    /// Creates a group on these nodes, each of which opens its part through its factory, and waits
-    /// until it is founded.
+    /// Creates a group and waits until it is bootstrapped. Each member node opens its replica
+    /// through its group factory.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`]; [`ClusterError::NotFormed`] when it is not founded in time, which goes on.
+    /// Returns a [`ClusterError`]. After [`ClusterError::NotFormed`], which means that the deadline
+    /// passed, the bootstrap continues in the background.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the group is created or not; call it again.
+    /// If the future is dropped, the group may or may not be created. It is safe to call again.
     pub async fn create_group(
         &self,
         group: NewGroup,
@@ -242,18 +248,20 @@ impl RaftManager {
         founded.map(drop).ok_or_else(|| cluster.not_formed(started))
     }
 
-    /// Removes a group from the cluster, for good: every node ends its part and has its factory
-    /// destroy it. Its number is never given again. Returns when that is noted, before the nodes have done
-    /// it. The group is the one that has the name as the call begins; one that is created meanwhile stays.
+    /// Permanently deletes a group from the whole cluster. Its group ID is never reused.
+    ///
+    /// Every node shuts down its replica and has its factory destroy the data. The call returns
+    /// once the deletion is recorded, before the nodes have done that. It deletes the group that
+    /// has this name when the call starts, never one that is created later.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`].
+    /// Returns a [`ClusterError`] if the deletion was refused or could not be confirmed.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the group is removed or not. Call it again, unless somebody may have given the
-    /// name to another group since.
+    /// If the future is dropped, the group may or may not be deleted. It is safe to call again,
+    /// unless the name may have been reused for a new group in the meantime.
     pub async fn delete_group(
         &self,
         group: &GroupName,
@@ -264,7 +272,8 @@ impl RaftManager {
         let Some(record) = state.groups.get(group) else {
             return Ok(());
         };
-        // An answer may be lost, and the command noted again long after the name was given to another group.
+        // Include the ID: after a lost response, the command may be applied again once the name
+        // belongs to another group.
         let removed = MetaCommand::RemoveGroup {
             group: group.clone(),
             id: record.id,
@@ -273,20 +282,21 @@ impl RaftManager {
     }
 }
 
-/// Whether a node is to be in a group in which another one is not.
+/// Returns whether `node` is assigned to a group that `other` is not assigned to.
 fn has_more(state: &MetaState, node: u64, other: u64) -> bool {
     let mut groups = state.groups.values();
     groups.any(|group| group.role(node).is_some() && group.role(other).is_none())
 }
 
 impl Change<'_> {
-    /// Takes the node in with the groups and roles of another one.
+    /// Adds the node `new` with the groups and roles of the node `old`.
     async fn succeed(&mut self, old: u64, new: &NodeRecord) -> Result<(), ClusterError> {
-        // What is applied here may be old, and a group that is missing in it would lose a voter.
+        // Read the current state, because a group missing from a stale state would lose a voter.
         let state = self.cluster.current(self.options.deadline).await?;
         let standing = state.standing(old);
         let standing = standing.ok_or(MetaRefusal::UnknownNode { node: old })?;
-        // If it leaves, an earlier call came so far, with the groups that the old one had then.
+        // If the old node is already leaving, an earlier call has recorded its groups for the new
+        // node.
         if matches!(standing, NodeStanding::Joining | NodeStanding::Member) {
             let of = |role| {
                 let roles = state.groups_of(old).filter(|it| it.1 == role);
@@ -298,7 +308,8 @@ impl Change<'_> {
                 role: GroupRole::Learner,
             };
             self.note(ChangeStep::NoteJoining, join).await?;
-            // Whoever joins is in `meta` already, so only a place gives it the old one's vote there.
+            // A joining node is already in `meta`, so only `Place` can give it the old node's vote
+            // there.
             let votes = MetaCommand::Place {
                 node: new.node,
                 groups: of(GroupRole::Voter),

@@ -1,4 +1,4 @@
-//! The `meta` group without its types.
+//! A type-erased interface to the `meta` group.
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -10,21 +10,21 @@ use crate::group::Group;
 use crate::meta::{ClusterNode, MetaCommand, MetaReply};
 use crate::{GroupOperations, NodeAt, RequestError, RequestOptions};
 
-/// The `meta` group of this node.
+/// This node's replica of the `meta` group.
 pub(crate) trait MetaGroup: GroupOperations {
-    /// Has a command applied, by whichever node leads, and returns its log index and the answer.
-    /// Every command may be made twice.
+    /// Proposes a command to the current leader, and returns its log index and the reply. All
+    /// commands are idempotent.
     fn note(
         &self,
         command: MetaCommand,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(u64, MetaReply), RequestError>>;
-    /// Waits until what is applied here holds all that was acknowledged before the call.
+    /// Waits until the local state includes everything acknowledged before the call.
     fn read(&self, deadline: Instant) -> BoxFuture<'_, Result<u64, RequestError>>;
-    /// Waits until an index is applied here.
+    /// Waits until the entry at `index` is applied locally.
     fn applied(&self, index: u64) -> BoxFuture<'_, ()>;
-    /// Who leads it, as this node knows it. What it says is there before [`GroupOperations::moves`] yields; openraft
-    /// publishes what [`GroupOperations::status`] reads a moment later.
+    /// Returns the known leader. The value is updated before [`GroupOperations::moves`] yields,
+    /// whereas openraft publishes the metrics for [`GroupOperations::status`] slightly later.
     fn leader(&self) -> Option<u64>;
 }
 
@@ -51,7 +51,7 @@ where
                     node: proposed.leader,
                     address: None,
                 },
-                reason: "the state machine's answer to a MetaCommand is no MetaReply".to_owned(),
+                reason: "the state machine did not return a MetaReply for a MetaCommand".to_owned(),
             })?;
             Ok((proposed.log_id.index(), reply))
         }
@@ -67,8 +67,8 @@ where
             let applied = self.raft().wait(None);
             let applied = applied.applied_index_at_least(Some(index), "meta").await;
             if applied.is_err() {
-                // The Raft has ended and applies nothing any more: whoever waits has a deadline, or ends with
-                // the cluster.
+                // The Raft has stopped and applies nothing more. Every caller has a deadline or is
+                // cancelled with the cluster.
                 std::future::pending::<()>().await;
             }
         }

@@ -1,7 +1,8 @@
-//! The cluster of this node: how it is founded and formed, who is let in, and which groups are here.
+//! This node's role in its cluster: bootstrap, formation, admission of peers, and placement of
+//! groups.
 //!
-//! Decisions are pure and stand in `identity`, `roster` and the groups' own steps; what is here asks, waits and
-//! carries out.
+//! The decisions are pure functions in `identity`, `roster` and the groups' step planner. The code
+//! here sends requests, waits and applies the results.
 
 mod bootstrap;
 mod change;
@@ -55,18 +56,19 @@ use enter::Entrance;
 use meta_group::MetaGroup;
 use notes::GroupNotes;
 
-/// How far this node is.
+/// This node's progress in joining the cluster.
 #[derive(Clone, Debug)]
 pub(crate) enum Phase {
-    /// It does not know yet what it is; per peer, why.
+    /// The node is still asking peers about its identity. Holds the reason for waiting on each
+    /// peer.
     Asking(BTreeMap<u64, String>),
-    /// Its meta group runs.
+    /// The local meta group is running.
     Running,
-    /// It must not start.
+    /// The node must not take part in the cluster.
     Failed(ClusterError),
 }
 
-/// The cluster as this node takes part in it.
+/// This node's state as a participant in the cluster.
 pub(crate) struct Cluster {
     manager: RaftManager,
     spec: ClusterSpec,
@@ -75,17 +77,18 @@ pub(crate) struct Cluster {
     factory: Arc<dyn GroupFactory>,
     group: OnceLock<Arc<dyn MetaGroup>>,
     phase: watch::Sender<Phase>,
-    /// Groups that the factory is to open here, until it has, or has failed to.
+    /// The groups that the factory is opening, until it succeeds or fails.
     opening: watch::Sender<BTreeSet<GroupName>>,
-    /// How many of them it opens at the same time.
+    /// Limits how many groups the factory opens concurrently.
     opening_turns: Semaphore,
-    /// Groups that end here, by number, until the host has deleted what it stored.
+    /// The groups being deleted locally, by ID, until the application has deleted their data.
     ending: watch::Sender<BTreeMap<u64, GroupName>>,
-    /// What this node stores of groups, and which it left.
+    /// The durable record of the groups that this node stores and has left.
     notes: GroupNotes,
-    /// Whether the applied state is as new as what let this node in: it says then which nodes there are.
+    /// Whether the applied state is at least as new as the one that admitted this node, so that its
+    /// node list is complete.
     current: AtomicBool,
-    /// What hinders a node or a group, by its name.
+    /// The problem that currently blocks each node or group, by name.
     problems: Mutex<BTreeMap<String, String>>,
     registration: Mutex<Option<Registration>>,
     tasks: TaskTracker,
@@ -102,7 +105,7 @@ impl fmt::Debug for Cluster {
 }
 
 impl Cluster {
-    /// Begins to take part. What follows is done by tasks of the cluster's own.
+    /// Starts participating in the cluster. Background tasks do the remaining work.
     pub(crate) fn start(
         manager: RaftManager,
         spec: ClusterSpec,
@@ -144,17 +147,17 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// From the first question to the last task.
+    /// Joins the cluster, then spawns the tasks that need the meta group.
     async fn run(self: Arc<Self>, entrance: Entrance) {
         let (group, floor) = match self.enter(entrance).await {
             Ok(entered) => entered,
             Err(error) => {
-                tracing::error!(target: "quicraft::cluster", node = self.me(), %error, "no cluster");
+                tracing::error!(target: "quicraft::cluster", node = self.me(), %error, "cannot join the cluster");
                 self.phase.send_replace(Phase::Failed(error));
                 return;
             }
         };
-        // A cluster is entered once, so there is none yet.
+        // A cluster is entered only once, so the cell is still empty.
         let group = self.group.get_or_init(|| group);
         self.phase.send_replace(Phase::Running);
         self.spawn(Arc::clone(&self).follow_roster(Arc::clone(group), floor));
@@ -172,7 +175,7 @@ impl Cluster {
         drop(self.tasks.spawn_on(until_stopped, runtime));
     }
 
-    /// Ends all tasks and takes the node from the others' questions.
+    /// Stops all tasks and unregisters the control service.
     pub(crate) async fn shut_down(&self) {
         self.stop.cancel();
         drop(lock(&self.registration).take());
@@ -200,12 +203,12 @@ impl Cluster {
         self.manager.config()
     }
 
-    /// The meta group, once it runs here.
+    /// Returns the meta group if it is running locally.
     fn group(&self) -> Option<&Arc<dyn MetaGroup>> {
         self.group.get()
     }
 
-    /// The meta group, when it runs here.
+    /// Waits until the meta group is running locally, and returns it.
     async fn running(&self, deadline: Instant) -> Result<&Arc<dyn MetaGroup>, ClusterError> {
         let started = Instant::now();
         let mut phases = self.phase.subscribe();
@@ -225,7 +228,8 @@ impl Cluster {
         }
     }
 
-    /// The applied state as soon as it is so; `None` if that is not in time.
+    /// Waits until the applied state satisfies `is_so`, and returns it. Returns `None` at the
+    /// deadline.
     async fn once(
         &self,
         deadline: Instant,
@@ -237,7 +241,7 @@ impl Cluster {
         Some(Arc::clone(&state))
     }
 
-    /// Asks another node, and returns its answer, or in words why there is none.
+    /// Sends a control request to another node, and returns its response or an error message.
     async fn ask<A: DeserializeOwned>(
         &self,
         node: u64,
@@ -249,7 +253,7 @@ impl Cluster {
         answer.await.map_err(|error| error.to_string())
     }
 
-    /// Asks all others of these nodes at once.
+    /// Sends a control request concurrently to all of `nodes` except this one.
     async fn ask_all<A: DeserializeOwned>(
         &self,
         nodes: impl IntoIterator<Item = u64>,
@@ -265,7 +269,7 @@ impl Cluster {
         join_all(asked).await.into_iter().collect()
     }
 
-    /// Has the meta group note a change.
+    /// Records a change in the meta group, and returns its log index.
     async fn note(&self, command: MetaCommand, deadline: Instant) -> Result<u64, ClusterError> {
         let group = self.running(deadline).await?;
         let noted = group.note(command, deadline).await;
@@ -275,7 +279,7 @@ impl Cluster {
         }
     }
 
-    /// What another node is told that asks who this is.
+    /// Builds the response to an identity request from the node `from`.
     pub(crate) async fn identify(&self, from: u64, deadline: Instant) -> Identity {
         let uid = self.handle().cluster_uid();
         let Some(group) = self.group() else {
@@ -292,7 +296,8 @@ impl Cluster {
         let state = self.meta.state();
         let entry = state.nodes.get(&from);
         let seated = entry.is_some_and(|entry| entry.seated);
-        // Of a state that may be old only this is certain: who was seated once, was seated.
+        // A possibly stale state is reliable on one point only: a node that registered stays
+        // registered.
         if state.uid == 0 || !(current || seated) {
             return Identity::Starting { uid };
         }
@@ -303,7 +308,7 @@ impl Cluster {
         }
     }
 
-    /// Notes that another node keeps the cluster's uid.
+    /// Records that another node has stored the cluster ID.
     pub(crate) async fn seat(&self, node: u64, deadline: Instant) -> Result<Seated, RequestError> {
         let deadline = self.answer_by(deadline);
         let seat = MetaCommand::Seat { node };
@@ -318,24 +323,26 @@ impl Cluster {
         }
     }
 
-    /// The state with everything that was noted before the call.
+    /// Returns a state that includes everything recorded before the call.
     async fn current(&self, deadline: Instant) -> Result<Arc<MetaState>, ClusterError> {
         let group = self.running(deadline).await?;
         group.read(deadline).await.map_err(ClusterError::Meta)?;
         Ok(self.meta.state())
     }
 
-    /// An answer has to travel, and to be asked for again, before the asker gives up.
+    /// Returns the deadline for serving a request, leaving time for the response and a retry before
+    /// the requester gives up.
     fn answer_by(&self, deadline: Instant) -> Instant {
         at_most(deadline, self.config().ask_timeout / 2)
     }
 
-    /// Until when another node or the meta group may take to answer.
+    /// Returns the deadline for a request to another node or to the meta group.
     fn ask_by(&self) -> Instant {
         Instant::now() + self.config().ask_timeout
     }
 
-    /// Notes what hinders a node or a group, or that nothing does. Returns whether it was hindered before.
+    /// Sets or clears the problem that blocks a node or a group. Returns whether there was one
+    /// before.
     fn problem(&self, what: impl fmt::Display, why: Option<String>) -> bool {
         let mut problems = lock(&self.problems);
         let before = match why {
@@ -345,7 +352,7 @@ impl Cluster {
         before.is_some()
     }
 
-    /// What is told where the host's factory does not do its part.
+    /// Formats the error message for a failure of the application's group factory.
     fn factory_fails(&self, group: &GroupName, reason: impl ToString) -> String {
         let failed = ClusterError::Factory {
             node: self.me(),
@@ -355,14 +362,15 @@ impl Cluster {
         failed.to_string()
     }
 
-    /// Waits a moment, at least so long that a group that fails does not fail thousands of times.
+    /// Sleeps for a random interval, long enough that a failing group is not retried in a tight
+    /// loop.
     async fn pause(&self) {
         let half: Duration = self.config().retry_max / 2;
         tokio::time::sleep(half + half.mul_f64(chance::random())).await;
     }
 }
 
-/// The deadline, or the end of `limit` if that is sooner.
+/// Returns the earlier of `deadline` and `limit` from now.
 pub(crate) fn at_most(deadline: Instant, limit: Duration) -> Instant {
     deadline.min(Instant::now() + limit)
 }

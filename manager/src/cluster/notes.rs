@@ -1,7 +1,8 @@
-//! What this node has of groups, on its disk: those that it stores, and those that it left. A node that starts
-//! opens what it stores, whatever it is to be in it, because others may still count on its vote. A node that
-//! has forgotten that it was a member must not be taken for the one that it was
-//! ([`Returned`](crate::group::Returned)).
+//! The on-disk record of the groups that this node stores and the groups that it has left.
+//!
+//! At startup, a node opens every group that it stores, regardless of its recorded role, because
+//! the group may still rely on its vote. A node that has deleted its data must not be mistaken for
+//! the member that it used to be (see [`Returned`](crate::group::Returned)).
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -13,34 +14,35 @@ use crate::GroupName;
 use crate::group::Left;
 use crate::lock::lock;
 
-/// The file in the folder of the transport's incarnation.
+/// The name of the file, in the transport's incarnation directory.
 const FILE: &str = "groups";
 
-/// What this node has of groups. Each change counts at once; its call returns when the disk has it, and one that
-/// failed is written with the next.
+/// The record of this node's groups. A change takes effect immediately, and its call returns once
+/// it is on disk. A change that failed to be written is included in the next write.
 #[derive(Debug)]
 pub(super) struct GroupNotes {
     handle: TransportHandle,
     notes: Mutex<Notes>,
-    /// What the disk has. One write at a time, in the order of the changes.
+    /// The text on disk. The lock serializes writes in the order of the changes.
     written: tokio::sync::Mutex<String>,
-    /// Whether the notes tell of every earlier run.
+    /// Whether the record covers every earlier incarnation.
     complete: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Notes {
-    /// The run that wrote them; 0 if an earlier one may have left groups without a note.
+    /// The incarnation that wrote the record, or 0 if an earlier one may have left groups without
+    /// recording it.
     epoch: u64,
-    /// The groups of which the host may have data, by number.
+    /// The groups for which the application may have data, by ID.
     pub(super) stored: BTreeMap<u64, GroupName>,
-    /// The groups that the node left and does not hold whole again, by number: the floor, or an empty text
-    /// before that is known.
+    /// The groups that the node has left and not fully rejoined, by ID. The value is the floor, or
+    /// an empty string if that is not known yet.
     pub(super) left: BTreeMap<u64, String>,
 }
 
 impl Notes {
-    /// A line for the epoch, and one for each note.
+    /// Serializes the record: one line for the epoch, then one for each group.
     fn text(&self) -> String {
         let stored = self.stored.iter();
         let stored = stored.map(|(group, name)| format!("stored {group} {name}"));
@@ -50,7 +52,7 @@ impl Notes {
         lines.collect::<Vec<_>>().join("\n")
     }
 
-    /// `None` if it is no such file.
+    /// Parses the record, returning `None` if `text` is malformed.
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let mut notes = Self {
@@ -70,15 +72,16 @@ impl Notes {
         Some(notes)
     }
 
-    /// Whether they are complete in a later run. The release before this one notes nothing, but its runs
-    /// count as well.
+    /// Returns whether the record is still complete in incarnation `epoch`. Versions that predate
+    /// this file do not update it, but do advance the epoch.
     const fn are_complete(&self, epoch: u64) -> bool {
         self.epoch != 0 && self.epoch.saturating_add(1) == epoch
     }
 }
 
 impl GroupNotes {
-    /// What the disk holds. `first`: the node has no data yet, so it has left nothing.
+    /// Loads the record from disk. `first` means that the node has no data yet, and so has left no
+    /// group.
     pub(super) fn open(handle: &TransportHandle, first: bool) -> Result<Self, String> {
         let text = handle.kept(FILE).map_err(|error| error.to_string())?;
         let notes = text.map_or_else(|| Some(Notes::default()), |text| Notes::parse(&text));
@@ -97,7 +100,7 @@ impl GroupNotes {
         })
     }
 
-    /// What is known of an earlier time in a group.
+    /// Returns whether this node was previously a member of `group`.
     pub(super) fn earlier(&self, group: u64) -> Left {
         match self.notes().left.get(&group) {
             Some(floor) => Left::Noted(floor.clone()),
@@ -106,12 +109,12 @@ impl GroupNotes {
         }
     }
 
-    /// The groups of which the host may have data here, by number.
+    /// Returns the groups for which the application may have local data, by ID.
     pub(super) fn stored(&self) -> BTreeMap<u64, GroupName> {
         self.notes().stored.clone()
     }
 
-    /// Changes the notes, and writes them if the disk has others.
+    /// Applies `change`, and writes the record if it differs from the one on disk.
     pub(super) async fn change(&self, change: impl FnOnce(&mut Notes)) -> Result<(), String> {
         let mut written = self.written.lock().await;
         let text = {
@@ -132,7 +135,7 @@ impl GroupNotes {
     }
 }
 
-/// Keeps a text in the folder of this node's incarnation, without holding up its runtime.
+/// Stores `text` in the incarnation directory without blocking the runtime.
 pub(super) async fn keep(
     handle: &TransportHandle,
     file: &'static str,
@@ -152,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_are_read_as_they_were_written() {
+    fn notes_round_trip() {
         let whole = Notes {
             epoch: 3,
             stored: BTreeMap::from([(9, GroupName::parse("orders/1").unwrap())]),
@@ -178,9 +181,9 @@ mod tests {
         }
     }
 
-    /// A run of the release before leaves groups without a note.
+    /// A version that predates this file may leave groups without recording it.
     #[test]
-    fn a_run_that_noted_nothing_is_noticed() {
+    fn skipped_incarnation_makes_the_notes_incomplete() {
         let of = |epoch| Notes {
             epoch,
             ..Notes::default()

@@ -1,5 +1,5 @@
-//! A node that comes back at another address tells the cluster, so that nodes that are configured as before find
-//! it as well.
+//! Reports a node's new address to the cluster after a restart, so that nodes with the old
+//! configuration can still reach it.
 
 use std::sync::Arc;
 
@@ -12,14 +12,16 @@ use super::error::ClusterError;
 use super::notes::keep;
 use crate::meta::{MetaCommand, MetaRefusal};
 
-/// The file in the folder of the transport's incarnation: the addresses that this node was configured with when the
-/// cluster last knew them, a line each.
+/// The file in the transport's incarnation directory that holds the configured addresses last
+/// reported to the cluster, one per line.
 const FILE: &str = "addresses";
 
 impl Cluster {
-    /// Notes where this node is, if its configuration says another address than at its last start. One that stayed
-    /// may have been changed in the cluster alone, by
-    /// [`change_address`](crate::RaftManager::change_address), and that stays.
+    /// Records this node's addresses in the cluster if its configuration has changed since the last
+    /// start.
+    ///
+    /// If the configuration is unchanged, any address set with
+    /// [`change_address`](crate::RaftManager::change_address) stays in effect.
     pub(super) async fn tell_address(self: Arc<Self>) {
         let Some(addresses) = self.spec.own().map(|me| me.addresses.clone()) else {
             return;
@@ -30,7 +32,7 @@ impl Cluster {
             Err(error) => {
                 tracing::warn!(
                     target: "quicraft::cluster",
-                    node = self.me(), %error, "whether this node has moved cannot be told"
+                    node = self.me(), %error, "cannot check whether this node's address changed"
                 );
                 return;
             }
@@ -39,7 +41,8 @@ impl Cluster {
             return;
         }
         let mut last = String::new();
-        // Without a note this is the first start, and whoever founds or joins says where it is.
+        // Without the file this is the first start, and bootstrapping or joining records the
+        // address.
         while before.is_some() {
             let options = ChangeOptions::until(Instant::now() + self.config().change_timeout);
             let told = self
@@ -59,21 +62,22 @@ impl Cluster {
                 last = error.to_string();
                 tracing::warn!(
                     target: "quicraft::cluster",
-                    node = self.me(), %error, "the cluster does not note yet where this node is now"
+                    node = self.me(), %error, "the cluster has not recorded this node's new address yet"
                 );
             }
             self.pause().await;
         }
         if let Err(error) = keep(self.handle(), FILE, text).await {
-            // The next start notes the same once more.
+            // The next start reports the same addresses again.
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.me(), error, "where this node is cannot be kept"
+                node = self.me(), error, "cannot store this node's addresses"
             );
         }
     }
 
-    /// Whether a node may be at an address: it has no link from another one.
+    /// Returns whether `node` may be at `address`, which is the case unless it has a link from a
+    /// different address.
     fn is_at(&self, node: u64, address: &str) -> bool {
         let linked = NodeId::new(node).ok().and_then(|node| {
             let status = self.handle().peer(node).status();
@@ -82,13 +86,13 @@ impl Cluster {
         linked.is_none_or(|linked| linked.to_string() == address)
     }
 
-    /// Nodes that have changed places wait for each other's addresses, so each gives up its own first. Peers look
-    /// for it where it was, too.
+    /// Replaces this node's recorded address with a placeholder. Nodes that swapped addresses would
+    /// otherwise wait for each other forever. Peers also keep trying the old address.
     async fn give_up_address(&self) {
         let node = self.me();
         let addresses = vec![format!("node-{node}.moves.invalid:1")];
         let given_up = MetaCommand::Move { node, addresses };
-        // What fails is tried again with the next refusal.
+        // A failure is retried after the next refusal.
         drop(self.note(given_up, self.ask_by()).await);
     }
 }

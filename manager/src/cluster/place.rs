@@ -1,8 +1,9 @@
-//! The groups that the cluster gives this node: opened when they are given, founded once by their
-//! founder. How they end, `ending` says.
+//! Opens the groups that the cluster assigns to this node, and bootstraps each one once, on its
+//! bootstrap node. The `ending` module deletes groups.
 //!
-//! Groups that ran before there was a cluster go on while one forms around them. They cannot wait for it: while their
-//! nodes restart one after the other, each has to be back in them before the next one stops.
+//! Groups that existed before the cluster keep running while it forms around them. They cannot wait
+//! for formation, because in a rolling restart each node must be back in its groups before the next
+//! one stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,41 +18,44 @@ use crate::group::{GroupGoal, GroupOperations, GroupStep};
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeRecord};
 use crate::{GroupName, OperationError};
 
-/// Those of the nodes that are seated. The others are taken in later, as any other node.
+/// Returns the records of those `nodes` that have registered. The others are added later, like any
+/// other node.
 fn seated(state: &MetaState, nodes: &BTreeSet<u64>) -> Vec<NodeRecord> {
     let entries = nodes.iter().filter_map(|node| state.nodes.get(node));
     let seated = entries.filter(|entry| entry.seated);
     seated.map(|entry| entry.record.clone()).collect()
 }
 
-/// Who founds a group: another of its voters that has come, if its founder never has. A founder that was seated might
-/// have founded it already, on its disk alone, so it is waited for.
+/// Returns the node that bootstraps `group`: its bootstrap node, or another registered voter if
+/// that node never registered. A registered bootstrap node is always waited for, because it may
+/// already have initialized the group on its own disk.
 fn founder(state: &MetaState, group: &GroupRecord) -> Option<u64> {
     let seated = |node: &&u64| state.nodes.get(node).is_some_and(|entry| entry.seated);
     let mut voters = [&group.founder].into_iter().chain(&group.voters);
     voters.find(seated).copied()
 }
 
-/// Whether each of them is done. All of them are awaited: one that fails at once must not cut off
-/// those that take longer.
+/// Returns whether all results are `true`. Awaits all of them, so that an early failure does not
+/// cancel slower ones.
 async fn all_done(results: impl Stream<Item = bool>) -> bool {
     results
         .fold(true, |all, done| std::future::ready(all && done))
         .await
 }
 
-/// Refuses a group that has no members here. It is never begun anew: on an empty disk it would take writes
-/// that the other members do not have.
+/// Checks that a group being taken over has a local membership. Such a group is never bootstrapped
+/// again, because on an empty disk it would accept writes that the other members do not have.
 fn has_members(group: &Arc<dyn GroupOperations>) -> Result<(), String> {
     if !group.status().voters.is_empty() {
         return Ok(());
     }
-    let why = "it is to be taken over, and has no members here: open it with the log that it had";
+    let why = "it is being taken over but has no members here: open it with its existing log";
     Err(why.to_owned())
 }
 
 impl Cluster {
-    /// Follows the state for as long as the cluster runs, from before this node knows one.
+    /// Opens, bootstraps and deletes groups as the meta state changes. Starts before this node has
+    /// a state, and runs until the cluster stops.
     pub(super) async fn place_groups(self: Arc<Self>) {
         let mut changes = self.meta.changes();
         let mut openings = self.opening.subscribe();
@@ -69,7 +73,7 @@ impl Cluster {
             } else if self.group().is_some() {
                 self.end_stored(&state);
                 self.open_placed(&state).await;
-                // What fails is tried again at the next change.
+                // A failure is retried on the next change.
                 let exists = |group: &u64| !state.retired.contains(group);
                 let forgotten = self
                     .notes
@@ -79,18 +83,19 @@ impl Cluster {
             }
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return; },
-                // A group is open, and may be founded, or has to be begun again.
+                // A group has opened and may need bootstrapping, or has failed to open and needs a
+                // retry.
                 _ = openings.changed() => {}
-                // A name may be free again.
+                // A group name may be free again.
                 _ = endings.changed() => {}
-                // The meta group runs now.
+                // The meta group has started.
                 _ = phases.changed() => {}
                 () = self.pause(), if !founded => {}
             }
         }
     }
 
-    /// Begins to open what is to be here, or is stored here, and is not open.
+    /// Starts opening every closed group that is assigned to this node or stored on it.
     async fn open_placed(self: &Arc<Self>, state: &MetaState) {
         let (stored, ending) = (self.notes.stored(), self.ending.borrow().clone());
         let closed = state.groups.iter().filter(|(name, group)| {
@@ -102,14 +107,14 @@ impl Cluster {
         self.open_groups(closed.collect()).await;
     }
 
-    /// Notes that these groups are stored here, and begins to open them.
+    /// Records that the groups are stored on this node, and starts opening them.
     async fn open_groups(self: &Arc<Self>, closed: Vec<(u64, GroupName)>) {
         let stored = closed.clone();
         if let Err(error) = self.notes.change(|it| it.stored.extend(stored)).await {
-            // This run knows it all the same, and the next note tells the disk.
+            // The change is in effect in memory, and the next write stores it.
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.me(), error, "the groups that are opened here cannot be noted"
+                node = self.me(), error, "cannot record the groups opened on this node"
             );
         }
         for (id, name) in closed {
@@ -117,12 +122,13 @@ impl Cluster {
         }
     }
 
-    /// Opens a group here, however long that takes: it may have to apply a long log anew.
+    /// Spawns a task that opens a group. There is no timeout, because the group may have to replay
+    /// a long log.
     ///
-    /// A name that was given again waits until the host has destroyed what it stored for the group
-    /// of that name before: the next one must not begin with its log.
+    /// A group with a reused name waits until the application has destroyed the previous group's
+    /// data, so that it does not start with the old log.
     fn open_group(self: &Arc<Self>, name: GroupName, id: u64) {
-        // In one step: an end that begins from here on waits for the opening.
+        // Check and insert atomically, so that any later deletion waits for the group to open.
         let begun = |opening: &mut BTreeSet<GroupName>| {
             let ends = self.ending.borrow().values().any(|before| *before == name);
             !ends && opening.insert(name.clone())
@@ -141,7 +147,7 @@ impl Cluster {
         });
     }
 
-    /// Has the host open a group, when it is its turn. Returns why it does not, in words.
+    /// Acquires a permit and has the application open a group. Returns an error message on failure.
     async fn have_opened(&self, name: &GroupName, id: u64) -> Result<(), String> {
         let turn = self.opening_turns.acquire().await;
         let manager = self.manager.clone();
@@ -152,7 +158,8 @@ impl Cluster {
             Err(_) => {
                 let late = format!("node {} is still opening it after {limit:?}", self.me());
                 self.problem(name, Some(late));
-                // Others need not wait for one that may never end.
+                // Release the permit, so that a group that may never open does not block the
+                // others.
                 drop(turn);
                 opened.await
             }
@@ -160,7 +167,7 @@ impl Cluster {
         opened.map_err(|error| format!("node {} cannot open it: {error}", self.me()))?;
         if self.manager.operations(name).is_err() {
             return Err(format!(
-                "node {} has opened it, and does not run it",
+                "the factory on node {} returned without starting it",
                 self.me()
             ));
         }
@@ -168,15 +175,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// What this node is to found, of what is open.
+    /// Returns the open groups that this node has to bootstrap.
     fn unfounded<'a>(
         &self,
         state: &'a MetaState,
     ) -> Vec<(Arc<dyn GroupOperations>, &'a GroupRecord)> {
         let own = state.groups.iter();
         let own = own.filter(|(_, it)| !it.founded && founder(state, it) == Some(self.me()));
-        // What is not open has its own reason, which must not be written over. And the group that had the
-        // name before may be open still.
+        // Skip groups that are not open, so that their recorded problem is not overwritten. Compare
+        // IDs, because an earlier group with the same name may still be open.
         let open = own.filter_map(|(name, record)| {
             let group = self.manager.operations(name).ok()?;
             (group.id().get() == record.id).then_some((group, record))
@@ -184,14 +191,15 @@ impl Cluster {
         open.collect()
     }
 
-    /// Founds what this node is to found, of what is open. Returns whether nothing of that is left.
+    /// Bootstraps the open groups that this node is responsible for. Returns whether none remain.
     async fn found_own(&self, state: &MetaState, since: &mut BTreeMap<u64, Instant>) -> bool {
         if self.unfounded(state).is_empty() {
             since.clear();
             return true;
         }
-        // What is applied here may be old, above all after a restart. A group that was founded or deleted
-        // long ago must not begin anew on an empty disk, where writes would be taken and lost.
+        // The local state may be stale, especially after a restart. A group that was bootstrapped
+        // or deleted long ago must not start again on an empty disk, where it would accept writes
+        // and lose them.
         let Ok(state) = self.current(self.ask_by()).await else {
             return false;
         };
@@ -204,7 +212,8 @@ impl Cluster {
             async move {
                 let founded = self.found_group(state, &group, record, waited).await;
                 let done = founded.is_ok();
-                // A founder that comes after all says itself what hinders it.
+                // A fallback node records no problem, because the bootstrap node reports its own if
+                // it arrives.
                 if done || record.founder == self.me() {
                     self.problem(group.name(), founded.err());
                 }
@@ -215,7 +224,7 @@ impl Cluster {
         all_done(stream::iter(founding).buffer_unordered(self.config().parallelism)).await
     }
 
-    /// Founds a group if its time has come, and notes that. Returns why it does not, in words.
+    /// Bootstraps a group once it is ready, and records that. Returns an error message otherwise.
     async fn found_group(
         &self,
         state: &MetaState,
@@ -227,7 +236,7 @@ impl Cluster {
         let founders = seated(state, &record.voters);
         let complete = founders.len() == record.voters.len();
         if !complete && waited < self.config().founding_patience {
-            return Err("not all its voters have come yet".to_owned());
+            return Err("not all its voters have registered yet".to_owned());
         }
         let note = async |command| {
             let noted = self.note(command, self.ask_by()).await;
@@ -255,8 +264,8 @@ impl Cluster {
         founders: Vec<NodeRecord>,
         learners: Vec<NodeRecord>,
     ) -> Result<(), OperationError> {
-        // A log that hangs must not keep the other groups of this node. What was begun goes on, and the
-        // next try finds it.
+        // A stalled log must not block this node's other groups. The initialization continues, and
+        // the next attempt sees its result.
         let limit = self.config().ask_timeout;
         let founded = timeout(limit, group.found(founders)).await;
         founded.unwrap_or_else(|_| {
@@ -265,7 +274,8 @@ impl Cluster {
         })?;
         let electing = Arc::clone(group);
         self.spawn(async move { electing.elect_first().await });
-        // Before it counts as founded: afterwards nobody would think of them.
+        // Add the learners before the group is recorded as bootstrapped, because nothing adds them
+        // later.
         for learner in learners {
             let goal = GroupGoal::new(learner, Some(GroupRole::Learner));
             let change = || group.change(goal.clone(), self.ask_by());
@@ -274,19 +284,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether a group ran before there was a cluster.
+    /// Returns whether `group` existed before the cluster and is being taken over.
     pub(crate) fn takes_over(&self, group: &GroupName) -> bool {
         self.spec.taken_over.contains(group)
     }
 
-    /// The groups of this node that ran before there was a cluster, and are not open.
+    /// Returns this node's groups that existed before the cluster and are not open.
     fn taken_over(&self) -> Vec<(u64, GroupName)> {
         let stored = self.notes.stored();
         let in_cluster = self.handle().cluster_uid() != 0;
         let closed = self.spec.groups.iter().filter_map(|group| {
             let id = group.id.filter(|_| self.takes_over(&group.name))?;
             let member = group.voters.contains(&self.me()) || group.learners.contains(&self.me());
-            // A node of a cluster that does not store the group has left it.
+            // A cluster node that does not store the group has left it.
             let here = member && (!in_cluster || stored.contains_key(&id));
             let closed = self.manager.operations(&group.name).is_err();
             (here && closed).then(|| (id, group.name.clone()))
@@ -306,7 +316,7 @@ mod tests {
     use crate::meta::{Meta, NewGroup};
 
     #[tokio::test]
-    async fn one_group_that_fails_does_not_cut_off_another() {
+    async fn failing_group_does_not_cancel_another() {
         let opened = AtomicBool::new(false);
         let slow = async {
             tokio::task::yield_now().await;
@@ -325,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_founder_that_never_came_has_a_fallback() {
+    fn only_an_unregistered_bootstrap_node_has_a_fallback() {
         let node = |id: u64| NodeRecord::new(id, [format!("10.0.0.{id}:4000")]);
         let meta = Meta::new();
         let group = |shard: u32, founder| {

@@ -1,5 +1,5 @@
-//! A node that was removed learns it from its peers, because it is in no group any more that could
-//! tell it.
+//! Detects this node's removal from the close codes of its peers, because a removed node is no
+//! longer in any group that could inform it.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::RaftManager;
 use crate::meta::NodeStanding;
 
 impl Cluster {
-    /// Listens for as long as the cluster runs, from before it asks its first question.
+    /// Watches transport events for a removal. Starts before the first identity request, and runs
+    /// until the cluster stops.
     pub(super) async fn hear_removal(self: Arc<Self>) {
         let mut events = self.handle().events();
         loop {
@@ -32,14 +33,15 @@ impl Cluster {
         self.phase.send_replace(Phase::Failed(gone));
     }
 
-    /// Whether a peer has told this node that it was removed. Peers are proven by their certificates.
+    /// Returns whether `event` shows a peer reporting that this node was removed. Peers are
+    /// authenticated by their certificates.
     fn tells_removal(&self, event: &Event) -> bool {
         let removed = NodeStanding::Removed;
         match event {
             Event::RefusedByPeer { code, .. } | Event::Parked { code, .. } => {
                 *code == CloseCode::Removed
             }
-            // Whoever removes a peer sees the link go down with the same code.
+            // The node that removes a peer also sees the link go down with this code.
             Event::LinkDown { peer, code, .. } => {
                 let ours = self.meta.state().standing(peer.get()) == Some(removed);
                 *code == Some(CloseCode::Removed) && !ours
@@ -48,7 +50,7 @@ impl Cluster {
         }
     }
 
-    /// Whether this node has learned that it was removed.
+    /// Returns whether this node has learned that it was removed.
     pub(crate) fn is_removed(&self) -> bool {
         matches!(
             *self.phase.borrow(),
@@ -56,11 +58,12 @@ impl Cluster {
         )
     }
 
-    /// Waits until this node learns that it may not be in the cluster, or is shut down.
+    /// Waits until this node learns that it is excluded from the cluster, or is shut down.
     pub(super) async fn excluded(&self) -> ClusterError {
         let mut phases = self.phase.subscribe();
         tokio::select! {
-            // A host that stops because of it still learns why.
+            // Prefer the failure, so that an application that shuts down because of it still gets
+            // the reason.
             biased;
             failed = phases.wait_for(|phase| matches!(phase, Phase::Failed(_))) => {
                 match failed.as_deref() {
@@ -68,25 +71,27 @@ impl Cluster {
                     _ => ClusterError::ShuttingDown,
                 }
             }
-            // Whoever waits keeps the cluster, so the phases never end.
+            // The caller keeps the cluster alive, so the phase channel never closes.
             () = self.stop.cancelled() => ClusterError::ShuttingDown,
         }
     }
 }
 
 impl RaftManager {
-    /// Waits until this node learns that it may not be in the cluster, and returns why: it was
-    /// removed, its disk was lost, it belongs to another cluster, or what it is configured with or has on
-    /// its disk does not let it begin. The host then stops it. Where the host shuts the manager down
-    /// before, it is [`ClusterError::ShuttingDown`].
+    /// Waits until this node learns that it cannot be in the cluster, and returns the reason. The
+    /// application should then stop the node.
+    ///
+    /// The node may have been removed, have lost its disk, belong to another cluster, or have a
+    /// configuration or stored data that prevents it from starting. If the manager is shut down
+    /// first, the reason is [`ClusterError::ShuttingDown`].
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotStarted`].
+    /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn excluded(&self) -> Result<ClusterError, ClusterError> {
         Ok(self.cluster()?.excluded().await)
     }

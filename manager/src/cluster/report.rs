@@ -1,4 +1,4 @@
-//! How far the forming of the cluster is, per node and per group, as this node sees it.
+//! Reports the progress of cluster formation for each node and group, as seen by this node.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,15 +11,15 @@ use crate::GroupName;
 use crate::lock::lock;
 use crate::meta::{GroupRecord, MetaState, NodeStanding};
 
-/// How far a node or a group is.
+/// The formation progress of one node or group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FormationState {
-    /// It is where it is to be.
+    /// The node or group is ready.
     Done,
-    /// It is not there yet; why, in words.
+    /// The node or group is not ready yet, for the given reason.
     Pending(String),
-    /// It does not get there by itself; why, in words.
+    /// The node or group will not become ready without intervention, for the given reason.
     Failed(String),
 }
 
@@ -33,26 +33,26 @@ impl fmt::Display for FormationState {
     }
 }
 
-/// How far the forming of the cluster is.
+/// The progress of cluster formation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FormationReport {
-    /// The cluster's uid, once it is founded.
+    /// The cluster ID, once the cluster is bootstrapped.
     pub uid: Option<u128>,
-    /// Every configured member, and every node of the cluster that was not removed.
+    /// The state of every configured member, and of every cluster node that was not removed.
     pub nodes: BTreeMap<u64, FormationState>,
-    /// Every group.
+    /// The state of every group.
     pub groups: BTreeMap<GroupName, FormationState>,
 }
 
 impl FormationReport {
-    /// Whether every node and every group is where it is to be.
+    /// Returns whether every node and every group is ready.
     pub fn is_done(&self) -> bool {
         let mut states = self.nodes.values().chain(self.groups.values());
         self.uid.is_some() && states.all(|state| *state == FormationState::Done)
     }
 
-    /// What is not done, and why.
+    /// Returns the nodes and groups that are not ready, each with the reason.
     pub(crate) fn pending(&self) -> BTreeMap<String, String> {
         let nodes = self.nodes.iter();
         let nodes = nodes.map(|(node, state)| (format!("node {node}"), state));
@@ -66,18 +66,18 @@ impl FormationReport {
     }
 }
 
-/// What a group of this node still misses. Its leader is known with the first heartbeat; that the node
-/// is one of its members comes with the log, which may take longer.
+/// Returns why a local group is not ready, if it is not. The first heartbeat reveals the leader,
+/// but the membership arrives with the log, which may take longer.
 const fn misses(leader: Option<u64>, member: bool) -> Option<&'static str> {
     match (leader, member) {
         (None, _) => Some("no leader is known"),
-        (Some(_), false) => Some("its log has not come here yet"),
+        (Some(_), false) => Some("its log has not reached this node yet"),
         (Some(_), true) => None,
     }
 }
 
 impl Cluster {
-    /// How far the forming is.
+    /// Returns the progress of cluster formation.
     pub(crate) fn report(&self) -> FormationReport {
         let state = self.meta.state();
         let admitted = state.admitted().map(|entry| entry.record.node);
@@ -101,8 +101,8 @@ impl Cluster {
             }
             Phase::Asking(why) if state.uid == 0 => {
                 let otherwise = match node == self.me() {
-                    true => "it asks its peers",
-                    false => "it has answered",
+                    true => "it is querying its peers",
+                    false => "it has responded",
                 };
                 let why = why.get(&node).cloned();
                 return FormationState::Pending(why.unwrap_or_else(|| otherwise.to_owned()));
@@ -110,17 +110,17 @@ impl Cluster {
             Phase::Asking(_) | Phase::Running | Phase::Failed(_) => {}
         }
         match state.standing(node) {
-            // What was configured and left since is not missed.
+            // A configured member that has since been removed does not block formation.
             Some(NodeStanding::Member | NodeStanding::Removed) => FormationState::Done,
             Some(NodeStanding::Joining) => self.pending(format!("node {node}"), "it is joining"),
             Some(NodeStanding::Leaving) => FormationState::Pending("it is leaving".to_owned()),
-            None => FormationState::Pending("the cluster does not have it".to_owned()),
+            None => FormationState::Pending("it is not in the cluster".to_owned()),
         }
     }
 
     fn group_state(&self, name: &GroupName, group: &GroupRecord) -> FormationState {
         if !group.founded {
-            let why = format!("node {} has not founded it yet", group.founder);
+            let why = format!("node {} has not bootstrapped it yet", group.founder);
             return self.pending(name, &why);
         }
         if group.role(self.me()).is_none() {
@@ -135,7 +135,7 @@ impl Cluster {
         misses(status.leader, member).map_or(FormationState::Done, |why| self.pending(name, why))
     }
 
-    /// It is not there yet, for the reason that is known or for this one.
+    /// Returns a pending state with the recorded problem, or with `otherwise` if there is none.
     fn pending(&self, what: impl fmt::Display, otherwise: &str) -> FormationState {
         let known = lock(&self.problems).get(&what.to_string()).cloned();
         FormationState::Pending(known.unwrap_or_else(|| otherwise.to_owned()))
@@ -157,7 +157,7 @@ impl Cluster {
                 }
                 tokio::select! {
                     _ = changes.changed() => {}
-                    // A leader becomes known without any change of the state.
+                    // Poll as well, because a leader can become known without a state change.
                     () = self.pause() => {}
                     () = self.stop.cancelled() => return Err(ClusterError::ShuttingDown),
                 }
@@ -172,13 +172,13 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    /// A heartbeat names the leader before the log has said who the members are.
+    /// A heartbeat reveals the leader before the log delivers the membership.
     #[test]
-    fn a_group_is_formed_here_when_its_log_is_here() {
+    fn group_is_ready_once_leader_and_membership_are_known() {
         assert_eq!(misses(None, true), Some("no leader is known"));
         assert_eq!(
             misses(Some(1), false),
-            Some("its log has not come here yet")
+            Some("its log has not reached this node yet")
         );
         assert_eq!(misses(Some(1), true), None);
     }

@@ -1,9 +1,10 @@
-//! Who may enter follows the applied state of the meta group, and the configured seeds until it is as
-//! new as what let this node in.
+//! Keeps the transport's roster in sync with the applied state of the meta group. The configured
+//! members serve as seeds until that state is current.
 //!
-//! A node that comes back applies the past of `meta` again, and the members of long ago would shut out the peers
-//! that bring the present. So the roster only grows until it has applied what it was told at its seat, or its own
-//! last entry. A node without a link to the leader of `meta` asks those whom it knows for the nodes that may enter.
+//! A restarting node replays the history of `meta`, and an old member list could lock out the very
+//! peers that can bring it up to date. The roster therefore only grows until the node has applied
+//! the index that it received at registration, or its own last entry. A node without a link to the
+//! leader of `meta` asks the peers that it knows for the list of admitted nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,19 +17,20 @@ use super::{Cluster, MetaGroup};
 use crate::control::wire::{Neighbours, method};
 use crate::meta::{MetaState, NodeRecord, NodeStanding};
 
-/// What is to be done to the transport's roster.
+/// An update to the transport's roster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Admit {
-    /// The node may enter, and is reached there.
+    /// The node is admitted, at the addresses in its record.
     In(NodeRecord),
-    /// The node was removed, and is told so for ever.
+    /// The node was removed, and is told so on every connection attempt.
     Removed(u64),
-    /// The node was configured, and the cluster does not know it.
+    /// The node is in the roster but not in the cluster.
     Unknown(u64),
 }
 
-/// What the state asks of a roster that has `known`. A state that may be older than what let this
-/// node in is only added: the peers that it would drop may be all that can bring a newer one.
+/// Returns the updates that `state` requires for a roster that contains `known`. A state that is
+/// not `current` only adds nodes, because the peers that it would drop may be the only ones with a
+/// newer state.
 fn admissions(state: &MetaState, me: u64, known: &[u64], current: bool) -> Vec<Admit> {
     let nodes = state.nodes.values().filter(|it| it.record.node != me);
     let listed = nodes.filter_map(|entry| match entry.standing {
@@ -42,27 +44,27 @@ fn admissions(state: &MetaState, me: u64, known: &[u64], current: bool) -> Vec<A
     listed.chain(unknown.map(Admit::Unknown)).collect()
 }
 
-/// Where an address of a node comes from.
+/// The source of a node's address.
 #[derive(Clone, Copy, Debug)]
 enum Source {
-    /// It is configured, or the cluster was told it while this node could hear that.
+    /// The address is configured, or changed in the cluster while this node was up to date.
     Said,
-    /// It stands in a state, and may be older than what this node is configured with.
+    /// The address is from a stored state, and may be older than this node's configuration.
     Remembered,
 }
 
-/// What the roster's follower has seen of the state.
+/// The parts of the state that have already been applied to the roster.
 #[derive(Debug, Default)]
 struct Seen {
-    /// The nodes that the roster was told to remove.
+    /// The nodes that have been removed from the roster.
     removed: BTreeSet<u64>,
-    /// The addresses of the nodes, once the state was current.
+    /// The nodes' addresses, once the state is current.
     addresses: Option<BTreeMap<u64, Vec<String>>>,
 }
 
 impl Seen {
-    /// The nodes that have moved since the last look. What a state that is not current yet has in place of an
-    /// older one was noted before this node began.
+    /// Returns the nodes whose addresses changed since the last call. Changes replayed before the
+    /// state is current are ignored, because they predate this node's start.
     fn moved(&mut self, state: &MetaState, current: bool) -> BTreeSet<u64> {
         let nodes = state.nodes.iter();
         let now: BTreeMap<_, _> = nodes
@@ -79,11 +81,11 @@ impl Seen {
 }
 
 impl Cluster {
-    /// Follows the state for as long as the cluster runs.
+    /// Updates the roster from the meta state until the cluster stops.
     ///
-    /// A node that was away, or that was configured with some members only, may not know the node that
-    /// leads now, and would refuse it. So while it has no link to a leader, it asks those that it
-    /// knows who else there is.
+    /// A node that was offline, or that was configured with only some members, may not know the
+    /// current leader and would refuse its connection. While it has no link to a leader, it
+    /// therefore asks its known peers for the node list.
     pub(super) async fn follow_roster(self: Arc<Self>, group: Arc<dyn MetaGroup>, mut floor: u64) {
         let mut changes = self.meta.changes();
         let mut seen = Seen::default();
@@ -108,7 +110,8 @@ impl Cluster {
         }
     }
 
-    /// The lowest release of the nodes that may enter; `None` while the state may lack some of them.
+    /// Returns the lowest release among the admitted nodes, or `None` while the state may be
+    /// missing some of them.
     pub(crate) fn lowest_release(&self) -> Option<u64> {
         if !self.current.load(Ordering::Acquire) {
             return None;
@@ -119,10 +122,10 @@ impl Cluster {
         self.handle().lowest_release_of(nodes)
     }
 
-    /// The nodes that may enter, as this one knows them.
+    /// Returns the admitted nodes according to this node's state.
     pub(crate) fn neighbours(&self) -> Option<Neighbours> {
         let group = self.group()?;
-        // In this order: what is applied meanwhile is in the index and not missed.
+        // Read the state before the index, so that the index covers everything in the state.
         let state = self.meta.state();
         let nodes = state.admitted().map(|entry| entry.record.clone());
         Some(Neighbours {
@@ -131,8 +134,8 @@ impl Cluster {
         })
     }
 
-    /// Lets in whom others know, where this node does not know more itself. Returns the index that it
-    /// has to apply to know it by itself.
+    /// Admits the nodes reported by a peer whose state is newer than the local one. Returns the
+    /// index that this node must apply to catch up with that peer.
     async fn ask_neighbours(&self, group: &dyn MetaGroup) -> Option<u64> {
         if group.leader().is_some_and(|leader| self.reaches(leader)) {
             return None;
@@ -156,7 +159,8 @@ impl Cluster {
         node == self.me() || NodeId::new(node).is_ok_and(up)
     }
 
-    /// The configured members may enter, and are dialled, until the applied state says who may.
+    /// Adds the configured members to the roster, so that they are admitted and dialled until the
+    /// applied state takes over.
     pub(super) fn seed_roster(&self) {
         for member in &self.spec.members {
             let known = NodeId::new(member.node).map(|id| self.handle().roster().get(id));
@@ -174,7 +178,7 @@ impl Cluster {
         {
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.me(), %error, "the cluster's uid cannot be kept"
+                node = self.me(), %error, "cannot store the cluster ID"
             );
         }
     }
@@ -210,11 +214,11 @@ impl Cluster {
             return;
         };
         let let_in = match (record.pin, source) {
-            // One that is new is never there without its pin.
+            // Insert a new node together with its pin, so that it is never admitted unpinned.
             (Some(pin), _) if !roster.pin(node, pin) => {
                 roster.insert(RosterEntry::new(node, addresses).pinned(pin))
             }
-            // What else is known of it stays, a key that was seen first among it.
+            // Keep the rest of the entry, including any key that was pinned on first use.
             (_, Source::Said) => roster.learn(node, addresses),
             (_, Source::Remembered) => roster.remember(node, addresses),
         };
@@ -224,13 +228,13 @@ impl Cluster {
         {
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.me(), peer = node.get(), error, "a node of the cluster cannot be let in"
+                node = self.me(), peer = node.get(), error, "cannot add a cluster node to the roster"
             );
         }
     }
 }
 
-/// The last entry of `meta` that is applied here.
+/// Returns the index of the last locally applied entry of `meta`.
 fn applied_index(group: &dyn MetaGroup) -> u64 {
     group.status().applied_index.unwrap_or(0)
 }
@@ -268,13 +272,13 @@ mod tests {
     }
 
     #[test]
-    fn a_current_state_says_who_may_enter_and_who_not() {
+    fn current_state_admits_and_removes_nodes() {
         let expected = [node(2), Admit::Removed(3), node(4), Admit::Unknown(9)];
         assert_eq!(steps(true), expected);
     }
 
     #[test]
-    fn only_what_a_current_state_changes_is_a_move() {
+    fn only_changes_to_a_current_state_count_as_moves() {
         let at = |address: &str| {
             let mut state = state(&[(1, NodeStanding::Member), (2, NodeStanding::Member)]);
             let node = state.nodes.get_mut(&2).unwrap();
@@ -297,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_may_be_old_shuts_nobody_out() {
+    fn stale_state_only_adds_nodes() {
         assert_eq!(steps(false), [node(2), node(4)]);
     }
 }

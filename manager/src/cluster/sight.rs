@@ -1,4 +1,4 @@
-//! Groups of the cluster by their names, whether this node hosts them or not.
+//! Looks up the cluster's groups by name, whether or not this node hosts them.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,12 @@ use crate::forward::GroupClient;
 use crate::{GroupName, OperationError, RaftManager, RemoteGroup};
 
 impl RaftManager {
-    /// A group, wherever it is: here, or where the applied meta state places it.
+    /// Returns a client for a group, using the local replica or else the placement in the applied
+    /// meta state.
     pub(crate) fn seen_group(&self, name: &GroupName) -> Result<GroupClient, OperationError> {
         let here = self.hosted(name);
-        // A part without members knows nobody whom it could ask. It gets them from the leader, who may have to
-        // be asked for that first.
+        // A replica without a membership has no peers to contact. It gets its membership from the
+        // leader, which may first need this very request.
         if let Ok((here, client)) = &here
             && !here.status().voters.is_empty()
         {
@@ -22,7 +23,8 @@ impl RaftManager {
         placed.or_else(|_| here.map(|(_, client)| client))
     }
 
-    /// All groups of the cluster; without one, those of this node.
+    /// Returns clients for all groups of the cluster, or for the local groups if there is no
+    /// cluster.
     pub(crate) fn seen_groups(&self) -> Vec<GroupClient> {
         let mut names = BTreeSet::from_iter(self.group_names());
         if let Ok(cluster) = self.cluster() {
@@ -32,7 +34,7 @@ impl RaftManager {
         seen.filter_map(Result::ok).collect()
     }
 
-    /// A group as those have it that do not host it.
+    /// Returns a client that routes by the meta state, as on a node that does not host the group.
     pub(super) fn placed_group(&self, name: &GroupName) -> Result<GroupClient, OperationError> {
         let unknown = || OperationError::UnknownGroup {
             group: name.clone(),
@@ -42,7 +44,7 @@ impl RaftManager {
         let id = meta.state().groups.get(name).map(|group| group.id);
         let id = GroupId::new(id.ok_or_else(unknown)?);
         let group = name.clone();
-        // Asked anew whenever no leader is known: the group may have moved.
+        // This is called whenever no leader is known, because the group may have moved.
         let members = move || {
             let state = meta.state();
             let group = state.groups.get(&group);
@@ -51,12 +53,15 @@ impl RaftManager {
         Ok(self.far_group(name.clone(), id, members))
     }
 
-    /// A group of the cluster for proposals from any node: its number and its members come from the
-    /// `meta` group. Where this node hosts it, [`RaftManager::group`] is the shorter way, and has reads.
+    /// Returns a handle for proposing to any group of the cluster, whether or not this node hosts
+    /// it. The group's ID and members come from the `meta` group.
+    ///
+    /// If this node hosts the group, [`RaftManager::group`] is more direct and also supports reads.
     ///
     /// # Errors
     ///
-    /// [`OperationError::UnknownGroup`] if the cluster has no such group, or was not begun here.
+    /// Returns [`OperationError::UnknownGroup`] if the cluster has no such group, or was not
+    /// started on this node.
     pub fn placed<C>(&self, name: &GroupName) -> Result<RemoteGroup<C>, OperationError> {
         self.placed_group(name).map(RemoteGroup::new)
     }

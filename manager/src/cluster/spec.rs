@@ -1,4 +1,5 @@
-//! What a host says of its cluster, and how it opens the groups that the cluster gives this node.
+//! The application's cluster configuration, and the factory that opens the groups assigned to this
+//! node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,29 +13,32 @@ use super::identity::is_founder;
 use crate::meta::{MetaCommand, MetaRefusal, MetaState, NUMBERS_END, NewGroup, NodeRecord};
 use crate::{GroupName, RaftManager};
 
-/// What a node is configured with. It is the same on all of them but for `me`, and only the founding
-/// looks at all of it: afterwards the `meta` group says what the cluster is.
+/// The cluster configuration of a node, which is the same on all nodes except for `me`.
+///
+/// Only the bootstrap uses all of it. Afterwards, the `meta` group defines the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use]
 pub struct ClusterSpec {
-    /// This node.
+    /// This node's ID.
     pub me: u64,
-    /// The members that found the cluster together, this node among them. A node that joins later
-    /// lists itself and some members that it can ask.
+    /// The cluster's initial members, including this node. A node that joins later lists itself and
+    /// some existing members that it can contact.
     pub members: Vec<NodeRecord>,
-    /// The groups that the cluster begins with, beside `meta`. One that names a node that is none of
-    /// the members is refused, on the node that would found the cluster.
+    /// The cluster's initial groups, besides `meta`. The bootstrap node rejects a group that names
+    /// a node outside `members`.
     pub groups: Vec<NewGroup>,
-    /// Those of the groups that ran before there was a cluster: [`ClusterSpec::taking_over`].
+    /// The initial groups that existed before the cluster. See [`ClusterSpec::taking_over`].
     pub taken_over: BTreeSet<GroupName>,
-    /// The operator vouches that none of the members belongs to a cluster, also those that do not
-    /// answer: this node founds without them. Default `false`: it waits for all their answers.
+    /// Whether this node may bootstrap without hearing from all members. Defaults to `false`.
+    ///
+    /// By setting this, the operator asserts that no member belongs to a cluster yet, including
+    /// those that do not respond.
     pub force_found: bool,
 }
 
 impl ClusterSpec {
-    /// These members and no groups beside `meta`.
+    /// Creates a configuration with the given members and no groups besides `meta`.
     pub fn new(me: u64, members: impl IntoIterator<Item = NodeRecord>) -> Self {
         Self {
             me,
@@ -45,41 +49,44 @@ impl ClusterSpec {
         }
     }
 
-    /// The same with groups.
+    /// Adds initial groups.
     pub fn with_groups(mut self, groups: impl IntoIterator<Item = NewGroup>) -> Self {
         self.groups.extend(groups);
         self
     }
 
-    /// The same with a group that runs already, outside of a cluster, and goes on while one forms around it: with
-    /// its number, its log and its members, which `group` names as they are.
+    /// Adds a group that already runs outside a cluster, and keeps running while the cluster forms
+    /// around it. The group keeps its ID, its log and its members, and `group` must list those
+    /// members as they are.
     ///
-    /// Start one node after the other so. Each opens the group with its [`GroupFactory`] at once, before it knows
-    /// a cluster. Nobody begins the group anew, and every member keeps the `Node` by which the group knows it, as
-    /// long as this stands here: the group's former network may still need that.
+    /// Restart the nodes one at a time with this configuration. Each opens the group with its
+    /// [`GroupFactory`] immediately, before it has joined the cluster. The group is never
+    /// bootstrapped again. While this setting is present, every member keeps its existing `Node`
+    /// value in the group's membership, because the group's previous network layer may still need
+    /// it.
     pub fn taking_over(mut self, group: NewGroup, id: GroupId) -> Self {
         self.taken_over.insert(group.name.clone());
         self.groups.push(group.numbered(id.get()));
         self
     }
 
-    /// The same, founding without the answers of all members.
+    /// Allows this node to bootstrap the cluster without responses from all members.
     pub const fn force_found(mut self) -> Self {
         self.force_found = true;
         self
     }
 
-    /// The ids of the members.
+    /// Returns the IDs of the configured members.
     pub(super) fn configured(&self) -> BTreeSet<u64> {
         self.members.iter().map(|member| member.node).collect()
     }
 
-    /// What is configured of this node.
+    /// Returns this node's configured record.
     pub(super) fn own(&self) -> Option<&NodeRecord> {
         self.members.iter().find(|member| member.node == self.me)
     }
 
-    /// Checks it by itself. `own` is the node of the certificate.
+    /// Validates the member list. `own` is the node ID in this node's certificate.
     pub(super) fn validate(&self, own: u64) -> Result<(), ClusterError> {
         let misconfigured = |node| Err(ClusterError::Misconfigured { node, own });
         let mut ids = BTreeSet::new();
@@ -99,8 +106,8 @@ impl ClusterSpec {
         Ok(())
     }
 
-    /// Tries the founding, on a node that may found: only there the groups count, and addresses that
-    /// two members share. Any other node may list what was true long ago.
+    /// Dry-runs the bootstrap command if this node may bootstrap. Only then do the groups and
+    /// duplicate addresses matter, because any other node may have an outdated configuration.
     pub(super) fn validate_founding(
         &self,
         meta: &GroupName,
@@ -113,8 +120,8 @@ impl ClusterSpec {
         MetaState::default().check(&self.founding(1, meta, Some(id.get())))
     }
 
-    /// The founding of the cluster as this node is configured. Who founds is a member at once; all
-    /// others join.
+    /// Builds the bootstrap command from this configuration. This node becomes a member
+    /// immediately, and all others start as joining.
     pub(super) fn founding(&self, uid: u128, meta: &GroupName, id: Option<u64>) -> MetaCommand {
         let own = || NodeRecord::new(self.me, Vec::<String>::new());
         let others = self.members.iter().filter(|it| it.node != self.me);
@@ -130,41 +137,41 @@ impl ClusterSpec {
     }
 }
 
-/// Refuses the two last numbers, which no group can have ([`GroupId`]).
+/// Rejects the two highest group IDs, which are reserved (see [`GroupId`]).
 pub(super) fn free_number(group: &NewGroup) -> Result<(), MetaRefusal> {
     if let Some(id) = group.id
         && id >= NUMBERS_END
     {
         return Err(MetaRefusal::Invalid(format!(
-            "group {} cannot have number {id}, which every node has for itself",
+            "group {} cannot have ID {id}, which is reserved for internal use",
             group.name
         )));
     }
     Ok(())
 }
 
-/// What a factory says when it fails.
+/// The error type of a [`GroupFactory`].
 pub type FactoryError = Box<dyn std::error::Error + Send + Sync>;
 
-/// How the host opens and destroys this node's part of a group.
+/// Opens and destroys this node's replicas of groups. Implemented by the application.
 ///
-/// Opening means `RaftManager::start_group` with the host's log, state machine and types for that
-/// group. It is called for every group but `meta` that the cluster gives this node: at the start, and
-/// whenever a group is created or this node is taken into one. [`group_factory`] makes one of two
-/// functions.
+/// To open a group, call `RaftManager::start_group` with the application's log, state machine and
+/// types for it. The factory is called for every group except `meta` that the cluster assigns to
+/// this node: at startup, when a group is created, and when this node is added to a group.
+/// [`group_factory`] builds a factory from two functions.
 ///
-/// **Do not initialize the Raft.** The cluster has one node found the group with the others. Nodes that
-/// each begin one by themselves have logs that contradict each other.
+/// **Do not initialize the Raft.** The cluster picks one node to bootstrap the group. If nodes
+/// initialize it independently, their logs conflict.
 ///
-/// **Store by number, not by name.** The name of a deleted group may be given again, its number never
-/// is. A node that ended before the old group was destroyed would begin the new one with the old log
-/// and the old vote, and could overwrite what the new one has acknowledged.
+/// **Store data by group ID, not by name.** The name of a deleted group may be reused, but its ID
+/// never is. A node that stopped before destroying the old group would otherwise start the new one
+/// with the old log and vote, and could overwrite writes that the new group has acknowledged.
 pub trait GroupFactory: Send + Sync + 'static {
-    /// Starts this node's part of a group. Opening what is open is fine.
+    /// Starts this node's replica of a group. Opening a group that is already open is allowed.
     ///
-    /// It may take as long as it needs: other groups are opened meanwhile,
-    /// [`RaftManagerConfig::parallelism`](crate::RaftManagerConfig::parallelism) at a time. What fails is
-    /// begun again. The future is dropped when the manager shuts down.
+    /// There is no timeout. Other groups are opened concurrently, up to
+    /// [`RaftManagerConfig::parallelism`](crate::RaftManagerConfig::parallelism) at a time. A
+    /// failed call is retried. The future is dropped when the manager shuts down.
     fn open(
         &self,
         manager: RaftManager,
@@ -172,15 +179,19 @@ pub trait GroupFactory: Send + Sync + 'static {
         id: GroupId,
     ) -> BoxFuture<'static, Result<(), FactoryError>>;
 
-    /// Deletes what this node has stored of a group that it is in no more. The group was shut down
-    /// before. Deleting what is not there is fine. What fails, or takes longer than
-    /// [`RaftManagerConfig::change_timeout`](crate::RaftManagerConfig::change_timeout) and is dropped then,
-    /// is tried again, also after a restart, and until then no group of that name is opened here.
+    /// Deletes this node's data for a group that it no longer belongs to. The group has already
+    /// been shut down. Deleting data that does not exist must succeed.
+    ///
+    /// The future is dropped if it takes longer than
+    /// [`RaftManagerConfig::change_timeout`](crate::RaftManagerConfig::change_timeout). A failed or
+    /// dropped call is retried, even after a restart, and no group with the same name is opened on
+    /// this node until it succeeds.
     fn destroy(&self, name: GroupName, id: GroupId)
     -> BoxFuture<'static, Result<(), FactoryError>>;
 }
 
-/// A [`GroupFactory`] of two functions: what opens a group, and what deletes its data.
+/// Creates a [`GroupFactory`] from two functions: `open` starts a group, and `destroy` deletes its
+/// data.
 ///
 /// ```
 /// use quicraft_manager::group_factory;
@@ -240,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_named() {
+    fn invalid_member_list_is_rejected() {
         let spec = |me, members: &[u64]| ClusterSpec::new(me, members.iter().map(|&id| node(id)));
         spec(1, &[1, 2, 3]).validate(1).unwrap();
         assert!(matches!(
@@ -263,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founding_that_cannot_be_is_refused_by_who_would_found() {
+    fn invalid_bootstrap_is_rejected_only_on_the_bootstrap_node() {
         type Change = fn(&mut ClusterSpec);
         let refused = |me, change: Change| {
             let group = |shard| GroupName::parse(&format!("orders/{shard}")).unwrap();
@@ -278,8 +289,8 @@ mod tests {
             ("node 9", |spec| spec.groups[1].voters = [1, 9].into()),
             ("node 9", |spec| spec.groups[1].learners = [9].into()),
             ("by node 3", |spec| spec.groups[1].founder = 3),
-            ("number 5", |spec| spec.groups[1].id = Some(5)),
-            ("for itself", |spec| spec.groups[1].id = Some(u64::MAX - 1)),
+            ("ID 5", |spec| spec.groups[1].id = Some(5)),
+            ("is reserved", |spec| spec.groups[1].id = Some(u64::MAX - 1)),
             ("group orders/0 already", |spec| {
                 let group = NewGroup::new(spec.groups[0].name.clone(), [3]);
                 spec.groups.push(group);
@@ -289,9 +300,9 @@ mod tests {
             }),
         ];
         for (what, change) in wrong {
-            let told = refused(1, change).unwrap();
-            assert!(told.contains(what), "{told}");
-            // A node that comes later may list what is not so any more.
+            let message = refused(1, change).unwrap();
+            assert!(message.contains(what), "{message}");
+            // A node that joins later may have an outdated configuration.
             assert_eq!(refused(2, change), None);
         }
         assert_eq!(refused(1, |_| {}), None);

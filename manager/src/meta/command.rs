@@ -1,4 +1,4 @@
-//! What the `meta` group is asked to note, and what it answers. It must not know who asks.
+//! The commands that the `meta` group applies, and its replies.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,36 +8,36 @@ use serde::{Deserialize, Serialize};
 use super::node_record::{NodeRecord, NodeStanding};
 use crate::GroupName;
 
-/// What a node is in a group.
+/// The role of a node in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum GroupRole {
-    /// It votes.
+    /// The node receives the log and votes.
     Voter,
-    /// It gets the log and does not vote.
+    /// The node receives the log but does not vote.
     Learner,
 }
 
-/// A group that is to be.
+/// The description of a group to create.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[must_use]
 pub struct NewGroup {
-    /// Its name.
+    /// The group's name.
     pub name: GroupName,
-    /// Its number on the wire; `None` takes the next one that was never used, or the lowest such number
-    /// if a host took the last of all.
+    /// The group ID used on the wire. `None` assigns the ID after the highest one used so far, or
+    /// the lowest unused ID if the highest possible one is taken.
     pub id: Option<u64>,
-    /// The nodes that are to vote in it, at least one.
+    /// The group's voters. There must be at least one.
     pub voters: BTreeSet<u64>,
-    /// The nodes that are to get its log without a vote.
+    /// The group's learners, which receive the log but do not vote.
     pub learners: BTreeSet<u64>,
-    /// The node that founds it, and leads it first: one of the voters.
+    /// The voter that bootstraps the group and becomes its first leader.
     pub founder: u64,
 }
 
 impl NewGroup {
-    /// A group of these voters, founded by the first of them.
+    /// Describes a group with the given voters. The voter with the lowest ID bootstraps it.
     pub fn new(name: GroupName, voters: impl IntoIterator<Item = u64>) -> Self {
         let voters: BTreeSet<_> = voters.into_iter().collect();
         Self {
@@ -49,32 +49,32 @@ impl NewGroup {
         }
     }
 
-    /// The same with a number of the host's choice.
+    /// Sets the group ID instead of having one assigned.
     pub const fn numbered(mut self, id: u64) -> Self {
         self.id = Some(id);
         self
     }
 
-    /// The same, founded by another of its voters.
+    /// Sets the voter that bootstraps the group.
     pub const fn founded_by(mut self, node: u64) -> Self {
         self.founder = node;
         self
     }
 }
 
-/// Which groups a change is about.
+/// The groups that an operation applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum GroupSelection {
-    /// All that there are.
+    /// Every group.
     All,
-    /// These. A node that joins is in `meta` as well, whether it is named or not; for all else `meta` has
-    /// to be named like any other.
+    /// The named groups. A joining node is always added to `meta` too. For all other operations,
+    /// `meta` must be named like any other group.
     Some(BTreeSet<GroupName>),
 }
 
 impl GroupSelection {
-    /// Whether a group is one of them.
+    /// Returns whether `group` is selected.
     pub fn has(&self, group: &GroupName) -> bool {
         match self {
             Self::All => true,
@@ -83,102 +83,103 @@ impl GroupSelection {
     }
 }
 
-/// A change of what the cluster is. Each may be made twice: the second finds it made.
+/// A change to the cluster state. Every command is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MetaCommand {
-    /// The cluster begins: its uid, its first member, those that are to join, its groups. The first
-    /// group is the `meta` group itself.
+    /// Bootstraps the cluster with its ID, its first member, the nodes that will join, and its
+    /// groups. The first group is the `meta` group itself.
     Found {
-        /// Drawn at random by the founder; never 0.
+        /// The cluster ID, chosen randomly by the bootstrap node. Never 0.
         uid: u128,
-        /// The first member.
+        /// The bootstrap node, which is the first member.
         founder: NodeRecord,
-        /// Who is to join it.
+        /// The nodes that will join.
         joining: Vec<NodeRecord>,
         /// The `meta` group itself.
         meta: NewGroup,
         /// All other groups.
         groups: Vec<NewGroup>,
     },
-    /// A node has kept the cluster's uid on its disk. From now on it cannot be empty.
+    /// Registers a node: it has stored the cluster ID, so from now on an empty disk means that it
+    /// lost its data.
     Seat {
-        /// The node.
+        /// The node's ID.
         node: u64,
     },
-    /// A node may enter, and belongs to groups from now on.
+    /// Admits a node and assigns it to groups.
     Join {
-        /// The node.
+        /// The node's record.
         record: NodeRecord,
-        /// Its groups.
+        /// The groups to assign the node to.
         groups: GroupSelection,
-        /// What it is to be in them.
+        /// The node's role in those groups.
         role: GroupRole,
     },
-    /// A node is in all its groups.
+    /// Records that a node has joined all of its groups.
     Joined {
-        /// The node.
+        /// The node's ID.
         node: u64,
     },
-    /// A node belongs to no group any more.
+    /// Unassigns a node from all groups and marks it as leaving.
     Leave {
-        /// The node.
+        /// The node's ID.
         node: u64,
     },
-    /// A node has left all groups and may never enter again.
+    /// Records that a node has left all groups and may never rejoin.
     Left {
-        /// The node.
+        /// The node's ID.
         node: u64,
     },
-    /// A node is reached elsewhere from now on.
+    /// Changes a node's addresses.
     Move {
-        /// The node.
+        /// The node's ID.
         node: u64,
-        /// Where.
+        /// The new addresses.
         addresses: Vec<String>,
     },
-    /// A node is to have a role in some groups, or none.
+    /// Sets or removes a node's role in some groups.
     Place {
-        /// The node.
+        /// The node's ID.
         node: u64,
-        /// The groups.
+        /// The groups to change.
         groups: GroupSelection,
-        /// What it is to be; `None` takes it out.
+        /// The desired role, or `None` to remove the node from the groups.
         role: Option<GroupRole>,
     },
-    /// There is to be another group.
+    /// Creates a group.
     CreateGroup(NewGroup),
-    /// A group was founded by its founder, with these voters.
+    /// Records that a group has been bootstrapped.
     GroupFounded {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Its number: nothing is said of the next group of that name.
+        /// The group ID, so that a later group with the same name is not affected.
         id: u64,
     },
-    /// Another of its voters founds a group, because its founder was never seated.
+    /// Makes another voter the group's bootstrap node, because the original one never registered.
     NewFounder {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Its number.
+        /// The group ID.
         id: u64,
-        /// Who founds it.
+        /// The new bootstrap node.
         founder: u64,
     },
-    /// There is to be a group no more.
+    /// Deletes a group.
     RemoveGroup {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Its number. The next group of that name has another one, and stays.
+        /// The group ID, so that a later group with the same name is not affected.
         id: u64,
     },
 }
 
-/// In a few words, so that it can be the command of a type config of its own.
+/// Formats a short summary. openraft requires `Display` for a type config's command type.
 impl fmt::Display for MetaCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Found { founder, .. } => write!(f, "found by node {}", founder.node),
-            Self::Seat { node } => write!(f, "seat node {node}"),
+            Self::Found { founder, .. } => write!(f, "bootstrap cluster by node {}", founder.node),
+            Self::Seat { node } => write!(f, "register node {node}"),
             Self::Join { record, .. } => write!(f, "join node {}", record.node),
             Self::Joined { node } => write!(f, "joined node {node}"),
             Self::Leave { node } => write!(f, "leave node {node}"),
@@ -186,132 +187,137 @@ impl fmt::Display for MetaCommand {
             Self::Move { node, .. } => write!(f, "move node {node}"),
             Self::Place { node, .. } => write!(f, "place node {node}"),
             Self::CreateGroup(group) => write!(f, "create group {}", group.name),
-            Self::GroupFounded { group, .. } => write!(f, "founded group {group}"),
+            Self::GroupFounded { group, .. } => write!(f, "bootstrapped group {group}"),
             Self::NewFounder { group, founder, .. } => {
-                write!(f, "found group {group} by node {founder}")
+                write!(f, "bootstrap group {group} by node {founder}")
             }
             Self::RemoveGroup { group, .. } => write!(f, "remove group {group}"),
         }
     }
 }
 
-/// What came of a [`MetaCommand`].
+/// The result of applying a [`MetaCommand`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MetaReply {
-    /// It holds, since now or before. Also what openraft's own entries are answered with, where the
-    /// meta group keeps nothing else.
+    /// The change is in effect, either newly or from an earlier command. This is also the response
+    /// to openraft's own entries if the meta group stores nothing else.
     #[default]
     Done,
-    /// It cannot be, and nothing was changed.
+    /// The command was refused, and nothing was changed.
     Refused(MetaRefusal),
 }
 
-/// Why the cluster cannot be changed so.
+/// The reason why a change to the cluster was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum MetaRefusal {
-    /// It was founded before, by another uid.
-    #[error("the cluster was founded already; its uid is {uid:032x}")]
+    /// The cluster was already bootstrapped with a different ID.
+    #[error("the cluster is already bootstrapped; its ID is {uid:032x}")]
     Founded {
-        /// Its uid.
+        /// The existing cluster ID.
         uid: u128,
     },
-    /// It was not founded yet.
-    #[error("the cluster is not founded")]
+    /// The cluster has not been bootstrapped yet.
+    #[error("the cluster is not bootstrapped yet")]
     NotFounded,
-    /// A record that cannot be, in words.
+    /// A node or group description is invalid, for the given reason.
     #[error("{0}")]
     Invalid(String),
-    /// A node that the cluster does not know.
+    /// The node is not in the cluster.
     #[error("node {node} is not in the cluster; add it first")]
     UnknownNode {
-        /// The node.
+        /// The node's ID.
         node: u64,
     },
-    /// A node in a standing that does not allow it.
+    /// The node's membership state does not allow the change.
     #[error("node {node} is {standing}{}", advice(*standing))]
     Standing {
-        /// The node.
+        /// The node's ID.
         node: u64,
-        /// How it stands.
+        /// The node's membership state.
         standing: NodeStanding,
     },
-    /// Another node has the address.
+    /// Another node already has the address.
     #[error("node {node} cannot have the address {address}, which node {holder} has")]
     AddressTaken {
-        /// The node.
+        /// The node that requested the address.
         node: u64,
-        /// The address.
+        /// The conflicting address.
         address: String,
-        /// Who has it.
+        /// The node that has the address.
         holder: u64,
     },
-    /// The node is known with other addresses.
+    /// The node is already in the cluster with different addresses.
     #[error("node {node} is in the cluster with other addresses ({known}); use change_address")]
     OtherAddress {
-        /// The node.
+        /// The node's ID.
         node: u64,
-        /// Its addresses, separated by commas.
+        /// The node's recorded addresses, separated by commas.
         known: String,
     },
-    /// A group that there is not.
+    /// The group does not exist.
     #[error("there is no group {group}")]
     UnknownGroup {
-        /// The group.
+        /// The group's name.
         group: GroupName,
     },
-    /// There is such a group already, with other members or another number.
-    #[error("there is a group {group} already, with another number or other voters")]
+    /// A group with this name already exists, with different members or a different ID.
+    #[error("group {group} already exists with a different ID or different members")]
     GroupExists {
-        /// The group.
+        /// The group's name.
         group: GroupName,
     },
-    /// The number was given to another group, now or before.
-    #[error("group {group} cannot have number {id}: it was given before")]
+    /// The group ID belongs, or once belonged, to another group.
+    #[error("group {group} cannot have ID {id}: that ID has been used before")]
     NumberTaken {
-        /// The group.
+        /// The name of the new group.
         group: GroupName,
-        /// The number.
+        /// The requested group ID.
         id: u64,
     },
     /// A group would be left without a voter.
     #[error("node {node} is the last voter of group {group}")]
     LastVoter {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// The node.
+        /// The group's only voter.
         node: u64,
     },
-    /// A seated node is to found a group, and might have done so on its own disk.
-    #[error("node {node} is to found group {group}; wait until it has, or delete the group")]
+    /// The node is the group's registered bootstrap node, and may already have initialized the
+    /// group on its own disk.
+    #[error("node {node} has yet to bootstrap group {group}; wait for it, or delete the group")]
     Unfounded {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// The node.
+        /// The bootstrap node's ID.
         node: u64,
     },
-    /// Another founder is not needed, or cannot be that one.
+    /// The group's bootstrap node does not need replacing, or the proposed replacement is not
+    /// eligible.
     #[error(
-        "group {group} is not to be founded by node {node}, which is no seated voter of it, or its founder has come"
+        "node {node} cannot bootstrap group {group}: it is not a registered voter, or the original \
+         bootstrap node has registered"
     )]
     Founder {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Who was to found it.
+        /// The proposed bootstrap node.
         node: u64,
     },
-    /// The `meta` group has all nodes and stays.
-    #[error("group {group} holds the cluster itself: it has every node, and stays")]
+    /// The `meta` group must include every node, and cannot be deleted.
+    #[error(
+        "group {group} holds the cluster state: it must include every node and cannot be deleted"
+    )]
     Meta {
-        /// The group.
+        /// The meta group's name.
         group: GroupName,
     },
 }
 
 const fn advice(standing: NodeStanding) -> &'static str {
     match standing {
-        NodeStanding::Removed => "; ids are not reused, so give the node another one",
+        NodeStanding::Removed => "; IDs are not reused, so give the node a new one",
         NodeStanding::Leaving => "; wait until it has left",
         NodeStanding::Joining => "; wait until it has joined",
         NodeStanding::Member => "",

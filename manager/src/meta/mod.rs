@@ -1,7 +1,5 @@
-//! The cluster itself, as the `meta` group holds it: its uid, its nodes, its groups. A part that a
-//! host puts into the state machine of that group, beside whatever it keeps there itself.
-//!
-//! It must not know how a command got here, nor what is done about what it says.
+//! The cluster state that the `meta` group replicates: the cluster ID, the nodes and the groups.
+//! The application embeds it in that group's state machine, alongside any data of its own.
 
 mod command;
 mod node_record;
@@ -18,12 +16,12 @@ pub use node_record::{ClusterNode, DATA_BYTES_MAX, InvalidNode, NodeRecord, Node
 pub(crate) use state::NUMBERS_END;
 pub use state::{GroupRecord, META_VOTERS_MAX, MetaState, NodeEntry};
 
-/// The applied state of the `meta` group on this node: the host's state machine writes it, the
-/// manager follows it. Cloning gives another handle on the same one.
+/// The applied state of the `meta` group on this node. The application's state machine updates it,
+/// and the manager watches it. May be cloned to obtain another handle to the same state.
 ///
-/// The host's state machine calls [`Meta::apply`] for each [`MetaCommand`] in its log, puts
-/// [`Meta::state`] into its snapshots, and calls [`Meta::install`] with what a snapshot, or its disk
-/// at the start, holds.
+/// The state machine must call [`Meta::apply`] for each [`MetaCommand`] in its log, include
+/// [`Meta::state`] in its snapshots, and call [`Meta::install`] with the state from a received
+/// snapshot, or from disk at startup.
 #[derive(Clone, Debug)]
 pub struct Meta {
     state: watch::Sender<Arc<MetaState>>,
@@ -36,25 +34,26 @@ impl Default for Meta {
 }
 
 impl Meta {
-    /// A cluster that was not founded yet.
+    /// Creates the state of a cluster that has not been bootstrapped.
     pub fn new() -> Self {
         Self::restored(MetaState::default())
     }
 
-    /// What the host's disk holds.
+    /// Creates a handle from a state that the application loaded from disk.
     pub fn restored(state: MetaState) -> Self {
         let (state, _) = watch::channel(Arc::new(state));
         Self { state }
     }
 
-    /// Applies a command, in the order of the log, and returns what to answer its proposer.
-    #[must_use = "it is what the command's proposer is to be answered"]
+    /// Applies a command and returns the reply for its proposer. Commands must be applied in log
+    /// order.
+    #[must_use = "the reply must be returned to the command's proposer"]
     pub fn apply(&self, command: &MetaCommand) -> MetaReply {
         let mut reply = MetaReply::Done;
         self.state.send_if_modified(|state| {
             let mut next = MetaState::clone(state);
             if let Err(refusal) = next.apply(command) {
-                // It may have changed a part before it met what it cannot do.
+                // Discard the copy, which the refused command may have partly modified.
                 reply = MetaReply::Refused(refusal);
                 return false;
             }
@@ -67,17 +66,17 @@ impl Meta {
         reply
     }
 
-    /// Puts the state of a snapshot in the place of what was applied so far.
+    /// Replaces the applied state with the state from a snapshot.
     pub fn install(&self, state: MetaState) {
         self.state.send_replace(Arc::new(state));
     }
 
-    /// What is applied now.
+    /// Returns the currently applied state.
     pub fn state(&self) -> Arc<MetaState> {
         Arc::clone(&self.state.borrow())
     }
 
-    /// Follows what is applied; every change wakes the receiver.
+    /// Returns a receiver that is notified of every change to the applied state.
     pub fn changes(&self) -> watch::Receiver<Arc<MetaState>> {
         self.state.subscribe()
     }

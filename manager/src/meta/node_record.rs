@@ -1,4 +1,4 @@
-//! What the cluster knows of one node. It must not know how a node is reached or admitted.
+//! The cluster's record of one node, and its validation.
 
 use std::fmt;
 
@@ -6,21 +6,21 @@ use quicraft_transport::limits::ADDRESSES_MAX;
 use quicraft_transport::{InvalidAddress, NodeId, PeerAddress};
 use serde::{Deserialize, Serialize};
 
-/// Bytes of what a host keeps about a node. 4 KiB: an address, a zone, a few labels; the record
-/// stands in every membership of every group.
+/// The maximum size of the application's data about a node: 4 KiB. That is enough for an address, a
+/// zone and a few labels. The record appears in every membership of every group.
 pub const DATA_BYTES_MAX: usize = 4 << 10;
 
-/// How a node stands in the cluster.
+/// The membership state of a node in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum NodeStanding {
-    /// It may enter, and is being taken into its groups.
+    /// The node is admitted and is being added to its groups.
     Joining,
-    /// It is in its groups.
+    /// The node has joined its groups.
     Member,
-    /// It may still enter, and is being taken out of its groups.
+    /// The node is still admitted, and is being removed from its groups.
     Leaving,
-    /// It may never enter again, and its id is not given to another.
+    /// The node may never rejoin, and its ID is never reused.
     Removed,
 }
 
@@ -35,74 +35,76 @@ impl fmt::Display for NodeStanding {
     }
 }
 
-/// A node as the `meta` group holds it. As long as the node is in the cluster, only its addresses can be
-/// changed ([`RaftManager::change_address`](crate::RaftManager::change_address)).
+/// The description of a node that the `meta` group stores. Once the node is in the cluster, only
+/// its addresses can be changed, with
+/// [`RaftManager::change_address`](crate::RaftManager::change_address).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[must_use]
 pub struct NodeRecord {
-    /// Its id, never 0.
+    /// The node ID. Must not be 0.
     pub node: u64,
-    /// Where its peers reach it: `host:port` or `[v6]:port`, at least one and at most
-    /// [`ADDRESSES_MAX`].
+    /// The addresses at which peers reach the node, as `host:port` or `[v6]:port`. There must be at
+    /// least one, and at most [`ADDRESSES_MAX`].
     pub addresses: Vec<String>,
-    /// SHA-256 of the subject public key info of its certificate, if the cluster insists on that key.
+    /// The SHA-256 hash of the certificate's subject public key info, if the node must use that
+    /// key.
     pub pin: Option<[u8; 32]>,
-    /// What the host keeps about it, for example where it serves clients; at most
-    /// [`DATA_BYTES_MAX`] bytes. The manager only carries it.
+    /// Application data about the node, such as the address at which it serves clients. At most
+    /// [`DATA_BYTES_MAX`] bytes. The manager does not interpret it.
     pub data: String,
 }
 
-/// Why a record of a node cannot be.
+/// The reason why a node record is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidNode {
-    /// 0 is no node.
-    #[error("0 is no id of a node; number the nodes from 1")]
+    /// The node ID is 0.
+    #[error("0 is not a valid node ID; number the nodes from 1")]
     Zero,
-    /// Nobody could reach it.
+    /// The node has no address.
     #[error("node {node} has no address")]
     NoAddress {
-        /// The node.
+        /// The node's ID.
         node: u64,
     },
-    /// More addresses than are kept.
-    #[error("node {node} has {count} addresses; {ADDRESSES_MAX} are kept at most")]
+    /// The node has too many addresses.
+    #[error("node {node} has {count} addresses; the limit is {ADDRESSES_MAX}")]
     TooManyAddresses {
-        /// The node.
+        /// The node's ID.
         node: u64,
-        /// How many.
+        /// The number of addresses in the record.
         count: usize,
     },
-    /// An address that is none.
-    #[error("node {node} cannot be reached")]
+    /// An address cannot be parsed.
+    #[error("node {node} has an invalid address")]
     Address {
-        /// The node.
+        /// The node's ID.
         node: u64,
-        /// What is wrong with it.
+        /// The parse error.
         #[source]
         source: InvalidAddress,
     },
-    /// The same address twice.
+    /// An address is listed twice.
     #[error("node {node} has the address {address} twice")]
     AddressTwice {
-        /// The node.
+        /// The node's ID.
         node: u64,
-        /// The address.
+        /// The duplicate address.
         address: String,
     },
-    /// More of the host's own than is kept.
-    #[error("node {node} has {size} bytes of data; {DATA_BYTES_MAX} are kept at most")]
+    /// The application data is too large.
+    #[error("node {node} has {size} bytes of data; the limit is {DATA_BYTES_MAX}")]
     DataTooLarge {
-        /// The node.
+        /// The node's ID.
         node: u64,
-        /// How many.
+        /// The size of the data in bytes.
         size: usize,
     },
 }
 
 impl NodeRecord {
-    /// A node that is reached at `addresses`.
+    /// Creates the record of a node that is reachable at `addresses`.
     pub fn new(node: u64, addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             node,
@@ -112,23 +114,23 @@ impl NodeRecord {
         }
     }
 
-    /// The same with what the host keeps about it.
+    /// Sets the application data.
     pub fn with_data(mut self, data: impl Into<String>) -> Self {
         self.data = data.into();
         self
     }
 
-    /// The same, insisting on a public key.
+    /// Pins the node to the public key with this SHA-256 hash.
     pub const fn pinned(mut self, key_hash: [u8; 32]) -> Self {
         self.pin = Some(key_hash);
         self
     }
 
-    /// Checks it by itself.
+    /// Validates the record on its own, without comparing it to other nodes.
     ///
     /// # Errors
     ///
-    /// [`InvalidNode`] names the value that cannot be.
+    /// Returns an [`InvalidNode`] that names the invalid value.
     pub fn validate(&self) -> Result<(), InvalidNode> {
         let node = self.node;
         NodeId::new(node).map_err(|_| InvalidNode::Zero)?;
@@ -154,19 +156,21 @@ impl NodeRecord {
         Ok(())
     }
 
-    /// Its addresses as the transport takes them. What was validated loses none.
+    /// Returns the addresses parsed for the transport. Invalid ones are skipped, which never
+    /// happens for a validated record.
     pub fn peer_addresses(&self) -> Vec<PeerAddress> {
         let parsed = self.addresses.iter().map(|address| address.parse());
         parsed.filter_map(Result::ok).collect()
     }
 }
 
-/// A host's type for a node of openraft's memberships, made of what the cluster knows of it.
+/// An openraft `Node` type that can be built from the cluster's record of a node.
 ///
-/// Implement it for the `Node` of your type config if that is not one of openraft's own. The same record
-/// has to give the same node each time and on every node: a group is changed until it holds that one.
+/// Implement this for the `Node` of your type config if it is not one of openraft's own. The same
+/// record must always produce the same value on every node, because a group's membership is updated
+/// until it holds that value.
 pub trait ClusterNode: openraft::Node {
-    /// The node of this record.
+    /// Builds the `Node` value for `record`.
     fn of(record: &NodeRecord) -> Self;
 }
 
@@ -195,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_named() {
+    fn invalid_record_is_rejected() {
         at("10.0.0.3:4000").validate().unwrap();
         assert_eq!(
             NodeRecord::new(0, ["a:1"]).validate(),
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_at_the_limit_and_one_past_it() {
+    fn address_count_and_data_size_are_limited() {
         let many = |count: usize| NodeRecord::new(3, (1..=count).map(|port| format!("a:{port}")));
         many(ADDRESSES_MAX).validate().unwrap();
         let over = many(ADDRESSES_MAX + 1).validate();

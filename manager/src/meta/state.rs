@@ -1,4 +1,5 @@
-//! The state that [`MetaCommand`]s build. Pure, and the same on every node.
+//! The cluster state that [`MetaCommand`]s build. It is deterministic, and so the same on every
+//! node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,46 +9,49 @@ use super::command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, NewGro
 use super::node_record::{NodeRecord, NodeStanding};
 use crate::GroupName;
 
-/// Voters of the `meta` group. 7 outlive three lost nodes; each more would only make every change of
-/// the cluster slower. A node that joins beyond them is a learner of it, and knows the cluster as well;
-/// it votes when one of them leaves. The limit is for nodes that join: all members that the cluster is
-/// founded with vote, and so does whoever is [promoted](crate::RaftManager::promote) in `meta`.
+/// The number of voters in the `meta` group beyond which joining nodes become learners.
+///
+/// Seven voters tolerate three failures, and more would only slow down every cluster change. A
+/// learner still has the full cluster state, and is promoted when a voter leaves. The limit applies
+/// only to joining nodes: all initial members vote, as does any node
+/// [promoted](crate::RaftManager::promote) in `meta`.
 pub const META_VOTERS_MAX: usize = 7;
 
-/// The first number that no group can have: every node has the two last ones for itself
-/// ([`GroupId`](quicraft_transport::GroupId)).
+/// The lowest reserved group ID. Every node uses the two highest IDs internally (see
+/// [`GroupId`](quicraft_transport::GroupId)).
 pub(crate) const NUMBERS_END: u64 = u64::MAX - 1;
 
-/// A node, and how it stands.
+/// A node's record and its membership state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeEntry {
-    /// What is known of it.
+    /// The node's record.
     pub record: NodeRecord,
-    /// How it stands.
+    /// The node's membership state.
     pub standing: NodeStanding,
-    /// Whether its disk keeps the cluster's uid: from then on it is never empty, unless it was lost.
+    /// Whether the node has registered by storing the cluster ID. After that, an empty disk means
+    /// that it lost its data.
     pub seated: bool,
 }
 
-/// A group: where it is to be. Where it is already, its own membership says.
+/// The desired placement of a group. The actual placement is in the group's own Raft membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupRecord {
-    /// Its number on the wire.
+    /// The group ID used on the wire.
     pub id: u64,
-    /// Who is to vote in it.
+    /// The desired voters.
     pub voters: BTreeSet<u64>,
-    /// Who is to get its log without a vote.
+    /// The desired learners.
     pub learners: BTreeSet<u64>,
-    /// Who founds it.
+    /// The node that bootstraps the group.
     pub founder: u64,
-    /// Whether that was done: it is never founded twice.
+    /// Whether the group has been bootstrapped. A group is never bootstrapped twice.
     pub founded: bool,
 }
 
 impl GroupRecord {
-    /// What a node is to be in it, if anything.
+    /// Returns the desired role of `node` in the group, if it has one.
     pub fn role(&self, node: u64) -> Option<GroupRole> {
         if self.voters.contains(&node) {
             Some(GroupRole::Voter)
@@ -72,8 +76,8 @@ impl GroupRecord {
     }
 }
 
-/// The group of this name, if it still is the one of this number: a command may come so late that the name
-/// was given again.
+/// Returns the group called `name` only if it has the ID `id`, because a late command may arrive
+/// after the name was reused.
 fn numbered<'a>(
     groups: &'a mut BTreeMap<GroupName, GroupRecord>,
     name: &GroupName,
@@ -82,46 +86,47 @@ fn numbered<'a>(
     groups.get_mut(name).filter(|group| group.id == id)
 }
 
-/// The cluster as its `meta` group has applied it.
+/// The state of the cluster, as applied by its `meta` group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MetaState {
-    /// The cluster's uid; 0 until it is founded.
+    /// The cluster ID, or 0 before the cluster is bootstrapped.
     pub uid: u128,
-    /// All nodes that there ever were.
+    /// Every node that was ever in the cluster, including removed ones.
     pub nodes: BTreeMap<u64, NodeEntry>,
-    /// All groups, the `meta` group among them.
+    /// All groups, including the `meta` group.
     pub groups: BTreeMap<GroupName, GroupRecord>,
-    /// The `meta` group's name, once the cluster is founded.
+    /// The `meta` group's name, once the cluster is bootstrapped.
     pub meta: Option<GroupName>,
-    /// Numbers of groups that are no more.
+    /// The IDs of deleted groups.
     pub retired: BTreeSet<u64>,
 }
 
 impl MetaState {
-    /// How a node stands, if it is known.
+    /// Returns the membership state of `node`, or `None` if it is unknown.
     pub fn standing(&self, node: u64) -> Option<NodeStanding> {
         self.nodes.get(&node).map(|entry| entry.standing)
     }
 
-    /// The nodes that may enter.
+    /// Returns the nodes that may connect, which is all that have not been removed.
     pub fn admitted(&self) -> impl Iterator<Item = &NodeEntry> {
         let nodes = self.nodes.values();
         nodes.filter(|entry| entry.standing != NodeStanding::Removed)
     }
 
-    /// The groups that a node is to be in, and what it is to be there.
+    /// Returns the groups that `node` is assigned to, with its desired role in each.
     pub fn groups_of(&self, node: u64) -> impl Iterator<Item = (&GroupName, GroupRole)> {
         let groups = self.groups.iter();
         groups.filter_map(move |(name, group)| Some((name, group.role(node)?)))
     }
 
-    /// Whether a command would be taken now.
+    /// Checks whether `command` would be accepted, without applying it.
     pub(crate) fn check(&self, command: &MetaCommand) -> Result<(), MetaRefusal> {
         self.clone().apply(command)
     }
 
-    /// Applies a command. One that is refused may be half done: the caller keeps nothing of it.
+    /// Applies a command. A refused command may be partly applied, so the caller must discard the
+    /// state.
     pub(super) fn apply(&mut self, command: &MetaCommand) -> Result<(), MetaRefusal> {
         match command {
             MetaCommand::Found {
@@ -236,7 +241,7 @@ impl MetaState {
             let role = if votes { role } else { GroupRole::Learner };
             meta.place(node, Some(role));
         }
-        // Made again, it changes nothing where the node has a role already.
+        // Keep existing roles, so that repeating the command changes nothing.
         let others = self.selected(groups)?;
         for name in others.iter().filter(|&name| Some(name) != meta.as_ref()) {
             let group = self.group_mut(name)?;
@@ -321,7 +326,7 @@ impl MetaState {
         }
         if !new.voters.contains(&new.founder) {
             return Err(MetaRefusal::Invalid(format!(
-                "group {group} cannot be founded by node {}, which is none of its voters",
+                "group {group} cannot be bootstrapped by node {}, which is not one of its voters",
                 new.founder
             )));
         }
@@ -375,7 +380,8 @@ impl MetaState {
         Ok(())
     }
 
-    /// The one behind the last that was given. Where a host took the last of all, the lowest that is left.
+    /// Returns the ID after the highest one ever used, or the lowest unused ID if the highest
+    /// possible one is taken.
     fn next_number(&self) -> u64 {
         let given = self.groups.values().map(|group| group.id);
         let given = given.chain(self.retired.iter().copied());
@@ -399,7 +405,8 @@ impl MetaState {
         Ok(names.cloned().collect())
     }
 
-    /// Refuses to take a node from groups in which it is the last voter, or which it may have founded already.
+    /// Checks that `node` is not the last voter of any of `groups`, nor a registered bootstrap node
+    /// that has yet to finish.
     fn check_not_needed(&self, node: u64, groups: &[GroupName]) -> Result<(), MetaRefusal> {
         let first = |needs: &dyn Fn(&GroupRecord) -> bool| {
             let mut groups = groups.iter();
@@ -417,7 +424,7 @@ impl MetaState {
         }
     }
 
-    /// A node that neither leaves nor has left.
+    /// Returns the entry of a node that is neither leaving nor removed.
     fn staying(&mut self, node: u64) -> Result<&mut NodeEntry, MetaRefusal> {
         let entry = self.entry_mut(node)?;
         match entry.standing {

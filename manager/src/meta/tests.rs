@@ -1,4 +1,4 @@
-//! The cluster's state: what each command does, what it refuses, and that it may be made twice.
+//! Tests the effect of each meta command, its refusals, and its idempotence.
 
 use proptest::prelude::*;
 
@@ -46,14 +46,14 @@ fn founded() -> MetaState {
 }
 
 #[test]
-fn nothing_is_changed_before_the_founding() {
+fn commands_are_refused_before_bootstrap() {
     let mut state = MetaState::default();
     assert_eq!(state.apply(&join(2)), Err(MetaRefusal::NotFounded));
     assert_eq!(state, MetaState::default());
 }
 
 #[test]
-fn a_second_founding_is_refused_and_names_the_first() {
+fn second_bootstrap_is_refused_and_names_the_first() {
     let mut state = founded();
     assert_eq!(state.standing(1), Some(NodeStanding::Member));
     assert_eq!(state.standing(2), Some(NodeStanding::Joining));
@@ -70,7 +70,7 @@ fn a_second_founding_is_refused_and_names_the_first() {
     assert_eq!(state, founded());
 }
 
-/// One group of the founding is wrong, or one of two that a node is to join. Mended, the same is done.
+/// A bootstrap or join command with one invalid group changes nothing, and succeeds once corrected.
 #[test]
 fn a_refused_command_leaves_nothing_behind() {
     let found = |voter| MetaCommand::Found {
@@ -128,10 +128,10 @@ fn a_node_that_was_removed_never_comes_back() {
         };
         assert_eq!(refused, Err(standing), "{command:?}");
     }
-    // Its address is free for another.
-    let heir = NodeRecord::new(9, node(2).addresses);
+    // The removed node's address can be reused.
+    let successor = NodeRecord::new(9, node(2).addresses);
     let join = MetaCommand::Join {
-        record: heir,
+        record: successor,
         groups: GroupSelection::All,
         role: GroupRole::Voter,
     };
@@ -189,7 +189,7 @@ fn no_group_loses_its_last_voter() {
 }
 
 #[test]
-fn a_number_is_given_once_for_ever() {
+fn group_id_is_never_reused() {
     let mut state = founded();
     let create = |shard: u32, id| {
         let mut group = NewGroup::new(name(&format!("orders/{shard}")), [1]);
@@ -214,9 +214,9 @@ fn a_number_is_given_once_for_ever() {
     assert!(matches!(meta, Err(MetaRefusal::Meta { .. })));
 }
 
-/// The answers were lost, and all is noted again after somebody has given the name anew.
+/// Commands are retried after lost responses, by which time the group's name has been reused.
 #[test]
-fn a_late_command_leaves_the_next_group_of_the_name_alone() {
+fn late_command_does_not_affect_a_new_group_with_the_same_name() {
     let mut state = founded();
     let new_founder = |id| MetaCommand::NewFounder {
         group: name("orders/0"),
@@ -224,7 +224,7 @@ fn a_late_command_leaves_the_next_group_of_the_name_alone() {
         founder: 1,
     };
     state.apply(&remove_group("orders/0", 2)).unwrap();
-    // Node 1 could found it as well: node 2 was never seated.
+    // Node 1 could bootstrap this group too, because node 2 never registered.
     let next = NewGroup::new(name("orders/0"), [1, 2]).founded_by(2);
     state.apply(&MetaCommand::CreateGroup(next)).unwrap();
     let before = state.clone();
@@ -244,9 +244,9 @@ fn a_late_command_leaves_the_next_group_of_the_name_alone() {
     assert!(!state.groups.contains_key(&name("orders/0")));
 }
 
-/// A host took the last number that a group can have. Those that every node has for itself stay free.
+/// The application took the highest valid group ID. The reserved IDs are still not assigned.
 #[test]
-fn behind_the_last_number_the_lowest_free_one_is_given() {
+fn lowest_free_id_is_assigned_after_the_highest_is_taken() {
     let mut state = founded();
     let group = |shard: u32| NewGroup::new(name(&format!("orders/{shard}")), [1]);
     let mut create = |group: NewGroup| {
@@ -258,7 +258,7 @@ fn behind_the_last_number_the_lowest_free_one_is_given() {
     assert_eq!(create(group(2)), NUMBERS_END - 1);
     assert_eq!(create(group(3).numbered(4)), 4);
     assert_eq!([create(group(4)), create(group(5))], [3, 5]);
-    // What was given is not given again, also when its group is gone.
+    // An ID is not reused, even after its group is deleted.
     state.apply(&remove_group("orders/4", 3)).unwrap();
     let again = MetaCommand::CreateGroup(group(6));
     state.apply(&again).unwrap();
@@ -266,7 +266,7 @@ fn behind_the_last_number_the_lowest_free_one_is_given() {
 }
 
 #[test]
-fn the_last_voter_of_meta_and_the_first_learner() {
+fn node_joins_meta_as_learner_beyond_the_voter_limit() {
     let mut state = founded();
     for id in 4..=META_VOTERS_MAX as u64 + 1 {
         state.apply(&join(id)).unwrap();
@@ -277,9 +277,10 @@ fn the_last_voter_of_meta_and_the_first_learner() {
     assert_eq!(state.groups[&name("orders/0")].voters.len(), 8);
 }
 
-/// One that never came cannot have founded anything; one that came might have, on its own disk.
+/// An unregistered node cannot have bootstrapped anything, but a registered one may have done so on
+/// its own disk.
 #[test]
-fn only_a_founder_that_never_came_is_followed_by_another() {
+fn only_an_unregistered_bootstrap_node_is_replaced() {
     let mut state = founded();
     let group = name("orders/0");
     let refused = state.apply(&MetaCommand::Leave { node: 1 });
@@ -300,7 +301,7 @@ fn commands() -> impl Strategy<Value = MetaCommand> {
     let node = 1..6_u64;
     let group = (0..3_u32).prop_map(|shard| name(&format!("orders/{shard}")));
     let role = prop_oneof![Just(GroupRole::Voter), Just(GroupRole::Learner)];
-    // Of the names some are unknown.
+    // Some of the names do not exist.
     let groups = prop_oneof![
         Just(GroupSelection::All),
         group
@@ -338,10 +339,10 @@ fn commands() -> impl Strategy<Value = MetaCommand> {
 }
 
 proptest! {
-    /// Whatever is asked: a refusal changes nothing, a command made again changes nothing, every
-    /// group has a voter, no two have one number, nobody who was removed is anywhere.
+    /// For any commands: refused and repeated commands change nothing, every group has a voter,
+    /// group IDs are unique, and removed nodes are in no group.
     #[test]
-    fn the_cluster_stays_whole(
+    fn invariants_hold_for_any_command_sequence(
         begun in any::<bool>(),
         commands in proptest::collection::vec(commands(), 1..60),
     ) {

@@ -1,8 +1,9 @@
-//! Drives groups towards what the meta group holds: asks each group's leader for one step after the
-//! other. Which step is next, the leader decides.
+//! Drives groups towards the membership recorded in the meta group, by asking each group's leader
+//! for one step at a time. The leader chooses the step.
 //!
-//! A learner is added to `meta` without a word from it, and stands as joining until its first entry has come there:
-//! a member with an empty disk has lost it.
+//! Adding a learner to `meta` needs no response from that node. The node therefore stays in the
+//! joining state until it has received its first entry, because a member with an empty disk is
+//! assumed to have lost its data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,20 +21,21 @@ use crate::group::GroupGoal;
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
 use crate::{Event, GroupName, OperationError};
 
-/// Where a node is driven in its groups.
+/// The role that a node is driven towards in its groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Towards {
-    /// What the meta group notes of it.
+    /// The role recorded in the meta group.
     Noted,
-    /// The same, and it has some of the log: before that, a node that joins is no member.
+    /// The recorded role, and the node has received part of the log. A joining node cannot become a
+    /// member before that.
     Begun,
-    /// Among the voters of those that it is in, whatever is noted.
+    /// Voter in every group that the node belongs to, regardless of the recorded role.
     Vote,
-    /// Out of the voters, whatever is noted.
+    /// Not a voter, regardless of the recorded role.
     NoVote,
 }
 
-/// A change of one node that is under way, and what it has done so far.
+/// An in-progress membership change of one node, and the steps taken so far.
 pub(in crate::cluster) struct Change<'a> {
     pub(in crate::cluster) cluster: &'a Arc<Cluster>,
     pub(in crate::cluster) node: u64,
@@ -57,7 +59,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Every group is where it is to be.
+    /// Returns the report of a change that has completed in every group.
     pub(in crate::cluster) fn into_report(self) -> ChangeReport {
         ChangeReport {
             node: self.node,
@@ -66,7 +68,8 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Tells the observer that a step begins or is done, and everybody that one was taken.
+    /// Notifies the observer that a step is starting or done, and emits an event for a completed
+    /// step.
     async fn at(&self, group: Option<&GroupName>, step: ChangeStep, done: bool) {
         let (node, group) = (self.node, group.cloned());
         if done && step != ChangeStep::AwaitLag {
@@ -86,7 +89,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Notes a change in the meta group.
+    /// Records a change in the meta group.
     pub(in crate::cluster) async fn note(
         &self,
         step: ChangeStep,
@@ -95,7 +98,7 @@ impl<'a> Change<'a> {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
         self.at(None, step, false).await;
         let index = cluster.note(command, deadline).await?;
-        // What follows goes by the state that is applied here.
+        // Wait for the change to be applied locally, because the next steps read the local state.
         let group = cluster.running(deadline).await?;
         let started = Instant::now();
         let applied = timeout_at(deadline, group.applied(index)).await;
@@ -108,12 +111,12 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// Takes a node that may enter into all its groups, the meta group first.
+    /// Adds an admitted node to all of its groups, starting with the meta group.
     pub(in crate::cluster) async fn take_in(&mut self) -> Result<(), ClusterError> {
         let (cluster, node) = (self.cluster, self.node);
-        // A node whose own part of the meta group has failed would go on by a state that stands still.
+        // Read the current state first. If the local meta group has failed, its state is stale.
         cluster.current(self.options.deadline).await?;
-        self.await_seat().await?;
+        self.await_registration().await?;
         let is_meta = |name: &GroupName| *name == cluster.meta_name;
         self.drive(Towards::Begun, |name, _| is_meta(name)).await?;
         self.settle(|name, group| !is_meta(name) && group.role(node).is_some())
@@ -127,7 +130,7 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// Takes a node that leaves out of all groups, the meta group last.
+    /// Removes a leaving node from all groups, ending with the meta group.
     pub(in crate::cluster) async fn take_out(&mut self) -> Result<(), ClusterError> {
         let (cluster, node) = (self.cluster, self.node);
         self.settle(|name, _| *name != cluster.meta_name).await?;
@@ -135,7 +138,8 @@ impl<'a> Change<'a> {
         let again = cluster.meta.state().standing(node) == Some(NodeStanding::Removed);
         tokio::select! {
             noted = self.note(ChangeStep::NoteRemoved, MetaCommand::Left { node }) => noted?,
-            // Nobody replicates to this node any more: that it may not be in the cluster is its answer.
+            // This node no longer receives the log, so learning that it is excluded is its
+            // confirmation.
             told = cluster.excluded(), if node == cluster.me() => match told {
                 ClusterError::Gone { .. } => {}
                 other => return Err(other),
@@ -148,8 +152,8 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// Waits until the node keeps the cluster's uid: until then it has no group that it could join.
-    async fn await_seat(&self) -> Result<(), ClusterError> {
+    /// Waits until the node has stored the cluster ID. It cannot join any group before that.
+    async fn await_registration(&self) -> Result<(), ClusterError> {
         let (node, started) = (self.node, Instant::now());
         self.at(None, ChangeStep::AwaitSeat, false).await;
         let is_seated = |state: &MetaState| state.nodes.get(&node).is_some_and(|it| it.seated);
@@ -162,7 +166,7 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// Drives the chosen groups towards what is noted of the node.
+    /// Drives the selected groups towards the node's recorded roles.
     pub(in crate::cluster) async fn settle(
         &mut self,
         chosen: impl Fn(&GroupName, &GroupRecord) -> bool,
@@ -170,7 +174,7 @@ impl<'a> Change<'a> {
         self.drive(Towards::Noted, chosen).await
     }
 
-    /// Drives the chosen groups, several at a time.
+    /// Drives the selected groups, several at a time.
     pub(super) async fn drive(
         &mut self,
         towards: Towards,
@@ -220,19 +224,19 @@ impl<'a> Change<'a> {
         let config = self.cluster.config();
         let started = Instant::now();
         let mut steps = Vec::new();
-        let mut last = "its time was over before its turn came".to_owned();
+        let mut last = "the deadline passed before work on this group started".to_owned();
         let mut backoff = Backoff::new(config.retry_min, config.retry_max);
         while Instant::now() < self.options.deadline {
-            // Asked anew each time: the goal may have changed meanwhile.
+            // Read the state on every iteration, because the goal may have changed.
             let state = self.founded(group).await?;
             let next = match goal(&state, self.node, towards, group) {
                 Some(goal) => self.step(group, goal, towards).await,
-                // The group was deleted meanwhile, so nobody is in it any more.
+                // The group has been deleted, so it has no members.
                 None => Ok(None),
             };
             match next {
                 Ok(None) => {
-                    self.tell_closed(&state, group, &mut steps).await;
+                    self.notify_removed(&state, group, &mut steps).await;
                     let took = started.elapsed();
                     return Ok(GroupChange { steps, took });
                 }
@@ -240,7 +244,7 @@ impl<'a> Change<'a> {
                     if steps.last() != Some(&ChangeStep::AwaitLag) {
                         steps.push(ChangeStep::AwaitLag);
                     }
-                    last = "it lags".to_owned();
+                    last = "the node is still catching up".to_owned();
                 }
                 Ok(Some(step)) => {
                     steps.push(step);
@@ -264,7 +268,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Has the group's leader take the next step. `None`: there is none.
+    /// Asks the group's leader to take the next step. Returns `None` if no step is left.
     async fn step(
         &self,
         group: &GroupName,
@@ -272,7 +276,7 @@ impl<'a> Change<'a> {
         towards: Towards,
     ) -> Result<Option<ChangeStep>, OperationError> {
         let seen = self.cluster.manager.seen_group(group)?;
-        // A single request must not use up the time of those that would follow its failure.
+        // Limit each request, so that a failed one leaves time for retries.
         let deadline = at_most(self.options.deadline, self.cluster.config().step_timeout);
         if self.options.observer.is_some() {
             let next = seen.change(goal.clone().dry(), deadline).await?;
@@ -294,10 +298,10 @@ impl<'a> Change<'a> {
         Ok(Some(ChangeStep::AwaitLag))
     }
 
-    /// Whether some of the log has come to a node that joins.
+    /// Returns whether a joining node has received part of the log.
     ///
-    /// A learner is added without a word from it. As a member it would be taken for one that lost its disk if
-    /// it died before that.
+    /// Adding a learner needs no response from it. If it became a member and crashed before storing
+    /// any entry, it would appear to have lost its disk.
     async fn has_log(&self, group: &GroupName) -> Result<bool, OperationError> {
         let cluster = self.cluster;
         if cluster.meta.state().standing(self.node) != Some(NodeStanding::Joining) {
@@ -309,23 +313,29 @@ impl<'a> Change<'a> {
         Ok(progress.lag.get(&self.node).is_some_and(Option::is_some))
     }
 
-    /// Waits until a group is founded: before that it has no leader who could change it.
+    /// Waits until a group is bootstrapped. Before that it has no leader to change it.
     async fn founded(&self, group: &GroupName) -> Result<Arc<MetaState>, OperationError> {
         let started = Instant::now();
         let is_founded = |state: &MetaState| state.groups.get(group).is_none_or(|it| it.founded);
         let state = self.cluster.once(self.options.deadline, is_founded).await;
-        let last = "the group is not founded yet";
+        let last = "the group is not bootstrapped yet";
         state.ok_or_else(|| self.unfinished(group, started, last.to_owned()))
     }
 
-    /// Tells a node that it is in a group no more. One that does not hear it is not asked for: it is
-    /// not in the group's membership, so nobody counts on it. It finds out when it is back.
-    async fn tell_closed(&self, state: &MetaState, group: &GroupName, steps: &mut Vec<ChangeStep>) {
+    /// Notifies a node that it has been removed from a group. The notification is not retried,
+    /// because the group no longer depends on the node, which finds out by itself when it is back.
+    async fn notify_removed(
+        &self,
+        state: &MetaState,
+        group: &GroupName,
+        steps: &mut Vec<ChangeStep>,
+    ) {
         let (cluster, node) = (self.cluster, self.node);
         let Some(record) = state.groups.get(group) else {
             return;
         };
-        // Who took it out may have died before it told it so, which only the end of the change settles.
+        // An earlier driver may have crashed between removing the node and notifying it. Only a
+        // completed removal from the cluster rules that out.
         let out = steps.contains(&ChangeStep::Remove);
         let settled = state.standing(node) == Some(NodeStanding::Removed) && !out;
         if record.role(node).is_some() || *group == cluster.meta_name || settled {
@@ -348,14 +358,14 @@ impl<'a> Change<'a> {
             Err(error) => tracing::debug!(
                 target: "quicraft::cluster",
                 node = cluster.me(), peer = node, group = %group, error,
-                "a node was not told that it is out of a group"
+                "could not notify a node that it was removed from a group"
             ),
         }
         self.at(Some(group), ChangeStep::Close, true).await;
     }
 }
 
-/// What the node is to be in the group. `None` if the group or the node is no more.
+/// Returns the node's goal in the group, or `None` if the group or the node no longer exists.
 fn goal(state: &MetaState, node: u64, towards: Towards, group: &GroupName) -> Option<GroupGoal> {
     let record = state.nodes.get(&node)?.record.clone();
     let noted = state.groups.get(group)?.role(node);

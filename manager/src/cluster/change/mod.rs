@@ -1,10 +1,12 @@
-//! A change of a node in its groups: how it is asked for, its steps, and what it reports.
+//! Membership changes of one node across its groups: their options, steps and reports.
 //!
-//! The change itself is noted in the meta group first; what is driven here is every group towards
-//! what was noted. So whoever drives may be killed anywhere: the same call, from any node, goes on.
+//! A change is first recorded in the meta group, and every group is then driven towards the
+//! recorded state. The node that drives a change may therefore crash at any point, and the same
+//! call on any node resumes it.
 //!
-//! The meta group says what is to be, the groups say what is. Each step is planned by that group's leader on its
-//! own membership, so two may drive at once.
+//! The meta group holds the desired membership, and each group holds its actual membership. Each
+//! step is planned by that group's leader from its own membership, so two nodes may drive
+//! concurrently.
 
 mod drive;
 mod step;
@@ -23,24 +25,25 @@ pub use step::{ChangePoint, ChangeStep};
 
 use crate::GroupName;
 
-/// Is told before and after each step of a change, and is waited for: for progress, and to hold a
-/// change up.
+/// A callback that runs before and after each step of a change. The change waits for it, so it can
+/// be used to report progress or to pause the change.
 pub trait ChangeObserver: Send + Sync + 'static {
-    /// The change is at this point. It goes on when the future is done, be it after the deadline.
+    /// Called when the change reaches `point`. The change continues when the returned future
+    /// completes, even if that is after the deadline.
     fn at(&self, point: ChangePoint) -> BoxFuture<'static, ()>;
 }
 
-/// How a change is made.
+/// Options for a membership change.
 #[derive(Clone)]
 #[non_exhaustive]
 #[must_use]
 pub struct ChangeOptions {
-    /// When the caller stops waiting. What is done by then stays done.
+    /// The time at which the caller stops waiting. Completed steps are not rolled back.
     pub deadline: Instant,
-    /// Groups that are changed at the same time; `None` is
+    /// The number of groups to change concurrently. `None` uses
     /// [`RaftManagerConfig::parallelism`](crate::RaftManagerConfig::parallelism).
     pub parallelism: Option<usize>,
-    /// Who is told of each step.
+    /// The observer to notify of each step.
     pub observer: Option<Arc<dyn ChangeObserver>>,
 }
 
@@ -55,7 +58,7 @@ impl fmt::Debug for ChangeOptions {
 }
 
 impl ChangeOptions {
-    /// A change that is waited for until `deadline`.
+    /// Creates options for a change that waits until `deadline`.
     pub const fn until(deadline: Instant) -> Self {
         Self {
             deadline,
@@ -64,37 +67,38 @@ impl ChangeOptions {
         }
     }
 
-    /// The same with so many groups at a time.
+    /// Sets the number of groups to change concurrently.
     pub const fn parallel(mut self, groups: usize) -> Self {
         self.parallelism = Some(groups);
         self
     }
 
-    /// The same with an observer.
+    /// Sets the observer to notify of each step.
     pub fn observed(mut self, observer: Arc<dyn ChangeObserver>) -> Self {
         self.observer = Some(observer);
         self
     }
 }
 
-/// What was done in one group.
+/// The part of a change that was made in one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupChange {
-    /// The steps that this call took, in their order; none if the group was there already.
+    /// The steps that this call took, in order. Empty if the group was already in the desired
+    /// state.
     pub steps: Vec<ChangeStep>,
-    /// How long it took.
+    /// The time spent on this group.
     pub took: Duration,
 }
 
-/// A change that is done: every group is where it is to be.
+/// The report of a change that has completed in every group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangeReport {
-    /// The node.
+    /// The ID of the changed node.
     pub node: u64,
-    /// What this call did in each group.
+    /// The steps that this call took in each group.
     pub groups: BTreeMap<GroupName, GroupChange>,
-    /// How long all of it took.
+    /// The duration of the whole change.
     pub took: Duration,
 }

@@ -1,51 +1,51 @@
-//! The steps of which every change of a node is made, as one list.
+//! The steps that make up every membership change of a node.
 
 use std::fmt;
 
 use crate::GroupName;
 use crate::group::GroupStep;
 
-/// A step of a change.
+/// One step of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ChangeStep {
-    /// The meta group notes that the node may enter, and its groups.
+    /// The meta group records that the node is admitted, and which groups it belongs to.
     NoteJoining,
-    /// The node is waited for until its disk keeps the cluster's uid.
+    /// The change waits until the node has stored the cluster ID on disk.
     AwaitSeat,
-    /// A joint configuration that another change has left behind is ended.
+    /// A joint configuration that another change left behind is completed.
     Settle,
     /// The node becomes a learner of the group.
     AddLearner,
-    /// The learner is waited for until it lags little; in `meta`, one that joins without a vote, until some of
-    /// the log has come there.
+    /// The change waits until the learner has nearly caught up. In `meta`, a node that joins
+    /// without a vote only has to receive part of the log.
     AwaitLag,
     /// The learner becomes a voter.
     Promote,
     /// The voter becomes a learner.
     Demote,
-    /// The group learns where the node is now.
+    /// The group's membership is updated with the node's new address.
     SetNode,
-    /// The meta group notes that the node is in all its groups.
+    /// The meta group records that the node has joined all of its groups.
     NoteMember,
-    /// The meta group notes what the node is to be in some groups.
+    /// The meta group records the node's desired role in some groups.
     NotePlace,
-    /// The meta group notes where the node is now.
+    /// The meta group records the node's new addresses.
     NoteMove,
-    /// The meta group notes that the node is in no group any more.
+    /// The meta group records that the node no longer belongs to any group.
     NoteLeaving,
-    /// The node hands the leadership of the group to another voter.
+    /// The node transfers its leadership of the group to another voter.
     MoveLeader,
     /// The node leaves the group.
     Remove,
-    /// The node is told to end its part of the group.
+    /// The node is asked to shut down its replica of the group.
     Close,
-    /// The meta group notes that the node has left: it may never enter again.
+    /// The meta group records that the node has been removed and may never rejoin.
     NoteRemoved,
 }
 
 impl ChangeStep {
-    /// All of them. A change takes some, and not always in this order.
+    /// All steps. A change takes only some of them, and not always in this order.
     pub const ALL: [Self; 16] = [
         Self::NoteJoining,
         Self::AwaitSeat,
@@ -65,7 +65,7 @@ impl ChangeStep {
         Self::NoteRemoved,
     ];
 
-    /// The step of a group that this is; `None` when the group is where it is to be.
+    /// Converts a group's step, returning `None` if the group has reached its goal.
     pub(super) const fn of(step: &GroupStep) -> Option<Self> {
         match step {
             GroupStep::Done => None,
@@ -85,13 +85,13 @@ impl ChangeStep {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangePoint {
-    /// The node that is changed.
+    /// The ID of the node being changed.
     pub node: u64,
-    /// The group, for the steps of one.
+    /// The group, if the step applies to a single group.
     pub group: Option<GroupName>,
-    /// The step.
+    /// The step that is starting or has completed.
     pub step: ChangeStep,
-    /// Whether it is done.
+    /// `false` before the step, and `true` after it.
     pub done: bool,
 }
 

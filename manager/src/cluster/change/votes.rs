@@ -1,8 +1,9 @@
-//! The votes of a node that is to leave groups: taken before anything notes that it leaves them. In
-//! `meta`, where not all nodes vote, others get theirs before.
+//! Removes a node's votes before its departure from groups is recorded. In `meta`, where not all
+//! nodes vote, other nodes are promoted first.
 //!
-//! A node that starts opens what `meta` gives it. One that restarted between the two would be missing where its
-//! vote still counts, and a group that decides nothing without it could never let it go.
+//! At startup, a node opens the groups that `meta` assigns to it. If the departure were recorded
+//! first and the node restarted, it would be absent from groups that still count its vote. A group
+//! that needs that vote could then never remove the node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,18 +17,20 @@ use crate::meta::{
     GroupRecord, GroupRole, GroupSelection, META_VOTERS_MAX, MetaCommand, MetaRefusal, MetaState,
 };
 
-/// How long a node that leaves may take to found the groups that it is to found. One that is gone never does.
+/// How long to wait for a leaving node to bootstrap the groups assigned to it. A dead node never
+/// does.
 const FOUNDING: Duration = Duration::from_secs(10);
 
-/// Who is to vote in `meta` before `leaver`, a voter of it, is gone: as long as there is a place then,
-/// the first of those that only learn there and are not `silent`.
+/// Returns the node to promote in `meta` before the voter `leaver` is removed: the first eligible
+/// learner that is not in `silent`, provided that a voter slot will be free.
 fn next_voter(state: &MetaState, leaver: u64, silent: &BTreeSet<u64>) -> Option<u64> {
     let meta = state.groups.get(state.meta.as_ref()?)?;
     if !meta.voters.contains(&leaver) || meta.voters.len() > META_VOTERS_MAX {
         return None;
     }
     let seated = |node: u64| state.nodes.get(&node).is_some_and(|entry| entry.seated);
-    // Whoever learns in other groups and votes in none was added so that it does not vote.
+    // A node that is a learner in other groups and a voter in none was deliberately added without a
+    // vote.
     let may_vote = |node: u64| {
         let mut groups = state.groups_of(node);
         state.groups_of(node).count() == 1 || groups.any(|(_, role)| role == GroupRole::Voter)
@@ -37,13 +40,13 @@ fn next_voter(state: &MetaState, leaver: u64, silent: &BTreeSet<u64>) -> Option<
 }
 
 impl Change<'_> {
-    /// Gives the places among the voters of `meta` to others, before a voter of it leaves the cluster.
+    /// Fills the free voter slots in `meta` before one of its voters leaves the cluster.
     ///
-    /// Each votes before that is noted. So a call that goes on where another one stopped finds the
-    /// same node again, and gives no place twice.
+    /// Each node is promoted before its promotion is recorded. A call that resumes an interrupted
+    /// one therefore picks the same node, and never fills a slot twice.
     pub(in crate::cluster) async fn fill_meta(&self) -> Result<(), ClusterError> {
         let cluster = self.cluster;
-        // Nobody gets a vote for a removal that would be refused.
+        // Do not promote any node for a removal that would be refused.
         let leave = MetaCommand::Leave { node: self.node };
         let mut silent = BTreeSet::new();
         while let Some(node) = next_voter(&*self.allowed(&leave).await?, self.node, &silent) {
@@ -51,7 +54,7 @@ impl Change<'_> {
                 tracing::warn!(
                     target: "quicraft::cluster",
                     node = cluster.me(), peer = node,
-                    "a node does not answer or does not catch up, so it gets no vote in the meta group"
+                    "not promoting a node in the meta group: it is unresponsive or lagging"
                 );
                 silent.insert(node);
                 continue;
@@ -67,8 +70,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// The cluster as it is now, if `leaving` would be taken. The groups of one that has just started may still have to
-    /// be founded by the node that leaves, and that is waited for.
+    /// Returns the current cluster state if it would accept `leaving`. In a new cluster, this first
+    /// waits for the leaving node to bootstrap its groups.
     async fn allowed(&self, leaving: &MetaCommand) -> Result<Arc<MetaState>, ClusterError> {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
         cluster.current(deadline).await?;
@@ -76,15 +79,16 @@ impl Change<'_> {
             let refused = state.check(leaving).err();
             !matches!(refused, Some(MetaRefusal::Unfounded { .. }))
         };
-        // If the time is up, the refusal says what is missing.
+        // On timeout, the refusal below explains what is missing.
         drop(cluster.once(at_most(deadline, FOUNDING), founds_none).await);
         let state = cluster.meta.state();
         state.check(leaving)?;
         Ok(state)
     }
 
-    /// Makes a learner of `meta` a voter there, if it answers and is up to date before long: the log is short, and
-    /// the removal need not wait for a node that does not run, or whose part of it has failed.
+    /// Promotes a learner of `meta` if it responds and catches up quickly, and returns whether it
+    /// did. The log is short, so the removal does not wait for a node that is down or whose meta
+    /// group has failed.
     async fn gives_vote(&self, node: u64) -> bool {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
         let soon = at_most(deadline, cluster.config().ask_timeout);
@@ -99,17 +103,18 @@ impl Change<'_> {
         given.await.is_ok()
     }
 
-    /// Takes the node's votes in these groups, before `leaving` notes that it is in them no more.
+    /// Demotes the node in `groups`, before `leaving` records that it no longer belongs to them.
     ///
-    /// A node that starts opens the groups in which it has a role. Without one it would be missing
-    /// where its vote still counts, and a group that decides nothing without it could not let it go.
-    /// So the role stays noted meanwhile; it is also what a node in its place would get.
+    /// At startup, a node opens the groups in which it has a role. Without a role it would be
+    /// absent from groups that still count its vote, and a group that needs that vote could not
+    /// remove it. The recorded role therefore stays until the vote is gone. It is also the role
+    /// that a replacement node would get.
     pub(in crate::cluster) async fn take_votes(
         &mut self,
         groups: &GroupSelection,
         leaving: &MetaCommand,
     ) -> Result<(), ClusterError> {
-        // What would be refused may not cost a vote.
+        // Do not remove any vote for a change that would be refused.
         self.allowed(leaving).await?;
         let node = self.node;
         let own = |name: &_, group: &GroupRecord| groups.has(name) && group.role(node).is_some();
@@ -124,7 +129,7 @@ mod tests {
     use crate::meta::{Meta, MetaReply, NewGroup, NodeRecord};
 
     #[test]
-    fn whoever_waits_for_a_place_in_meta_follows_a_voter_that_leaves() {
+    fn eligible_meta_learner_replaces_a_leaving_voter() {
         let name = |text| GroupName::parse(text).unwrap();
         let node = |id: u64| NodeRecord::new(id, [format!("10.0.0.{id}:4000")]);
         let meta = Meta::new();
@@ -156,12 +161,12 @@ mod tests {
             let silent = silent.iter().copied().collect();
             next_voter(&meta.state(), leaver, &silent)
         };
-        // 8 is not to vote anywhere, and 9 has never come.
+        // Node 8 was added as a non-voter, and node 9 has never registered.
         assert_eq!(next(2, &[]), Some(10));
         assert_eq!(next(2, &[10]), Some(11));
         assert_eq!(next(2, &[10, 11]), Some(12));
         assert_eq!(next(2, &[10, 11, 12]), None);
-        // It has no vote to leave.
+        // Node 11 is not a voter, so it frees no slot.
         assert_eq!(next(11, &[]), None);
         note(MetaCommand::Place {
             node: 10,
