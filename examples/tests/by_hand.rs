@@ -280,7 +280,7 @@ async fn unreachable_peers_are_logged_as_warnings() {
     });
     let said = said.await.unwrap();
     assert!(
-        said.contains("no answer; the node is down or elsewhere"),
+        said.contains("no answer; the node is down or at another address"),
         "{said}"
     );
 }

@@ -170,7 +170,10 @@ fn the_certificate_of_another_node_is_refused() {
     let [_, cert, key] = setup.issue(2, &IssueOptions::default());
     setup.set("cert", &cert);
     setup.set("key", &key);
-    assert_says(&setup.refused(), &["is of node 2", "expected was 1"]);
+    assert_says(
+        &setup.refused(),
+        &["belongs to node 2", "node 1 was expected"],
+    );
 }
 
 #[test]
@@ -260,7 +263,7 @@ struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have exited already.
+        // The process may have exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }

@@ -78,7 +78,7 @@ struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have exited already.
+        // The process may have exited already.
         drop(self.0.kill());
         drop(self.0.wait());
     }

@@ -160,7 +160,7 @@ async fn a_read_for_replication_is_limited_in_bytes_but_never_empty() {
         [5],
         "a single oversized entry is still returned"
     );
-    // The same limits apply to entries that are still in memory.
+    // Entries that are still in memory have the same limits.
     disk.hold_syncs();
     let flushed = append(
         &mut log,

@@ -82,7 +82,7 @@ impl RaftLogStorage<TypeConfig> for DatabaseLog {
             encoded.push((entry.log_id.index, bytes));
         }
         let slot = self.reserve(total).await?;
-        // There is no await from here on, so every readable entry is also queued.
+        // Nothing below awaits, so every readable entry is also queued.
         let mark = self.group.tail.push(held);
         let flushed = Flushed::new(callback);
         slot.send(
