@@ -1,6 +1,7 @@
-//! How much goes together. It must not know what it is.
+//! Computes how many items fit in a batch of limited size.
 
-/// How many of the first go together in `limit` bytes: one at least, if there is one.
+/// Returns how many of the leading items fit in `limit` bytes. The result is at least one unless
+/// `sizes` is empty.
 pub(crate) fn that_fit(sizes: impl ExactSizeIterator<Item = usize>, limit: usize) -> usize {
     let most = sizes.len();
     let ends = sizes.scan(0_usize, |end, size| {
@@ -16,7 +17,7 @@ mod tests {
     use super::that_fit;
 
     #[test]
-    fn what_fits_goes_together_at_the_limit_and_not_one_past_it() {
+    fn batch_fills_up_to_the_limit_with_at_least_one_item() {
         let count = |sizes: &[usize]| that_fit(sizes.iter().copied(), 10);
         assert_eq!((count(&[5, 5, 1]), count(&[5, 6])), (2, 1));
         assert_eq!((count(&[11, 1]), count(&[])), (1, 0));

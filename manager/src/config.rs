@@ -1,82 +1,102 @@
-//! What a host may set. Every retry, wait and bound of the manager stands here, with its default.
+//! The manager's configuration: every retry interval, timeout and limit, with its default.
 
 use std::time::Duration;
 
 use quicraft_transport::limits::WAIT_MAX;
 
-/// The most that a setting can allow at the same time. At 10 ms for a commit a million requests are a hundred
-/// million a second, which no group serves; and a semaphore counts them on every platform.
+/// The maximum value of any concurrency setting. At 10 ms per commit, a million concurrent requests
+/// would be 100 million per second, more than any group can serve. A semaphore can hold this many
+/// permits on every platform.
 const COUNT_MAX: usize = 1_000_000;
 
-/// The settings of a [`RaftManager`](crate::RaftManager). No time is longer than a day ([`WAIT_MAX`]), and
-/// no number of things at the same time is over a million.
+/// The settings of a [`RaftManager`](crate::RaftManager). Durations may be at most one day
+/// ([`WAIT_MAX`]), and concurrency limits at most one million.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftManagerConfig {
-    /// Proposals and reads of one group that may be under way from this node, forwarded ones
-    /// included; one more is refused as [`RequestError::Overloaded`](crate::RequestError), at once.
-    /// Default 4,096: at 10 ms for a commit that is 400,000 a second. What peers forward to this node has
-    /// as many places of its own; one more of theirs is tried again, up to its deadline.
+    /// The maximum number of in-flight proposals and reads per group that originate on this node,
+    /// including those forwarded to a leader. Further requests fail immediately with
+    /// [`RequestError::Overloaded`](crate::RequestError).
+    ///
+    /// Defaults to 4,096, which allows 400,000 requests per second at 10 ms per commit. Requests
+    /// that peers forward to this node have a separate limit of the same size, and peers retry any
+    /// excess until their deadline.
     pub requests_max: usize,
-    /// The first wait after a leader was not found or could not serve. Default 20 ms: a hint is
-    /// followed without a wait, so this is only for elections and lost links, and a transfer of
-    /// leadership takes about as long.
+    /// The initial retry delay when no leader is found or the leader cannot serve a request.
+    ///
+    /// Defaults to 20 ms, about the duration of a leadership transfer. Redirects to a known leader
+    /// are followed without delay, so this applies only to elections and lost links.
     pub retry_min: Duration,
-    /// The longest of these waits, which double. Default 250 ms: shorter than an election, so that
-    /// a new leader is found soon after it was elected. A leader that becomes known here ends every
-    /// wait at once.
+    /// The maximum retry delay. The delay doubles after each attempt.
+    ///
+    /// Defaults to 250 ms, which is shorter than an election, so that a new leader is found soon.
+    /// The delay ends immediately when this node learns of a new leader.
     pub retry_max: Duration,
-    /// Groups that are worked on at the same time by what is done to many. Default 32.
+    /// The number of groups that bulk operations work on concurrently. Defaults to 32.
     pub parallelism: usize,
-    /// How long one group may take to shut down. Default 10 s; what is not down then is reported,
-    /// and ends with its process.
+    /// How long one group may take to shut down. Defaults to 10 s. A group that takes longer is
+    /// reported, and ends when the process exits.
     pub shutdown_timeout: Duration,
-    /// Entries that a node may lack at most to be given a vote or leadership. Default 1,000: under
-    /// steady writes a node that follows is never quite there, and a thousand entries are less than
-    /// a second of a busy group.
+    /// The maximum lag, in entries, at which a node may be promoted to voter or made the leader.
+    ///
+    /// Defaults to 1,000. Under steady writes a follower is never fully caught up, and a busy group
+    /// writes a thousand entries in less than a second.
     pub promote_lag_max: u64,
-    /// Entries of its log that a leader keeps at most for a node that takes a snapshot, and needs what is
-    /// written meanwhile. Default 100,000: at 1,000 writes a second a snapshot may take more than a minute
-    /// and a half. Past it, and with 0, the log is as long as openraft's `max_in_snapshot_log_to_keep` says,
-    /// and a node for which that is too short is sent another snapshot.
+    /// The maximum number of log entries that a leader retains for a follower that is receiving a
+    /// snapshot and will need the entries written during the transfer.
+    ///
+    /// Defaults to 100,000, which at 1,000 writes per second allows a transfer of more than 90 s.
+    /// Beyond this limit, or if it is 0, openraft's `max_in_snapshot_log_to_keep` determines the
+    /// length of the log, and a follower that needs older entries is sent another snapshot.
     pub catch_up_entries_max: u64,
-    /// How long one question to another node about the cluster may take: who it is, whether this one
-    /// has a seat. Default 2 s: a dial and an election between them.
+    /// The timeout for one control request to another node, such as an identity or registration
+    /// request. Defaults to 2 s, enough for a dial and an election.
     pub ask_timeout: Duration,
-    /// How long one step of a change of a group may take before its leader is looked for anew.
-    /// Default 10 s: a disk that is busy for seconds is not given up.
+    /// How long one step of a membership change may take before the group's leader is looked up
+    /// again. Defaults to 10 s, which tolerates a disk that is busy for several seconds.
     pub step_timeout: Duration,
-    /// How long the forming cluster works on one node before it begins with it anew; the others are
-    /// taken in meanwhile. Default 60 s. It is also how long the host's
-    /// [`GroupFactory`](crate::GroupFactory) may take to delete a group before it is asked again, and to
-    /// open one before others get its turn.
+    /// How long cluster formation works on adding one node before it starts over with that node.
+    /// Other nodes are added concurrently. Defaults to 60 s.
+    ///
+    /// This is also how long the application's [`GroupFactory`](crate::GroupFactory) may take to
+    /// destroy a group before the call is retried, and to open a group before its concurrency slot
+    /// goes to another group.
     pub change_timeout: Duration,
-    /// How long the founder of a group waits for those of its voters that have not come. Default 5 s:
-    /// processes that are started together are seldom further apart. Who comes later is taken in
-    /// then. If it is the founder that has not come, another voter founds the group after this time.
+    /// How long a group's bootstrap node waits for voters that have not registered yet. Voters that
+    /// register later are added to the running group. If the bootstrap node itself has not
+    /// registered, another voter bootstraps the group after this time.
+    ///
+    /// Defaults to 5 s, because processes that are started together are rarely further apart.
     pub founding_patience: Duration,
-    /// How often the manager looks at all its groups and links, for events, metrics and the age of
-    /// what they show. Default 1 s; a change of leader, term or members is seen at once.
+    /// How often the manager samples all groups and links for events and metrics, which bounds how
+    /// stale they can be. Defaults to 1 s. Changes of leader, term or membership are detected
+    /// immediately.
     pub watch_interval: Duration,
-    /// How long one group may take to get another leader, and to say how it stands. Default 5 s: a
-    /// transfer takes two round trips, and if it fails, an election with the presets for short
-    /// distances ends well before.
+    /// How long one group may take to transfer its leadership, or to report its progress.
+    ///
+    /// Defaults to 5 s. A transfer takes two round trips, and if it fails, an election with the
+    /// local-network presets ends well within this time.
     pub transfer_timeout: Duration,
-    /// Groups that a drain hands over at the same time. Default 4: 64 groups at a round trip of
-    /// 20 ms are drained in under a second, while four of them wait.
+    /// The number of groups whose leadership a drain transfers concurrently. Defaults to 4, which
+    /// drains 64 groups in under a second at a round trip of 20 ms, with only four paused at a
+    /// time.
     pub drain_parallelism: usize,
-    /// How long a node that stops tries to hand its groups to others. Default 5 s; what it leads then
-    /// is elected anew by the others. 0: it hands nothing over.
+    /// How long a stopping node tries to transfer its leaderships to other nodes. Groups that it
+    /// still leads afterwards hold an election. Defaults to 5 s. Zero disables the transfers.
     pub drain_timeout: Duration,
-    /// A voter that acknowledged nothing for longer is given no leadership by a balance, a drain or
-    /// [`RaftManager::step_down`](crate::RaftManager::step_down). Default 3 s: longer than the heartbeat
-    /// interval and the round trip of any network that this is meant for. Whatever is set here, a leader
-    /// hands over to nobody who is silent for longer than the longest election timeout of the group.
+    /// How long a voter may go without acknowledging anything and still be chosen as leader by a
+    /// balance, a drain or [`RaftManager::step_down`](crate::RaftManager::step_down).
+    ///
+    /// Defaults to 3 s, which exceeds the heartbeat interval and round trip of any supported
+    /// network. Regardless of this setting, a leader never transfers to a voter that has been
+    /// silent for longer than the group's maximum election timeout.
     pub candidate_silence_max: Duration,
-    /// Whether the election timeouts of groups are [spread](crate::raft_config::staggered) by the
-    /// number of the group and the id of the node, so that the groups of a dead leader are not all
-    /// elected at the same moment, nor by the same node. Default `true`: a failover of a group takes
-    /// up to a sixth longer for it. It has to be the same on all nodes.
+    /// Whether to [stagger](crate::raft_config::staggered) election timeouts by group ID and node
+    /// ID, so that a dead leader's groups do not all hold elections at the same moment or elect the
+    /// same node.
+    ///
+    /// Defaults to `true`, which makes a group's failover up to a sixth longer. Must be the same on
+    /// all nodes.
     pub stagger_elections: bool,
 }
 
@@ -104,49 +124,50 @@ impl Default for RaftManagerConfig {
     }
 }
 
-/// A setting that cannot be.
+/// An invalid setting in a [`RaftManagerConfig`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidConfig {
-    /// A bound or a time of 0.
-    #[error("{setting} is 0; nothing would ever be done")]
+    /// A limit or duration is zero but must be positive.
+    #[error("{setting} is 0; it must be greater than 0")]
     Zero {
-        /// The setting.
+        /// The name of the setting.
         setting: &'static str,
     },
-    /// A bound or a time that is too large to be reckoned with.
-    #[error("{setting} is {value}; it can be {limit} at most")]
+    /// A limit or duration exceeds its maximum.
+    #[error("{setting} is {value}; the maximum is {limit}")]
     TooLarge {
-        /// The setting.
+        /// The name of the setting.
         setting: &'static str,
-        /// What it is.
+        /// The configured value.
         value: String,
-        /// What it can be.
+        /// The maximum allowed value.
         limit: String,
     },
-    /// The shortest wait is longer than the longest.
+    /// `retry_min` is longer than `retry_max`.
     #[error("retry_min ({min:?}) is longer than retry_max ({max:?})")]
     Retry {
-        /// The shortest wait.
+        /// The value of `retry_min`.
         min: Duration,
-        /// The longest.
+        /// The value of `retry_max`.
         max: Duration,
     },
 }
 
 impl RaftManagerConfig {
-    /// Checks the settings against each other.
+    /// Validates the settings.
     ///
     /// # Errors
     ///
-    /// [`InvalidConfig`] names the first that cannot be.
+    /// Returns an [`InvalidConfig`] that names the first invalid setting.
     pub fn validate(&self) -> Result<(), InvalidConfig> {
         let counts = [
             ("requests_max", self.requests_max),
             ("parallelism", self.parallelism),
             ("drain_parallelism", self.drain_parallelism),
         ];
-        // More would panic where it is used: no semaphore counts so far, and below no clock.
+        // Larger values would panic later, by overflowing a semaphore or, for the durations below,
+        // the clock.
         for (setting, value) in counts {
             if value == 0 {
                 return Err(InvalidConfig::Zero { setting });
@@ -174,7 +195,7 @@ impl RaftManagerConfig {
             ("candidate_silence_max", self.candidate_silence_max),
         ];
         for (setting, time) in times {
-            // Not to wait at all makes sense for these; `retry_max` is looked at below.
+            // These may be zero. `retry_max` is checked against `retry_min` below.
             let may_be_zero = ["retry_max", "founding_patience", "drain_timeout"];
             if time.is_zero() && !may_be_zero.contains(&setting) {
                 return Err(InvalidConfig::Zero { setting });
@@ -203,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_those_of_the_documentation() {
+    fn defaults_match_the_documentation() {
         let config = RaftManagerConfig::default();
         config.validate().unwrap();
         assert_eq!(config.requests_max, 4_096);
@@ -226,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn each_setting_that_cannot_be_is_named() {
+    fn error_names_the_invalid_setting() {
         let of = |change: fn(&mut RaftManagerConfig)| {
             let mut config = RaftManagerConfig::default();
             change(&mut config);
@@ -249,13 +270,12 @@ mod tests {
         equal.validate().unwrap();
     }
 
-    /// What no semaphore counts and no clock reckons with would panic where it is used, long after the
-    /// start.
+    /// Values too large for a semaphore or the clock would otherwise panic long after startup.
     #[test]
-    fn a_setting_holds_at_its_limit_and_is_refused_one_past_it() {
+    fn setting_is_rejected_only_above_its_maximum() {
         type Set = fn(&mut RaftManagerConfig, Duration);
         let times: [(&str, Set); 11] = [
-            // Together with the longest, which may not be shorter.
+            // Set `retry_max` too, because it must not be shorter.
             ("retry_min", |c, time| {
                 (c.retry_min, c.retry_max) = (time, time);
             }),
@@ -279,8 +299,8 @@ mod tests {
             config.validate().unwrap();
             for time in [day + Duration::from_nanos(1), Duration::MAX] {
                 set(&mut config, time);
-                let told = format!("{name} is {time:?}; it can be 86400s at most");
-                assert_eq!(config.validate().unwrap_err().to_string(), told);
+                let expected = format!("{name} is {time:?}; the maximum is 86400s");
+                assert_eq!(config.validate().unwrap_err().to_string(), expected);
             }
         }
         type SetCount = fn(&mut RaftManagerConfig, usize);
@@ -295,8 +315,8 @@ mod tests {
             config.validate().unwrap();
             for past in [1_000_001, usize::MAX] {
                 set(&mut config, past);
-                let told = format!("{name} is {past}; it can be 1000000 at most");
-                assert_eq!(config.validate().unwrap_err().to_string(), told);
+                let expected = format!("{name} is {past}; the maximum is 1000000");
+                assert_eq!(config.validate().unwrap_err().to_string(), expected);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What a host can get instead of a result, sorted by what it should do next.
+//! The errors of requests and group operations, organized by what the application should do next.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,13 +9,13 @@ use quicraft_transport::{AlreadyRegistered, GroupId, NodeId, TransportHandle};
 use crate::group::GroupRefusal;
 use crate::{GroupName, InvalidNode};
 
-/// A node as errors name it: its id, and where it was last reached.
+/// A node's ID and last known address, for use in errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeAt {
-    /// The node.
+    /// The node's ID.
     pub node: u64,
-    /// Its address; none for this node itself and for one that was never reached.
+    /// The node's last known address. `None` for this node, and for a node that was never reached.
     pub address: Option<SocketAddr>,
 }
 
@@ -37,78 +37,80 @@ impl fmt::Display for NodeAt {
     }
 }
 
-/// Why a proposal or a read has no result.
+/// An error from a proposal or a read.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// Nothing was done: no node served as the leader before the deadline. A read ends so too when this
-    /// node has not applied enough by then.
+    /// No leader served the request before the deadline, and it had no effect. A read also fails
+    /// this way if the local state machine has not caught up by the deadline.
     #[error(
         "group {group}: no leader served within {waited:?}{}; last: {last}",
         known(leader)
     )]
     NoLeader {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Who is believed to lead.
+        /// The node believed to be the leader, if any.
         leader: Option<NodeAt>,
-        /// How long it was tried.
+        /// How long the request was tried.
         waited: Duration,
-        /// What the last attempt met.
+        /// The error of the last attempt.
         last: String,
     },
-    /// Nothing was done: as many requests of this group are under way as may be.
-    #[error("group {group}: {limit} requests are under way already")]
+    /// The group has too many requests in flight. The request had no effect.
+    #[error("group {group}: {limit} requests are already in flight")]
     Overloaded {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// How many may be.
+        /// The maximum number of in-flight requests.
         limit: usize,
     },
-    /// Nothing was done: the command is larger than an entry of the log or a call may be.
+    /// The command exceeds the size limit of a log entry or a call. It had no effect.
     #[error("group {group}: a command of {size} bytes is over the limit of {limit}")]
     TooLarge {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Bytes of the command.
+        /// The command's encoded size in bytes.
         size: usize,
-        /// Bytes that it may have.
+        /// The size limit in bytes.
         limit: usize,
     },
-    /// Nothing was done: the command has no encoding.
+    /// The command cannot be encoded. It had no effect.
     #[error("group {group}: the command cannot be sent: {reason}")]
     Unsendable {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Why.
+        /// The encoding error.
         reason: String,
     },
-    /// Nothing was done: the group or this node is being shut down, or this node was removed from its cluster.
+    /// The group or this node is shutting down, or this node was removed from its cluster. The
+    /// request had no effect.
     #[error("group {group} is stopped on this node")]
     Stopped {
-        /// The group.
+        /// The group's name.
         group: GroupName,
     },
-    /// **It may be done or not.** The command reached a leader, and its answer did not reach us: it did
-    /// not come before the deadline, was lost, or is larger than what a frame holds, or the leader was
-    /// replaced before it had one.
+    /// **The command may or may not have been applied.** It was sent to a leader, but no response
+    /// arrived. The response missed the deadline, was lost or was too large for a frame, or the
+    /// leader was replaced before it had a result.
     #[error("group {group}: whether the command was run by {asked} is unknown: {reason}")]
     Unknown {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Who was asked.
+        /// The node that the command was sent to.
         asked: NodeAt,
-        /// What became of the answer.
+        /// The reason why there is no response.
         reason: String,
     },
-    /// The group has failed on the node that was asked. Whether the command was run is unknown.
+    /// The group has failed on the node that received the request. The command may or may not have
+    /// been applied.
     #[error("group {group} has failed on {asked}: {reason}")]
     Failed {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Who was asked.
+        /// The node that the request was sent to.
         asked: NodeAt,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
 }
@@ -118,8 +120,8 @@ fn known(leader: &Option<NodeAt>) -> String {
 }
 
 impl RequestError {
-    /// Whether the same request may be made again without the danger of running it twice: nothing
-    /// of it was done, and it can succeed later.
+    /// Returns whether the request had no effect and may succeed later, so that a retry cannot
+    /// apply it twice.
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::NoLeader { .. } | Self::Overloaded { .. } => true,
@@ -131,7 +133,7 @@ impl RequestError {
         }
     }
 
-    /// Whether the command may have been run although there is no result.
+    /// Returns whether the command may have been applied despite the error.
     pub const fn is_unknown(&self) -> bool {
         match self {
             Self::Unknown { .. } | Self::Failed { .. } => true,
@@ -144,162 +146,162 @@ impl RequestError {
     }
 }
 
-/// Why a group does not start.
+/// An error from starting a group.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartGroupError {
-    /// The manager has a group of this name already.
-    #[error("group {group} is here already")]
+    /// The manager already has a group with this name.
+    #[error("group {group} already exists on this node")]
     NameTaken {
-        /// The name.
+        /// The group's name.
         group: GroupName,
     },
-    /// The number belongs to another group: two groups would get each other's messages.
-    #[error("group {group} cannot have number {id}, which {holder} has")]
+    /// The group ID belongs to another group, so the two would receive each other's messages.
+    #[error("group {group} cannot have ID {id}, which belongs to group {holder}")]
     IdTaken {
-        /// The new group.
+        /// The name of the new group.
         group: GroupName,
-        /// The number.
+        /// The requested group ID.
         id: GroupId,
-        /// Who has it.
+        /// The group that already has the ID.
         holder: GroupName,
     },
-    /// The number is served by something else of this process.
+    /// Another service in this process is registered under the group ID.
     #[error("group {group} cannot be reached by peers")]
     Registered {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// What the transport says.
+        /// The transport's error.
         #[source]
         source: AlreadyRegistered,
     },
-    /// openraft does not start it.
-    #[error("group {group} does not start: {reason}")]
+    /// openraft failed to start the group.
+    #[error("group {group} failed to start: {reason}")]
     Raft {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// What openraft says.
+        /// openraft's error message.
         reason: String,
     },
     /// The manager is being shut down.
-    #[error("group {group} does not start: the manager is shutting down")]
+    #[error("group {group} cannot start: the manager is shutting down")]
     ShuttingDown {
-        /// The group.
+        /// The group's name.
         group: GroupName,
     },
 }
 
-/// Why an operation on a group did not succeed.
+/// An error from an administrative operation on a group.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OperationError {
-    /// It did not end in time. It goes on.
+    /// The operation did not finish in time. It continues in the background.
     #[error("group {group}: not done after {limit:?}")]
     Timeout {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// The time that it had.
+        /// The time that the operation was given.
         limit: Duration,
     },
     /// The group failed.
     #[error("group {group}: {reason}")]
     Failed {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
     /// There is no such group on this node.
     #[error("group {group} is not on this node")]
     UnknownGroup {
-        /// The group.
+        /// The group's name.
         group: GroupName,
     },
-    /// No node served as the leader before the deadline. What was asked may be asked again; if an
-    /// attempt was cut, `last` says so, and it may be done.
+    /// No leader served the request before the deadline. It is safe to retry. If an attempt was
+    /// interrupted, `last` says so, and the operation may have taken effect.
     #[error(
         "group {group}: no leader served within {waited:?}{}; last: {last}",
         known(leader)
     )]
     NoLeader {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Who is believed to lead.
+        /// The node believed to be the leader, if any.
         leader: Option<NodeAt>,
-        /// How long it was tried.
+        /// How long the request was tried.
         waited: Duration,
-        /// What the last attempt met.
+        /// The error of the last attempt.
         last: String,
     },
-    /// As many requests of this group are under way as may be.
-    #[error("group {group}: {limit} requests are under way already")]
+    /// The group has too many requests in flight.
+    #[error("group {group}: {limit} requests are already in flight")]
     Overloaded {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// How many may be.
+        /// The maximum number of in-flight requests.
         limit: usize,
     },
     /// The group or this node is being shut down.
     #[error("group {group} is stopped on this node")]
     Stopped {
-        /// The group.
+        /// The group's name.
         group: GroupName,
     },
-    /// The change of a node was not done in time. Ask for it again: it goes on where it stopped.
-    #[error("group {group}: node {node} is not where it is to be after {limit:?}; last: {last}")]
+    /// A node's membership change did not finish in time. Repeat the call to resume it.
+    #[error("group {group}: the change of node {node} is unfinished after {limit:?}; last: {last}")]
     Unfinished {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// The node.
+        /// The ID of the node being changed.
         node: u64,
-        /// How long it was tried.
+        /// How long the change was tried.
         limit: Duration,
-        /// What the last attempt met.
+        /// The error of the last attempt.
         last: String,
     },
-    /// What was asked cannot be sent.
+    /// The request cannot be encoded, or is too large to send.
     #[error("group {group}: the request cannot be sent: {reason}")]
     Unsendable {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Why.
+        /// The reason why the request cannot be sent.
         reason: String,
     },
-    /// The group has failed on the node that was asked.
+    /// The group has failed on the node that received the request.
     #[error("group {group} has failed on {asked}: {reason}")]
     FailedThere {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Who was asked.
+        /// The node that the request was sent to.
         asked: NodeAt,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
-    /// The leader does not do it.
-    #[error("group {group}: {refusal}, says {leader}")]
+    /// The leader refused the request.
+    #[error("group {group}: {refusal} (refused by {leader})")]
     Refused {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// The leader.
+        /// The leader that refused.
         leader: NodeAt,
-        /// Why.
+        /// The reason for the refusal.
         #[source]
         refusal: GroupRefusal,
     },
-    /// A node that cannot be; nobody was asked.
+    /// A node record is invalid. No request was sent.
     #[error("group {group}: {source}")]
     InvalidNode {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// What is wrong with it.
+        /// The validation error.
         #[source]
         source: InvalidNode,
     },
 }
 
 impl OperationError {
-    /// Whether the same may be asked again with hope. All that can be asked of a group may be asked
-    /// twice without harm, so this is only about whether it can succeed later.
+    /// Returns whether a retry may succeed. Every group operation is idempotent, so a retry is
+    /// always safe.
     pub const fn is_retryable(&self) -> bool {
         match self {
             Self::Timeout { .. }
@@ -338,8 +340,8 @@ impl From<RequestError> for OperationError {
                 group,
                 reason: format!("{size} bytes are over the limit of {limit}"),
             },
-            // What is asked of a group may be asked twice, so it is never left unknown; a node that
-            // says so has not served.
+            // Group operations are idempotent, so an unknown outcome only means that the node did
+            // not serve the request.
             RequestError::Unknown {
                 group,
                 asked,
@@ -411,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_names_its_group_and_those_of_leadership_the_node_and_its_address() {
+    fn request_errors_name_the_group_and_any_node_with_its_address() {
         for error in errors() {
             assert!(error.to_string().contains("orders/17"), "{error}");
         }
@@ -484,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_of_an_operation_names_its_group_and_says_whether_to_ask_again() {
+    fn operation_errors_name_the_group_and_report_retryability() {
         for (error, again) in operation_errors() {
             assert!(error.to_string().contains("orders/17"), "{error}");
             assert_eq!(error.is_retryable(), again, "{error}");
@@ -506,9 +508,9 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_been_run_is_never_called_retryable() {
-        let told = errors().map(|error| (error.is_retryable(), error.is_unknown()));
+    fn unknown_outcome_is_never_retryable() {
+        let flags = errors().map(|error| (error.is_retryable(), error.is_unknown()));
         let (again, no, unknown) = ((true, false), (false, false), (false, true));
-        assert_eq!(told, [again, again, no, no, no, unknown, unknown]);
+        assert_eq!(flags, [again, again, no, no, no, unknown, unknown]);
     }
 }

@@ -1,7 +1,9 @@
-//! The bytes of everything that nodes say to each other beside Raft, and of what the `meta` group's log
-//! and snapshots hold: two releases of a rolling upgrade read each other's. A test that fails here
-//! means a new version of the protocol (PROTOCOL.md, V1), not new bytes in the test. What is added to an
-//! enum, and a method that is added, has to have bytes here as well.
+//! Golden bytes for the manager's messages between nodes, and for the log and snapshots of the
+//! `meta` group.
+//!
+//! During a rolling upgrade, two releases must read each other's data. A failure here calls for a
+//! new protocol version (PROTOCOL.md, V1), not for new bytes in the test. Every new enum variant
+//! and method needs golden bytes here too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -37,7 +39,7 @@ fn encoded<T: Serialize>(value: &T) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// A value of the host's, with the names of its fields.
+/// Encodes an application value with its field names.
 fn value(value: &(impl Serialize + DeserializeOwned)) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     encode_value(value, ValueForm::Named, usize::MAX, &mut bytes).unwrap();
@@ -48,7 +50,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The value has these bytes, and they are read as this value.
+/// Asserts that `value` encodes to the `golden` bytes and decodes back.
 fn has_bytes<T>(value: &T, golden: &str)
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
@@ -57,15 +59,15 @@ where
     assert_eq!(hex(&bytes), golden.replace(' ', ""), "{value:?}");
     assert_eq!(&RaftCodec::decode::<T>(&bytes).unwrap(), value);
     let cut = RaftCodec::decode::<T>(&bytes[..bytes.len() - 1]);
-    assert!(cut.is_err(), "{value:?} cut by a byte");
-    // As a part of a host's own command it travels with its names.
+    assert!(cut.is_err(), "{value:?} truncated by one byte");
+    // When embedded in an application's command, the value is encoded with field names.
     let mut named = BytesMut::new();
     encode_value(value, ValueForm::Named, usize::MAX, &mut named).unwrap();
     assert_eq!(written_form(&named), Some(ValueForm::Named), "{value:?}");
     assert_eq!(&decode_value::<T>(ValueForm::Named, &named).unwrap(), value);
 }
 
-/// How many variants an enum has: what serde says of a number that is none of them.
+/// Returns the number of variants of an enum, parsed from serde's error for an invalid tag.
 fn variants<T: DeserializeOwned + Debug>() -> usize {
     let error = RaftCodec::decode::<T>(&[250]).unwrap_err();
     let text = error.source().map(ToString::to_string).unwrap_or_default();
@@ -77,7 +79,7 @@ fn variants<T: DeserializeOwned + Debug>() -> usize {
     digits.parse().unwrap()
 }
 
-/// Every variant has bytes, and these are they.
+/// Asserts that every row has its golden bytes, and that the rows cover every variant.
 fn all_variants<T>(rows: &[(T, &str)])
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
@@ -105,7 +107,7 @@ fn node() -> NodeRecord {
     NodeRecord::new(4, ["a:1"])
 }
 
-/// The methods of a file, as its source has them.
+/// Parses the method constants from a source file.
 fn methods(source: &'static str) -> impl Iterator<Item = (&'static str, u16)> {
     source.lines().filter_map(|line| {
         let (name, rest) = line
@@ -121,7 +123,7 @@ fn methods(source: &'static str) -> impl Iterator<Item = (&'static str, u16)> {
     })
 }
 
-/// A method by its name and number, and the bytes of a question and of an answer.
+/// A method's name and number, and the actual and golden bytes of a request and a response.
 type Row = (
     &'static str,
     u16,
@@ -310,12 +312,12 @@ fn check(rows: &[Row], source: &'static str) {
     assert_eq!(known, shown, "a method has no golden bytes");
 }
 
-/// M1, M2: what is asked of a group.
+/// M1, M2: requests to a group.
 #[test]
 fn every_method_of_a_group_has_golden_bytes() {
     check(&rows_of_groups(), include_str!("forward/wire.rs"));
-    let told = GroupGoal::new(node(), None).dry();
-    has_bytes(&told, "04 01 03 613a31 00 00 00 01");
+    let dry_run = GroupGoal::new(node(), None).dry();
+    has_bytes(&dry_run, "04 01 03 613a31 00 00 00 01");
     let answers = [
         (Answer::Done(7_u64), "00 07"),
         (Answer::NotLeader(None), "01 00"),
@@ -330,7 +332,7 @@ fn every_method_of_a_group_has_golden_bytes() {
     }
 }
 
-/// M1, M3, M4, M6: what is asked of a node.
+/// M1, M3, M4, M6: requests to a node.
 #[test]
 fn every_method_of_a_node_has_golden_bytes() {
     check(&rows_of_nodes(), include_str!("control/wire.rs"));
@@ -362,7 +364,7 @@ fn every_method_of_a_node_has_golden_bytes() {
     ]);
 }
 
-/// M1: what changes of a group are made of.
+/// M1: the types used in changes to a group.
 #[test]
 fn steps_refusals_and_actions_have_golden_bytes() {
     all_variants(&[
@@ -432,7 +434,7 @@ fn new_group() -> NewGroup {
     }
 }
 
-/// What the log of the `meta` group says of one group.
+/// Returns the meta commands that concern a single group, with their golden bytes.
 fn commands_about_a_group() -> Vec<(MetaCommand, &'static str)> {
     let group = || name("a/1");
     vec![
@@ -465,7 +467,7 @@ fn commands_about_a_group() -> Vec<(MetaCommand, &'static str)> {
     ]
 }
 
-/// What the `meta` group's log holds: a node of the next release has to read it.
+/// Later releases must be able to read the `meta` group's log.
 #[test]
 fn commands_of_the_meta_group_have_golden_bytes() {
     let group = || name("a/1");
@@ -596,7 +598,7 @@ fn refusals_of_the_meta_group_have_golden_bytes() {
     ]);
 }
 
-/// What snapshots of the `meta` group, and of groups that run each command once, hold.
+/// Covers the snapshot state of the `meta` group and of session tables.
 #[test]
 fn states_have_golden_bytes() {
     let entry = NodeEntry {
@@ -650,7 +652,7 @@ fn status() -> GroupStatus {
     }
 }
 
-/// The bytes of [`report`]: itself, its machine, its groups, its links, its timing.
+/// The bytes of [`report`]: the node, its machine, its groups, its links and its timing warnings.
 const REPORT: &str = "01 07 05 01 01 03 01 01 61 01 62 \
      01 68 01 6f 01 31 01 78 02 03 04 05 01 30 \
      01 03 612f31 09 01 01 78 05 54332d4e31 01 01 02 01 02 01 04 01 05 01 04 00 01 01 02 \
@@ -727,9 +729,9 @@ fn heartbeat() -> UnsafeTiming {
     }
 }
 
-/// M1: what a node's report is made of.
+/// M1: the enums in a node's report.
 #[test]
-fn standings_of_a_report_have_golden_bytes() {
+fn report_enums_have_golden_bytes() {
     all_variants(&[
         (Liveness::Alive, "00"),
         (Liveness::Dead, "01"),
@@ -761,7 +763,7 @@ fn standings_of_a_report_have_golden_bytes() {
     ]);
 }
 
-/// Without it, the tests above would not notice a variant that has no bytes.
+/// The tests above rely on this count to detect variants without golden bytes.
 #[test]
 fn the_variants_of_an_enum_are_counted() {
     assert_eq!(variants::<GroupRole>(), 2);

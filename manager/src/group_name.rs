@@ -1,19 +1,19 @@
-//! Names of groups for people: `meta`, `user/3`, `orders/17`. It must not know what a group holds.
+//! Human-readable group names, such as `meta`, `user/3` and `orders/17`.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Bytes of the family in a name. 63, as a DNS label, so that a name fits into metric labels, log
-/// fields and folder names. A longer one is refused.
+/// The maximum length of a family name in bytes. Like a DNS label, it is limited to 63 so that
+/// names fit in metric labels, log fields and directory names.
 const FAMILY_BYTES_MAX: usize = 63;
 
-/// The name of a group: a family, and the number of the shard if the family has shards.
+/// The name of a group: a family name, followed by `/` and a shard number if the family is sharded.
 ///
-/// A family begins with a lower-case letter and goes on with lower-case letters, digits and `-`, at
-/// most 63 bytes. A shard is a canonical decimal number: `user/3` is a name, `user/03` is none, so
-/// that one group has one name.
+/// A family name starts with a lower-case letter, contains only lower-case letters, digits and `-`,
+/// and is at most 63 bytes long. A shard is a decimal number without leading zeros, so that each
+/// group has exactly one name: `user/3` is valid, and `user/03` is not.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct GroupName {
@@ -21,14 +21,14 @@ pub struct GroupName {
     shard: Option<u32>,
 }
 
-/// Why a text is no name of a group.
+/// An error from parsing a group name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name:?} is no name of a group: {reason}")]
+#[error("{name:?} is not a valid group name: {reason}")]
 #[non_exhaustive]
 pub struct InvalidGroupName {
-    /// The text, cut to 80 characters.
+    /// The rejected text, truncated to 80 characters.
     pub name: String,
-    /// What is wrong with it.
+    /// The reason why the name is invalid.
     pub reason: &'static str,
 }
 
@@ -40,11 +40,12 @@ impl InvalidGroupName {
 }
 
 impl GroupName {
-    /// The name of a group without shards.
+    /// Creates the name of an unsharded group.
     ///
     /// # Errors
     ///
-    /// [`InvalidGroupName`] if `family` has another form than the one above.
+    /// Returns [`InvalidGroupName`] if `family` is not a valid family name, as described on
+    /// [`GroupName`].
     pub fn single(family: &str) -> Result<Self, InvalidGroupName> {
         check_family(family).map_err(|reason| InvalidGroupName::new(family, reason))?;
         let family = family.to_owned();
@@ -54,7 +55,7 @@ impl GroupName {
         })
     }
 
-    /// `meta`: what the group that holds the cluster is called by habit.
+    /// Returns `meta`, the conventional name of the group that holds the cluster state.
     pub fn meta() -> Self {
         Self {
             family: "meta".to_owned(),
@@ -62,7 +63,7 @@ impl GroupName {
         }
     }
 
-    /// The name of a shard of a family whose name was checked.
+    /// Creates the name of a shard. `family` must already have been validated.
     pub(crate) fn of_shard(family: &str, shard: u32) -> Self {
         Self {
             family: family.to_owned(),
@@ -70,11 +71,11 @@ impl GroupName {
         }
     }
 
-    /// Reads a name as [`Display`](fmt::Display) writes it.
+    /// Parses a name in the format that [`Display`](fmt::Display) produces.
     ///
     /// # Errors
     ///
-    /// [`InvalidGroupName`] if it has another form than the one above.
+    /// Returns [`InvalidGroupName`] if `name` does not have the format described on [`GroupName`].
     pub fn parse(name: &str) -> Result<Self, InvalidGroupName> {
         let Some((family, shard)) = name.split_once('/') else {
             return Self::single(name);
@@ -83,29 +84,29 @@ impl GroupName {
         check_family(family).map_err(invalid)?;
         let digits = !shard.is_empty() && shard.bytes().all(|byte| byte.is_ascii_digit());
         if !digits {
-            return Err(invalid("behind the `/` stands no number"));
+            return Err(invalid("there is no number after the `/`"));
         }
         if shard.len() > 1 && shard.starts_with('0') {
-            return Err(invalid("the number of the shard begins with 0"));
+            return Err(invalid("the shard number begins with 0"));
         }
         let shard = shard
             .parse()
-            .map_err(|_| invalid("the number of the shard is over 4294967295"))?;
+            .map_err(|_| invalid("the shard number is over 4294967295"))?;
         Ok(Self::of_shard(family, shard))
     }
 
-    /// The family; the whole name of a group without shards.
+    /// Returns the family name, which is the whole name of an unsharded group.
     pub fn family(&self) -> &str {
         &self.family
     }
 
-    /// The number of the shard, if this is one.
+    /// Returns the shard number, or `None` for an unsharded group.
     pub const fn shard(&self) -> Option<u32> {
         self.shard
     }
 }
 
-/// What is wrong with a family's name, if anything is.
+/// Validates a family name, returning the reason if it is invalid.
 fn check_family(family: &str) -> Result<(), &'static str> {
     if family.is_empty() {
         return Err("it is empty");
@@ -118,7 +119,7 @@ fn check_family(family: &str) -> Result<(), &'static str> {
     }
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if !family.bytes().all(allowed) {
-        return Err("it has a character that is no lower-case letter, digit or `-`");
+        return Err("it has a character other than a lower-case letter, digit or `-`");
     }
     Ok(())
 }
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_written_as_they_are_read() {
+    fn names_round_trip() {
         for name in ["meta", "user/0", "user/3", "orders/17", "a-1/4294967295"] {
             let parsed = GroupName::parse(name).unwrap();
             assert_eq!(parsed.to_string(), name);
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn one_group_has_one_name() {
+    fn invalid_and_non_canonical_names_are_rejected() {
         for (name, reason) in [
             ("", "empty"),
             ("/1", "empty"),
@@ -192,13 +193,13 @@ mod tests {
     }
 
     #[test]
-    fn a_family_at_the_limit_and_one_past_it() {
+    fn family_name_length_is_limited() {
         let limit = "f".repeat(FAMILY_BYTES_MAX);
         assert!(GroupName::single(&limit).is_ok());
         assert!(GroupName::parse(&format!("{limit}/1")).is_ok());
         let past = "f".repeat(FAMILY_BYTES_MAX + 1);
         assert!(GroupName::single(&past).is_err());
-        // What is wrong is shown, but not at any length.
+        // The error includes the name, but truncates it.
         let absurd = "f".repeat(10_000);
         assert_eq!(GroupName::single(&absurd).unwrap_err().name.len(), 80);
     }

@@ -1,48 +1,49 @@
-//! Many Raft groups on one transport: what belongs to a cluster rather than to one group.
+//! Runs many Raft groups on one transport, and manages the cluster that they form.
 //!
 //! ```text
 //!        node 1              node 2              node 3
 //!   +---------------+   +---------------+   +---------------+
-//!   | meta        * |   | meta          |   | meta          |   the cluster itself: nodes, groups
+//!   | meta        * |   | meta          |   | meta          |   cluster state: nodes, groups
 //!   | orders/0      |   | orders/0    * |   | orders/0      |
-//!   | orders/1      |   | orders/1      |   | orders/1    * |   * leads
+//!   | orders/1      |   | orders/1      |   | orders/1    * |   * leader
 //!   +---------------+   +---------------+   +---------------+
 //!          one authenticated link between any two of them
 //! ```
 //!
-//! A proposal finds the leader of its group, wherever it is; a read is answered where it is asked:
+//! A proposal made on any node is forwarded to its group's leader. A read is served by the node
+//! that receives it.
 //!
 //! ```text
-//!  we ask:      Group::propose -> (who leads?) -> Raft of this node, or the link -> a peer's Raft
-//!  they answer: link -> the group's service -> Raft -> its answer, or who leads instead
+//!  sender:   Group::propose -> find the leader -> the local Raft, or a link to the peer's Raft
+//!  receiver: link -> the group's service -> Raft -> the response, or a redirect to the leader
 //! ```
 //!
-//! # From the outside in
+//! # Overview
 //!
-//! | | |
+//! | API | Purpose |
 //! | --- | --- |
-//! | [`RaftManager::initialize_cluster`] | takes part in the cluster: the same call on every node and after every restart |
-//! | [`group_factory`], [`RaftManager::start_group`] | how this node opens its part of a group |
-//! | [`RaftManager::group`], [`Group::propose`], [`Group::query`] | commands and linearizable reads, from any node |
-//! | [`RaftManager::placed`] | the same for groups that this node does not host |
-//! | [`RaftManager::add_node`], [`remove_node`](RaftManager::remove_node), [`replace_node`](RaftManager::replace_node) | nodes that come and go |
-//! | [`RaftManager::create_group`], [`place`](RaftManager::place) | groups that come and go |
-//! | [`RaftManager::transfer`], [`balance`](RaftManager::balance), [`drain`](RaftManager::drain) | who leads |
-//! | [`RaftManager::status`], [`RaftManager::events`] | the whole cluster, as it is and as it changes |
-//! | [`ShardFamily`] | which group holds a key |
-//! | [`SessionTable`], [`ClientSession`] | commands that are run once, however often they are sent |
-//! | [`raft_config`] | openraft's settings for networks near and far |
+//! | [`RaftManager::initialize_cluster`] | Bootstrap or join the cluster. Call it on every node at every start. |
+//! | [`group_factory`], [`RaftManager::start_group`] | Open this node's replica of a group. |
+//! | [`RaftManager::group`], [`Group::propose`], [`Group::query`] | Propose commands and make linearizable reads, from any node. |
+//! | [`RaftManager::placed`] | Propose to groups that this node does not host. |
+//! | [`RaftManager::add_node`], [`remove_node`](RaftManager::remove_node), [`replace_node`](RaftManager::replace_node) | Add, remove and replace nodes. |
+//! | [`RaftManager::create_group`], [`place`](RaftManager::place) | Create groups and move them between nodes. |
+//! | [`RaftManager::transfer`], [`balance`](RaftManager::balance), [`drain`](RaftManager::drain) | Move leadership. |
+//! | [`RaftManager::status`], [`RaftManager::events`] | Inspect the cluster and watch it change. |
+//! | [`ShardFamily`] | Map keys to groups. |
+//! | [`SessionTable`], [`ClientSession`] | Apply each command once, even if it is retried. |
+//! | [`raft_config`] | Get openraft presets for local and wide-area networks. |
 //!
-//! The cluster is kept in a group of its own, `meta`, on the host's storage: [`Meta`] is the part that the
-//! host puts into that group's state machine.
+//! The cluster's own state is replicated by a group called `meta`, on the application's storage.
+//! The application embeds [`Meta`] in that group's state machine.
 //!
-//! A whole host with three nodes and a hundred groups, in 140 lines, is `examples/src/bin/counter.rs` of the
-//! repository; `docs/guide.md` leads there from a Raft of your own.
+//! `examples/src/bin/counter.rs` in the repository is a complete application with three nodes and a
+//! hundred groups, in 140 lines. `docs/guide.md` explains how to get there from an existing Raft.
 //!
-//! # A group
+//! # Running a group
 //!
-//! One node and one group, on openraft's in-memory storage. With more nodes the same lines stand on each of
-//! them, and the proposal finds the leader.
+//! This example runs one group on one node, with openraft's in-memory storage. With more nodes,
+//! each runs the same code, and the proposal is forwarded to the leader.
 //!
 //! ```
 //! use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -74,7 +75,7 @@
 //! let deadline = Instant::now() + Duration::from_secs(10);
 //! let order = ClientRequest { client: "Ada".into(), serial: 1, status: "ordered".into() };
 //! let proposed = orders.propose(order, RequestOptions::until(deadline)).await?;
-//! // A read that began after the answer sees what was written.
+//! // A read that starts after the proposal has returned sees its write.
 //! let applied = orders.read(ReadPolicy::ReadIndex, deadline).await?;
 //! assert!(applied >= proposed.log_id.index);
 //! # manager.remove_group(orders.name()).await?;
@@ -83,7 +84,7 @@
 //! # }
 //! ```
 //!
-//! # Which group holds a key
+//! # Mapping keys to groups
 //!
 //! ```
 //! use quicraft_manager::{GroupName, ShardFamily};
@@ -98,9 +99,9 @@
 //!
 //! # Features
 //!
-//! - `log-store`: the module `log_store`, a durable log for all groups of a node.
+//! - `log-store`: enables the `log_store` module, a durable log for all groups of a node.
 //!
-//! Cryptography is chosen by the features of `quicraft-transport`.
+//! The features of `quicraft-transport` select the cryptography provider.
 
 mod batch;
 mod cluster;

@@ -1,4 +1,4 @@
-//! What is done to many groups: the one loop over them. It must not know what is done.
+//! Runs an operation on many groups with bounded concurrency.
 
 use std::future::Future;
 
@@ -7,11 +7,11 @@ use futures_util::stream::{self, StreamExt as _};
 use crate::manager::GroupResult;
 use crate::{GroupName, OperationError};
 
-/// Does something to each of `groups`, at most `at_once` at a time, and returns what came of each, in
-/// their order. One failure stops no other.
+/// Runs `operation` on each of `groups`, at most `concurrency` at a time, and returns the results
+/// in the same order. A failure in one group does not affect the others.
 pub(crate) async fn each_group<G, T, Done>(
     groups: Vec<(GroupName, G)>,
-    at_once: usize,
+    concurrency: usize,
     operation: impl Fn(G) -> Done,
 ) -> Vec<GroupResult<T>>
 where
@@ -26,5 +26,5 @@ where
             }
         }
     });
-    running.buffered(at_once).collect().await
+    running.buffered(concurrency).collect().await
 }

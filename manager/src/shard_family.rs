@@ -1,65 +1,65 @@
-//! Families of shards: which group of a family holds a key. It must not know where a group runs.
+//! Shard families, which map each key to one of a fixed set of groups.
 
 use std::num::NonZeroU32;
 
 use crate::{GroupName, InvalidGroupName, shard_hash};
 
-/// Shards of one family. 65,536 are more than a process can run groups, and still a list that a
-/// person can be shown. More are refused.
+/// The maximum number of shards in a family. 65,536 is more groups than one process can run, and
+/// still few enough to list.
 const SHARDS_MAX: u32 = 1 << 16;
 
-/// A family of groups that share keys among them: `orders` with 32 shards is the groups `orders/0`
-/// to `orders/31`.
+/// A set of groups that partition a key space. For example, `orders` with 32 shards consists of the
+/// groups `orders/0` to `orders/31`.
 ///
-/// The number of shards is part of the data: with another number most keys belong to another shard.
+/// The shard count is part of the data layout: changing it moves most keys to a different shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ShardFamily {
     name: String,
     shards: NonZeroU32,
 }
 
-/// Why a family cannot be made.
+/// An error from creating a [`ShardFamily`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NewFamilyError {
-    /// The name is none.
+    /// The name is invalid.
     #[error(transparent)]
     Name(#[from] InvalidGroupName),
-    /// The number of shards cannot be.
+    /// The shard count is out of range.
     #[error(transparent)]
     Count(#[from] InvalidShardCount),
 }
 
-/// A number of shards that cannot be.
+/// A shard count outside the range 1 to 65,536.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("family {family} cannot have {count} shards; it must have 1 to 65536")]
 #[non_exhaustive]
 pub struct InvalidShardCount {
-    /// The family.
+    /// The family's name.
     pub family: String,
-    /// The number.
+    /// The requested shard count.
     pub count: u32,
 }
 
-/// A shard that the family does not have.
+/// A shard number that the family does not have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("family {family} has no shard {shard}; its last one is {last}")]
 #[non_exhaustive]
 pub struct ShardOutOfRange {
-    /// The family.
+    /// The family's name.
     pub family: String,
-    /// The shard that was asked for.
+    /// The requested shard number.
     pub shard: u32,
-    /// The last one that there is.
+    /// The family's highest shard number.
     pub last: u32,
 }
 
 impl ShardFamily {
-    /// A family of `shards` groups, 1 to 65,536.
+    /// Creates a family of `shards` groups, from 1 to 65,536.
     ///
     /// # Errors
     ///
-    /// [`NewFamilyError`] names what is wrong, with the value.
+    /// Returns a [`NewFamilyError`] if the name or the shard count is invalid.
     pub fn new(name: &str, shards: u32) -> Result<Self, NewFamilyError> {
         GroupName::single(name)?;
         let invalid = || InvalidShardCount {
@@ -73,38 +73,38 @@ impl ShardFamily {
         Ok(Self { name, shards })
     }
 
-    /// Its name.
+    /// Returns the family's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The number of its shards.
+    /// Returns the number of shards.
     pub const fn shards(&self) -> u32 {
         self.shards.get()
     }
 
-    /// The shard that holds `key`: [`shard_hash`] modulo the number of shards.
+    /// Returns the shard that holds `key`, which is [`shard_hash`] modulo the number of shards.
     ///
-    /// The result never changes for a key and a number of shards.
+    /// The result never changes for a given key and shard count.
     #[must_use]
     #[expect(
         clippy::cast_possible_truncation,
-        reason = "a number modulo one of 32 bits has 32 bits"
+        reason = "the remainder of a division by a u32 fits in a u32"
     )]
     pub fn shard_of(&self, key: &[u8]) -> u32 {
         (shard_hash(key) % u64::from(self.shards.get())) as u32
     }
 
-    /// The group that holds `key`.
+    /// Returns the name of the group that holds `key`.
     pub fn group_of(&self, key: &[u8]) -> GroupName {
         GroupName::of_shard(&self.name, self.shard_of(key))
     }
 
-    /// The group of a shard.
+    /// Returns the name of the group for `shard`.
     ///
     /// # Errors
     ///
-    /// [`ShardOutOfRange`] if the family has no such shard.
+    /// Returns [`ShardOutOfRange`] if the family has no such shard.
     pub fn group(&self, shard: u32) -> Result<GroupName, ShardOutOfRange> {
         let last = self.shards() - 1;
         if shard > last {
@@ -118,7 +118,7 @@ impl ShardFamily {
         Ok(GroupName::of_shard(&self.name, shard))
     }
 
-    /// All its groups, in the order of their numbers.
+    /// Returns the names of all groups in the family, in shard order.
     pub fn groups(&self) -> impl Iterator<Item = GroupName> + '_ {
         (0..self.shards()).map(|shard| GroupName::of_shard(&self.name, shard))
     }
@@ -128,13 +128,13 @@ impl ShardFamily {
 mod tests {
     use super::*;
 
-    /// Golden values: a change here moves keys to other groups.
+    /// These are golden values: a change would move keys to different groups.
     #[test]
-    fn keys_stay_where_they_are() {
+    fn key_to_shard_mapping_is_stable() {
         let orders = ShardFamily::new("orders", 32).unwrap();
         let shards = [b"a", b"b", b"c", b"d", b"e"].map(|key| orders.shard_of(key));
         assert_eq!(shards, [23, 16, 10, 21, 7]);
-        // The hash of nothing ends in 0xaf, and 0xaf modulo 32 is 15.
+        // The low byte of the empty key's hash is 0xaf, and 0xaf modulo 32 is 15.
         assert_eq!(orders.shard_of(b""), 15);
         assert_eq!(orders.group_of(b"order-4711").to_string(), "orders/25");
     }
@@ -148,7 +148,7 @@ mod tests {
             for key in 0..keys {
                 found[family.shard_of(format!("user-{key}").as_bytes()) as usize] += 1;
             }
-            // A fair share is 1,000 with a deviation of some 32; 20 % off is six of them.
+            // The mean is 1,000 with a standard deviation of about 32, so 20% is six deviations.
             assert!(
                 found.iter().all(|count| (800..=1_200).contains(count)),
                 "{found:?}"
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_at_the_limits_and_one_past_them() {
+    fn shard_count_and_name_are_validated() {
         assert_eq!(ShardFamily::new("a", 1).unwrap().shard_of(b"key"), 0);
         assert!(ShardFamily::new("a", SHARDS_MAX).is_ok());
         for count in [0, SHARDS_MAX + 1] {

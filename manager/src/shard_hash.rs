@@ -1,13 +1,14 @@
-//! The hash from key to shard. It must not change: keys would be looked for in other groups.
+//! The hash that maps keys to shards. It must never change, or keys would be looked up in the wrong
+//! groups.
 
-/// The hash of a key: the first 8 bytes of its BLAKE3 hash, as a little-endian number.
+/// Returns the hash of a key: the first 8 bytes of its BLAKE3 hash, as a little-endian integer.
 ///
-/// It is part of a host's data, and so it never changes. Any language with BLAKE3 can compute it. It
-/// spreads keys evenly whatever they look like, and keys cannot be made to fall together but by
-/// trying them out.
+/// The application's data layout depends on this function, so it never changes. Any language with
+/// BLAKE3 can compute it. It spreads any set of keys evenly, and colliding keys can be found only
+/// by brute force.
 pub fn shard_hash(key: &[u8]) -> u64 {
     let hash = blake3::hash(key);
-    // BLAKE3 has 32 bytes, so the first 8 are always there.
+    // A BLAKE3 hash has 32 bytes, so the first 8 always exist.
     hash.as_bytes()
         .first_chunk()
         .map_or(0, |first| u64::from_le_bytes(*first))
@@ -17,7 +18,7 @@ pub fn shard_hash(key: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    /// The hash of nothing is the first test vector of BLAKE3: af1349b9f5f9a1a6...
+    /// The hash of the empty input is BLAKE3's first test vector: af1349b9f5f9a1a6...
     #[test]
     fn the_hash_is_blake3() {
         assert_eq!(shard_hash(b""), 0xa6a1_f9f5_b949_13af);

@@ -1,7 +1,7 @@
-//! The end of all groups of a node, in an order that costs the others least. It must not know how a
-//! group is taken down.
+//! Shuts down all of a node's groups in the order that disrupts other nodes least.
 //!
-//! It refuses the host first and peers last: what the node leads is handed over while peers are still served.
+//! The application's requests are refused first and the peers' last, so that leadership is
+//! transferred while peers are still served.
 
 use std::collections::BTreeMap;
 
@@ -10,32 +10,37 @@ use tokio::time::Instant;
 use crate::many::each_group;
 use crate::{GroupResult, LeaderMove, OperationError, RaftManager};
 
-/// A group that was shut down, and what was cut by that.
+/// The result of shutting down one group.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupStopped {
-    /// What became of its leadership. After an error this node led it to the end, and the others have
-    /// to elect.
+    /// The result of the leadership transfer. An error means that this node stayed the leader until
+    /// it stopped, so the other nodes have to hold an election.
     pub leadership: Result<LeaderMove, OperationError>,
-    /// Proposals and reads of this node's host that had no answer yet. They end with an error.
+    /// The number of the application's proposals and reads that were still in flight. They fail
+    /// with an error.
     pub requests_cut: usize,
 }
 
 impl RaftManager {
-    /// Ends all groups, and returns what came of each, in the order of the names. Call it before the
-    /// transport's own shutdown, which tells the peers and closes the links.
+    /// Shuts down all groups gracefully, and returns their results sorted by name. Call this before
+    /// shutting down the transport, which notifies the peers and closes the links.
     ///
-    /// In this order: no group is started, and the groups here accept no proposal or read of this node's
-    /// host any more, while those of peers are still served; what this node leads is handed to others
-    /// ([`RaftManager::drain`]), and what is under way may end, for
-    /// [`RaftManagerConfig::drain_timeout`](crate::RaftManagerConfig::drain_timeout) together; then
-    /// each group is taken from the reach of peers and its Raft shut down, for
-    /// [`RaftManagerConfig::shutdown_timeout`](crate::RaftManagerConfig::shutdown_timeout) each,
-    /// [`RaftManagerConfig::parallelism`](crate::RaftManagerConfig::parallelism) at a time.
+    /// The shutdown has three stages:
+    ///
+    /// 1. No new group can start, and existing groups refuse the application's proposals and reads.
+    ///    Requests from peers are still served.
+    /// 2. Leadership is transferred to other nodes ([`RaftManager::drain`]), and in-flight requests
+    ///    may finish. Both together take at most
+    ///    [`RaftManagerConfig::drain_timeout`](crate::RaftManagerConfig::drain_timeout).
+    /// 3. Each group is made unreachable for peers and its Raft is shut down. Each may take
+    ///    [`RaftManagerConfig::shutdown_timeout`](crate::RaftManagerConfig::shutdown_timeout), and
+    ///    [`RaftManagerConfig::parallelism`](crate::RaftManagerConfig::parallelism) groups stop at
+    ///    a time.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, call it again: it goes on.
+    /// If the future is dropped, call again to continue the shutdown.
     pub async fn shut_down(&self) -> Vec<GroupResult<GroupStopped>> {
         let groups = self.begin_stopping();
         for group in &groups {

@@ -1,4 +1,4 @@
-//! Asks the control service of another node.
+//! Sends requests to the control service of another node.
 
 use std::error::Error;
 
@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use super::wire::CONTROL;
 use crate::forward::encoded;
 
-/// One question and its answer, or why there is none: the call failed, or one of both cannot be read.
+/// Sends one control request and returns the response. Fails if the call fails, or if encoding or
+/// decoding does.
 pub(crate) async fn ask<Q, A>(
     handle: &TransportHandle,
     node: u64,
@@ -24,7 +25,7 @@ where
     Q: Serialize + Sync,
     A: DeserializeOwned,
 {
-    let node = NodeId::new(node).map_err(|_| "0 is no node")?;
+    let node = NodeId::new(node).map_err(|_| "0 is not a valid node ID")?;
     let request = Request::new(CONTROL, method, encoded(question)?);
     let peer = handle.peer(node);
     let reply = peer.call(CallLane::Call, request, deadline).await?;

@@ -1,6 +1,5 @@
-//! What a node answers for itself, beside its groups: who it is, what it knows of another node.
-//!
-//! It must not decide anything about the cluster: that is `cluster`.
+//! The control service, which handles requests addressed to a node rather than to a group, such as
+//! identity and status requests. The decisions are made in `cluster`.
 
 mod client;
 mod service;

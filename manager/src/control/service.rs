@@ -1,5 +1,5 @@
-//! Answers the other nodes' questions. It holds its cluster loosely: a service that is still known to
-//! the transport keeps nothing alive.
+//! Serves control requests from other nodes. It holds only a weak reference to the cluster, so a
+//! service that is still registered keeps nothing alive.
 
 use std::sync::Weak;
 
@@ -35,7 +35,8 @@ impl Service for ControlService {
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let cluster = self.cluster.upgrade();
         async move {
-            let stopped = || Refusal::new(RefusalCode::Stopped, "the cluster has ended here");
+            let stopped =
+                || Refusal::new(RefusalCode::Stopped, "this node's manager has shut down");
             let cluster = cluster.ok_or_else(stopped)?;
             let from = context.from.node().get();
             match context.method {
@@ -57,13 +58,13 @@ impl Service for ControlService {
                 }
                 method::NEIGHBOURS => {
                     let starting =
-                        || Refusal::new(RefusalCode::Busy, "the meta group does not run");
+                        || Refusal::new(RefusalCode::Busy, "the meta group is not running");
                     encoded(&cluster.neighbours().ok_or_else(starting)?)
                 }
                 method::STATUS => encoded(&cluster.manager().report()),
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,
-                    format!("method {other} of the control service"),
+                    format!("the control service has no method {other}"),
                 )),
             }
         }

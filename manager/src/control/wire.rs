@@ -1,5 +1,4 @@
-//! What the nodes of a cluster ask each other beside the groups: methods, questions and answers. It
-//! must not know how they travel.
+//! The methods, requests and responses of the control service.
 
 use std::collections::BTreeSet;
 
@@ -10,37 +9,42 @@ use crate::group::GroupAction;
 use crate::meta::{GroupSelection, NodeRecord, NodeStanding};
 use crate::{GroupName, MetaRefusal};
 
-/// The number under which a node answers for itself. No group can have it.
+/// The reserved group ID that addresses a node's control service.
 pub(crate) const CONTROL: GroupId = GroupId::new(u64::MAX);
 
 /// The methods of a node's control service.
 pub(crate) mod method {
-    /// Who are you, and what do you know of me? An [`Identity`](super::Identity).
+    /// Asks for the node's identity and its record of the caller. Returns an
+    /// [`Identity`](super::Identity).
     pub(crate) const IDENTITY: u16 = 1;
-    /// My disk keeps the cluster's uid now. A [`Seated`](super::Seated).
+    /// Registers the caller, which has stored the cluster ID. Returns a [`Seated`](super::Seated).
     pub(crate) const SEAT: u16 = 2;
-    /// You are in this group no more: end it. Nothing, or why not.
+    /// Asks the node to delete its replica of a group that it has left. Returns nothing, or a
+    /// refusal.
     pub(crate) const CLOSE: u16 = 3;
-    /// Do this in your part of some groups. A list of [`GroupActed`](crate::GroupActed).
+    /// Runs an action on the node's replicas of some groups. Returns a list of
+    /// [`GroupActed`](crate::GroupActed).
     pub(crate) const ACT: u16 = 4;
-    /// How do you stand? A [`NodeReport`](crate::NodeReport).
+    /// Asks for the node's status. Returns a [`NodeReport`](crate::NodeReport).
     pub(crate) const STATUS: u16 = 5;
-    /// Who is in the cluster, and where? M6: a [`Neighbours`](super::Neighbours).
+    /// Asks for the cluster's nodes and their addresses. M6: returns a
+    /// [`Neighbours`](super::Neighbours).
     pub(crate) const NEIGHBOURS: u16 = 6;
 }
 
-/// What a node says of itself, and what it knows of the one who asks.
+/// A node's cluster identity, and what it knows about the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Identity {
-    /// It belongs to no cluster, and its disk is empty. It is configured with these members.
-    /// With `forced` it may found the cluster without the answers of the others.
+    /// The node belongs to no cluster and its disk is empty. `configured` is its member list. If
+    /// `forced` is set, it may bootstrap without responses from the others.
     Empty {
         configured: BTreeSet<u64>,
         forced: bool,
     },
-    /// It belongs to a cluster, and cannot say more yet.
+    /// The node belongs to a cluster, but has no current state to report yet.
     Starting { uid: u128 },
-    /// It belongs to a cluster, which knows the one who asks so.
+    /// The node belongs to a cluster. `standing` and `seated` are that cluster's record of the
+    /// caller.
     Cluster {
         uid: u128,
         standing: Option<NodeStanding>,
@@ -48,33 +52,33 @@ pub(crate) enum Identity {
     },
 }
 
-/// What came of a seat.
+/// The response to a registration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Seated {
-    /// It is noted. Before the node has applied this index of the meta group, what it applies may be
-    /// older than what let it in.
+    /// The registration is recorded. The node's meta state may be stale until it has applied the
+    /// index `floor`.
     Done { floor: u64 },
-    /// The cluster does not have it.
+    /// The cluster refused the registration.
     Refused(MetaRefusal),
 }
 
-/// The nodes that may enter, for one that cannot learn it from the meta group, because it does not
-/// know the leader that would tell it.
+/// The admitted nodes, for a caller that cannot get them from the meta group because it does not
+/// know the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Neighbours {
-    /// What was applied of the meta group by then.
+    /// The responder's applied index in the meta group.
     pub(crate) floor: u64,
     pub(crate) nodes: Vec<NodeRecord>,
 }
 
-/// The group that is to be ended on a node.
+/// A request to delete a node's replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Close {
     pub(crate) group: GroupName,
     pub(crate) id: u64,
 }
 
-/// What a node is to do in its part of some groups.
+/// A request to run an action on a node's replicas of some groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Act {
     pub(crate) groups: GroupSelection,

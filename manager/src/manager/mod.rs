@@ -1,4 +1,4 @@
-//! The groups of a node, of whatever types, and what is done to all of them.
+//! The manager, which owns a node's groups of any type and runs operations across them.
 
 mod place;
 
@@ -23,14 +23,15 @@ use crate::watch::{Event, NodeReport, Watched, Watcher};
 use crate::{ClusterNode, GroupName, Meta, OperationError, StartGroupError};
 use place::Place;
 
-/// Any number of Raft groups of any type configs on one transport.
+/// Runs any number of Raft groups, with any type configs, on one transport.
 ///
-/// Cloning gives another handle on the same manager. Call [`RaftManager::shut_down`] before the
-/// transport's own shutdown: dropping handles does not do it. When the last one is dropped, the groups of
-/// which nobody holds a [`Group`] end in no order; a manager with a cluster runs on without handles.
+/// May be cloned to obtain another handle to the same manager. Call [`RaftManager::shut_down`]
+/// before shutting down the transport, because dropping the handles is not a graceful shutdown.
+/// When the last handle is dropped, groups with no remaining [`Group`] handle stop in an
+/// unspecified order. A manager that has a cluster keeps running without any handles.
 ///
-/// A host that wants metrics installs its recorder of the `metrics` facade before it makes a manager:
-/// handles are made once.
+/// To collect metrics, install a recorder for the `metrics` facade before creating the manager,
+/// because metric handles are created only once.
 #[derive(Clone)]
 pub struct RaftManager {
     shared: Arc<Shared>,
@@ -50,10 +51,10 @@ struct Groups {
     stopping: bool,
 }
 
-/// What a name stands for. A group that is being started holds its name and its number already.
+/// The entry for a group name. A group reserves its name and ID while it is starting.
 enum Slot {
     Starting(GroupId),
-    /// The group, and the way to its leader.
+    /// A running group, and the client that reaches its leader.
     Running(Arc<dyn GroupOperations>, GroupClient),
 }
 
@@ -66,13 +67,13 @@ impl Slot {
     }
 }
 
-/// What came of an operation on one group.
+/// The result of an operation on one group.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupResult<T> {
-    /// The group.
+    /// The group's name.
     pub group: GroupName,
-    /// What came of it.
+    /// The operation's result for this group.
     pub result: Result<T, OperationError>,
 }
 
@@ -86,11 +87,11 @@ impl std::fmt::Debug for RaftManager {
 }
 
 impl RaftManager {
-    /// A manager without groups.
+    /// Creates a manager with no groups.
     ///
     /// # Errors
     ///
-    /// [`InvalidConfig`] names a setting that cannot be.
+    /// Returns [`InvalidConfig`] if a setting is invalid.
     pub fn new(
         transport: TransportHandle,
         config: RaftManagerConfig,
@@ -104,57 +105,61 @@ impl RaftManager {
             groups: Mutex::default(),
             cluster: Mutex::default(),
         });
-        // Not before the manager is whole: a task that is faster would find none and end.
+        // Start the watcher only after `shared` exists. Otherwise its task could fail to upgrade
+        // the weak reference and exit.
         let watched: Weak<dyn Watched> = Arc::<Shared>::downgrade(&shared);
         shared.watcher.start(every, watched);
         Ok(Self { shared })
     }
 
-    /// Everything that happens from now on in the groups of this node, and in the cluster as this
-    /// node knows it, up to [`EVENTS_KEPT_MAX`](crate::EVENTS_KEPT_MAX) events behind.
+    /// Subscribes to future events of this node's groups, and of the cluster as this node sees it.
+    /// A receiver may lag by up to [`EVENTS_KEPT_MAX`](crate::EVENTS_KEPT_MAX) events.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.shared.watcher.events().subscribe()
     }
 
-    /// What this node says of itself now: its machine, its groups, its links.
+    /// Returns a report of this node's machine, groups and links.
     pub fn report(&self) -> NodeReport {
         self.shared.watcher.report(&*self.shared)
     }
 
-    /// The lowest release of the host in the cluster: every node that the cluster has ran this release or a later
-    /// one when it was last heard of. A new kind of command may be written once this is at least the first
-    /// release that can read it. [`TransportHandle::lowest_release`] says what else that promises, and why
-    /// there is no way back; the releases come from
+    /// Returns the lowest application release in the cluster. Every node ran this release or a
+    /// later one when it was last seen.
+    ///
+    /// A new kind of command is safe to propose once this reaches the first release that can read
+    /// it. [`TransportHandle::lowest_release`] describes the guarantees, and why a downgrade is not
+    /// possible. Releases are set with
     /// [`TransportBuilder::release`](quicraft_transport::TransportBuilder::release).
     ///
-    /// Which nodes there are, the `meta` group says, as this node has applied it. `None` until that is as new as
-    /// this node's entry into the cluster, and while one of the nodes has had no link with this process yet.
-    /// Without a cluster it is that of the transport.
+    /// The set of nodes comes from the locally applied state of the `meta` group. The result is
+    /// `None` until that state has caught up to this node's entry into the cluster, and while any
+    /// node has not yet had a link to this process. Without a cluster, this returns the transport's
+    /// value.
     pub fn lowest_release(&self) -> Option<u64> {
         Watched::lowest_release(&*self.shared)
     }
 
-    /// Raises an event of another part of the manager.
+    /// Emits an event on behalf of another part of the manager.
     pub(crate) fn raise(&self, event: Event) {
         self.shared.watcher.events().raise(event);
     }
 
-    /// Follows the cluster as the `meta` group applies it, for events and for the report.
+    /// Starts watching the `meta` group's applied state, for events and reports.
     pub(crate) fn follow_meta(&self, meta: &Meta) {
         self.shared.watcher.follow(meta);
     }
 
-    /// Its settings.
+    /// Returns the manager's settings.
     pub fn config(&self) -> &RaftManagerConfig {
         &self.shared.config
     }
 
-    /// The transport that it runs on.
+    /// Returns the transport that the manager runs on.
     pub fn transport(&self) -> &TransportHandle {
         &self.shared.transport
     }
 
-    /// The cluster, if it was begun.
+    /// Returns the cluster, if it has been started.
     pub(crate) fn cluster(&self) -> Result<Arc<Cluster>, ClusterError> {
         let cluster = self.shared.cluster();
         cluster
@@ -163,7 +168,7 @@ impl RaftManager {
             .ok_or(ClusterError::NotStarted)
     }
 
-    /// Begins the cluster, once.
+    /// Starts the cluster, unless it has already been started.
     pub(crate) fn begin_cluster(
         &self,
         start: impl FnOnce() -> Result<Arc<Cluster>, ClusterError>,
@@ -178,15 +183,15 @@ impl RaftManager {
         Ok(())
     }
 
-    /// Starts a group on this node: peers reach it before it may campaign.
+    /// Starts a group on this node. Peers can reach the group before it can start an election.
     ///
     /// # Errors
     ///
-    /// [`StartGroupError`]; nothing of the group runs then.
+    /// Returns a [`StartGroupError`], in which case no part of the group is left running.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the group is not here, and its name and number are free again.
+    /// If the future is dropped, the group is not added, and its name and ID are released.
     pub async fn start_group<C, L, SM, S>(
         &self,
         spec: GroupSpec<L, SM, S>,
@@ -202,19 +207,20 @@ impl RaftManager {
         self.start_group_with_ids(spec, NodeIds::same()).await
     }
 
-    /// [`RaftManager::start_group`] for a group in whose openraft the nodes have other ids than in their
-    /// certificates, such as names or numbers from 0 on. Every node of the group needs the same `ids`.
+    /// Starts a group like [`RaftManager::start_group`], but with openraft node IDs that differ
+    /// from the IDs in the certificates, such as strings or zero-based numbers. Every node of the
+    /// group must use the same `ids`.
     ///
-    /// Everything else here has the ids of the certificates: goals, reports, events, errors. Only what openraft
-    /// itself is asked for, by way of [`Group::raft`], has its own.
+    /// The rest of this API, including goals, reports, events and errors, uses the certificate IDs.
+    /// Only direct calls to openraft through [`Group::raft`] use the mapped IDs.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::start_group`].
+    /// See [`RaftManager::start_group`].
     ///
     /// # Cancel safety
     ///
-    /// As [`RaftManager::start_group`].
+    /// See [`RaftManager::start_group`].
     pub async fn start_group_with_ids<C, L, SM, S>(
         &self,
         spec: GroupSpec<L, SM, S>,
@@ -252,9 +258,11 @@ impl RaftManager {
         Ok(group)
     }
 
-    /// A group that this node does not host, whatever its types: an operator's way to it. `members`
-    /// names its present members whenever one has to be found that leads; it is called often and
-    /// must not block. A group that this node hosts has [`RaftManager::operations`].
+    /// Returns an untyped handle for administering a group that this node does not host. For a
+    /// local group, use [`RaftManager::operations`].
+    ///
+    /// `members` returns the group's current members whenever the leader has to be found. It is
+    /// called often and must not block.
     pub fn far_group(
         &self,
         name: GroupName,
@@ -266,7 +274,8 @@ impl RaftManager {
         let (shared, named) = (Arc::downgrade(&self.shared), name.clone());
         let hosted = move || {
             let (_, client) = shared.upgrade()?.hosted(&named)?;
-            // One that takes nothing of this node's host any more is left to the other members.
+            // If the local replica no longer accepts the application's requests, use the other
+            // members.
             let serves = !client.origin.is_closed() && client.origin.accepts().is_ok();
             (client.id() == id && serves).then_some(client)
         };
@@ -283,8 +292,8 @@ impl RaftManager {
         )
     }
 
-    /// A group that this node does not host, with its types: a client's way to it. `members` as for
-    /// [`RaftManager::far_group`].
+    /// Returns a typed handle for proposing to a group that this node does not host. See
+    /// [`RaftManager::far_group`] for `members`.
     pub fn remote_group<C>(
         &self,
         name: GroupName,
@@ -315,25 +324,25 @@ impl RaftManager {
         })
     }
 
-    /// Takes a group from this node: from the reach of peers first, then its Raft is shut down. What
-    /// it has stored stays with the host.
+    /// Stops a group on this node only: makes it unreachable for peers, then shuts down its Raft.
+    /// Its stored data is not deleted.
     ///
-    /// A group that the cluster gives this node is opened again at the next change of the cluster:
-    /// [`RaftManager::place`] takes the node out of it.
+    /// If the cluster assigns the group to this node, it is opened again on the next change to the
+    /// cluster. Use [`RaftManager::place`] to remove the node from the group.
     ///
     /// # Errors
     ///
-    /// [`OperationError::UnknownGroup`], or that the Raft did not end in order; the group is gone
-    /// from the manager all the same. After [`OperationError::Timeout`] its state machine may still write
-    /// to what it has stored.
+    /// Returns [`OperationError::UnknownGroup`] if there is no such group. Any other error means
+    /// that the Raft did not shut down gracefully, but the group is still removed from the manager.
+    /// After [`OperationError::Timeout`], its state machine may still write to its storage.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the group is closed and its Raft goes on ending by itself, but its name and
-    /// its number stay taken: call it again.
+    /// If the future is dropped, the group is closed and its Raft continues to shut down, but its
+    /// name and ID stay reserved. Call again to release them.
     pub async fn remove_group(&self, name: &GroupName) -> Result<(), OperationError> {
         let group = self.operations(name)?;
-        // Its number stays taken until its Raft is down.
+        // The ID stays reserved until the Raft has shut down.
         let result = group.shut_down().await;
         self.shared.groups().by_name.remove(name);
         self.raise(Event::GroupClosed {
@@ -342,7 +351,7 @@ impl RaftManager {
         result
     }
 
-    /// The names of all groups of this node, in order.
+    /// Returns the names of all groups on this node, sorted.
     pub fn group_names(&self) -> Vec<GroupName> {
         self.running()
             .iter()
@@ -350,17 +359,17 @@ impl RaftManager {
             .collect()
     }
 
-    /// A group of any type.
+    /// Returns a type-erased handle to a local group.
     ///
     /// # Errors
     ///
-    /// [`OperationError::UnknownGroup`].
+    /// Returns [`OperationError::UnknownGroup`] if the group is not running on this node.
     pub fn operations(&self, name: &GroupName) -> Result<Arc<dyn GroupOperations>, OperationError> {
         let hosted = self.hosted(name);
         hosted.map(|(group, _)| group)
     }
 
-    /// A group of this node, and the way to its leader.
+    /// Returns a local group and the client that reaches its leader.
     pub(crate) fn hosted(
         &self,
         name: &GroupName,
@@ -371,12 +380,12 @@ impl RaftManager {
         })
     }
 
-    /// A group of these types, as [`RaftManager::start_group`] returned it.
+    /// Returns the typed handle to a local group, as returned by [`RaftManager::start_group`].
     ///
     /// # Errors
     ///
-    /// [`OperationError::UnknownGroup`], and [`OperationError::Failed`] if it was started with other
-    /// types.
+    /// Returns [`OperationError::UnknownGroup`] if the group is not running on this node, or
+    /// [`OperationError::Failed`] if it was started with different types.
     pub fn group<C, SM>(&self, name: &GroupName) -> Result<Group<C, SM>, OperationError>
     where
         C: RaftTypeConfig,
@@ -391,24 +400,24 @@ impl RaftManager {
         })
     }
 
-    /// How all groups stand on this node, in the order of their names.
+    /// Returns the status of every group on this node, sorted by name.
     pub fn group_status(&self) -> Vec<GroupStatus> {
         self.running().iter().map(|group| group.status()).collect()
     }
 
-    /// Does something to every group of this node, [`RaftManagerConfig::parallelism`] at a time, and
-    /// returns what came of each, in the order of the names. One failure stops no other.
+    /// Runs `operation` on every group on this node, [`RaftManagerConfig::parallelism`] at a time,
+    /// and returns the results sorted by name. A failure in one group does not affect the others.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, groups whose turn has not come are left alone.
+    /// If the future is dropped, operations that have not started are never run.
     pub async fn for_all_groups<T, F>(&self, operation: F) -> Vec<GroupResult<T>>
     where
         T: Send + 'static,
         F: Fn(Arc<dyn GroupOperations>) -> BoxFuture<'static, Result<T, OperationError>>,
     {
-        // The futures are made one by one before the loop, because rustc cannot prove that a stream of
-        // closures over `dyn GroupOperations` is `Send`.
+        // Create the futures up front, because rustc cannot prove that a stream of closures over
+        // `dyn GroupOperations` is `Send`.
         let pending: Vec<_> = self
             .running()
             .into_iter()
@@ -417,13 +426,13 @@ impl RaftManager {
         each_group(pending, self.shared.config.parallelism, |done| done).await
     }
 
-    /// Starts no group any more, and returns those that run.
+    /// Prevents new groups from starting, and returns the running ones.
     pub(crate) fn begin_stopping(&self) -> Vec<Arc<dyn GroupOperations>> {
         self.shared.groups().stopping = true;
         self.running()
     }
 
-    /// Ends what the cluster has under way here: nobody is asked and nobody answered any more.
+    /// Stops the cluster's tasks on this node, so that no more control requests are sent or served.
     pub(crate) async fn end_cluster(&self) {
         let cluster = self.shared.cluster().take();
         if let Some(cluster) = cluster {
@@ -431,7 +440,7 @@ impl RaftManager {
         }
     }
 
-    /// Knows these groups no more, and looks at none of the others.
+    /// Removes the named groups from the manager, and stops the watcher.
     pub(crate) fn forget<'a>(&self, names: impl Iterator<Item = &'a GroupName>) {
         for name in names {
             self.shared.groups().by_name.remove(name);
@@ -442,7 +451,7 @@ impl RaftManager {
         self.shared.watcher.stop();
     }
 
-    /// The groups that run here, in the order of their names.
+    /// Returns the groups running on this node, sorted by name.
     pub(crate) fn running(&self) -> Vec<Arc<dyn GroupOperations>> {
         self.shared.running()
     }

@@ -1,4 +1,4 @@
-//! The place that a group holds while it is being started.
+//! Reserves a group's name and ID while the group is starting.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use crate::forward::GroupClient;
 use crate::group::GroupOperations;
 use crate::{GroupName, StartGroupError};
 
-/// A name and a number that are held for a group that is being started; given back when dropped.
+/// The reservation of a starting group's name and ID. Dropping it releases them.
 pub(super) struct Place<'a> {
     pub(super) manager: &'a RaftManager,
     pub(super) name: Option<GroupName>,

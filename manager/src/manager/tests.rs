@@ -1,4 +1,4 @@
-//! What a manager starts by itself.
+//! Tests the lifetime of the tasks that a manager spawns.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn transport() -> Transport {
         .unwrap()
 }
 
-/// Nothing that a group has started keeps it alive.
+/// A group's own tasks do not keep it alive.
 #[tokio::test]
 async fn groups_end_with_the_last_handle() {
     let transport = transport();
@@ -43,8 +43,9 @@ async fn groups_end_with_the_last_handle() {
     timeout(Duration::from_secs(10), ended).await.unwrap();
 }
 
-/// The task may have its first turn on another thread while the manager is still being made. That
-/// is too short to be hit by a test here; a drill that counts the tasks of nodes found it.
+/// The watcher task may first run on another thread while the manager is still being built. That
+/// window is too short for this test to hit reliably, but the drill that counts each node's tasks
+/// detects it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_is_watched_until_it_is_dropped() {
     let transport = transport();
@@ -56,7 +57,7 @@ async fn a_manager_is_watched_until_it_is_dropped() {
         assert!(manager.shared.watcher.runs());
     }
     drop(manager);
-    // The watcher's task keeps it only for the length of a look.
+    // The watcher task holds the manager only while it takes a sample.
     while shared.upgrade().is_some() {
         tokio::task::yield_now().await;
     }
