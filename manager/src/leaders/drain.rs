@@ -1,4 +1,4 @@
-//! A node gives all its groups away, before it stops.
+//! Transfers all of a node's leaderships to other nodes, before the node stops.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::forward::GroupClient;
 use crate::many::each_group;
 use crate::{GroupName, GroupResult, OperationError, RaftManager};
 
-/// The groups of a drain: what is known of all, and what came of each.
+/// The state of a drain: each group's known leader, and its result so far.
 struct Drain {
     node: u64,
     known: BTreeMap<GroupName, LedGroup>,
@@ -21,27 +21,31 @@ struct Drain {
 }
 
 impl RaftManager {
-    /// Hands all groups that `node` leads to other voters, and returns what became of every group in
-    /// sight, in the order of the names. Groups that others lead stay with them.
+    /// Transfers the leadership of every group that `node` leads to other voters. Returns a result
+    /// for every known group, sorted by name. Groups that other nodes lead are not changed.
     ///
-    /// [`RaftManagerConfig::drain_parallelism`](crate::RaftManagerConfig::drain_parallelism) groups
-    /// are handed over at a time; what the node gives away is spread evenly. A group that nobody
-    /// could take yet, or whose new leader did not come, is tried again up to the deadline; not if this node is the one
-    /// that gives it away and reaches no majority of its voters, because nobody can lead it then.
+    /// The groups are spread evenly over the other nodes, and are transferred
+    /// [`RaftManagerConfig::drain_parallelism`](crate::RaftManagerConfig::drain_parallelism) at a
+    /// time. A group with no eligible successor, or whose transfer did not complete, is retried
+    /// until the deadline. When this node drains itself, it does not retry groups in which it
+    /// cannot reach a majority of the voters, because they cannot elect a leader.
     ///
-    /// It works on any node, for any node. A drained node may be elected again: stop it soon.
+    /// Any node can drain any other. A drained node may be elected again, so stop it soon
+    /// afterwards.
     ///
     /// # Errors
     ///
-    /// Of each group, in its result: [`OperationError::Refused`] if nobody could take it.
+    /// Each group has its own result, which is [`OperationError::Refused`] if no voter could take
+    /// over.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the groups of the moment may move or not, and the rest is left alone.
+    /// If the future is dropped, transfers in progress may or may not complete, and no more are
+    /// started.
     pub async fn drain(&self, node: u64, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
         let (me, mut rest) = (self.transport().node_id().get(), self.seen_groups());
         if node == me {
-            // It cannot lead what it does not host.
+            // This node cannot lead a group that it does not host.
             rest.retain(|group| self.operations(group.name()).is_ok());
         }
         let mut drain = Drain {
@@ -69,13 +73,13 @@ impl RaftManager {
             .collect()
     }
 
-    /// Hands over what can be now.
+    /// Transfers every group that can be transferred now.
     async fn drain_round(&self, drain: &mut Drain, groups: &[GroupClient], deadline: Instant) {
         let me = self.transport().node_id().get();
         let mut asked = Vec::new();
         for group in groups {
             let leader = self.leader_here(group.name());
-            // A node knows of itself that it does not lead; all else has to be asked.
+            // Skip the request if local state shows that the drained node is not the leader.
             if leader.map_or(drain.node == me, |leader| leader != drain.node) {
                 drain.keep(group.name(), leader);
             } else {
@@ -97,8 +101,8 @@ impl RaftManager {
         let plan = plan::drain(&known, drain.node, &self.unfit_nodes());
         let successors = plan.into_iter().map(|step| (step.group, step.to));
         let successors: BTreeMap<_, _> = successors.collect();
-        let at_once = self.config().drain_parallelism;
-        let handed = each_group(led, at_once, |(group, progress)| {
+        let concurrency = self.config().drain_parallelism;
+        let handed = each_group(led, concurrency, |(group, progress)| {
             let successor = successors.get(group.name()).copied();
             async move {
                 let successor =
@@ -117,7 +121,7 @@ impl RaftManager {
 }
 
 impl Drain {
-    /// Another node leads the group, so it stays there.
+    /// Records that another node leads the group, so the group is not moved.
     fn keep(&mut self, group: &GroupName, leader: Option<u64>) {
         if let Some(leader) = leader {
             let pinned = LedGroup {

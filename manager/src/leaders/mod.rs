@@ -1,4 +1,4 @@
-//! Who leads which group: transfer, balance over the nodes, drain before a stop.
+//! Leadership placement: transferring one group, balancing all groups, and draining a node.
 
 mod drain;
 mod plan;
@@ -17,51 +17,54 @@ use crate::{
 };
 use plan::{Handover, LedGroup};
 
-/// A group whose leader is handed over has none for about a round trip. One at a time: no two groups
-/// are without a leader because of a balance.
-const BALANCED_AT_ONCE: usize = 1;
+/// The number of groups that a balance transfers concurrently. A transfer leaves a group without a
+/// leader for about one round trip, so one at a time means that a balance never pauses two groups.
+const BALANCE_CONCURRENCY: usize = 1;
 
-/// What became of a group's leadership.
+/// The outcome of a balance or drain for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaderMove {
-    /// It was left where it was.
+    /// The leader was not changed.
     Kept {
-        /// Who leads, as far as it was looked.
+        /// The current leader, if it was determined.
         leader: Option<u64>,
     },
-    /// Another node leads.
+    /// Leadership was transferred to another node.
     Moved(Transferred),
 }
 
-/// A group, and what its leader says of it.
+/// A group's client, and the progress that its leader reported.
 type Seen = (GroupClient, GroupProgress);
 
-/// Entries that a member lacks, as far as the leader knows.
+/// Returns the number of entries that a member lacks, if the leader knows it.
 fn lag(progress: &GroupProgress, node: u64) -> Option<u64> {
     progress.lag.get(&node).copied().flatten()
 }
 
-/// The voters that do not lead.
+/// Returns the voters other than the leader.
 fn others(progress: &GroupProgress) -> impl Iterator<Item = u64> {
     let voters = progress.voters.iter().copied();
     voters.filter(|&node| node != progress.leader)
 }
 
 impl RaftManager {
-    /// Hands the leadership of a group to one of its voters, wherever its leader is, and waits until
-    /// that one leads. To hand it to whoever has it already is no error.
+    /// Transfers a group's leadership to the voter `to`, and waits until it is the leader. The
+    /// current leader may be on any node. Transferring to the current leader succeeds without
+    /// effect.
     ///
     /// # Errors
     ///
-    /// [`OperationError::UnknownGroup`]; [`OperationError::InvalidNode`] for node 0;
-    /// [`OperationError::Refused`] says that the node may not lead now, or who leads in its place;
-    /// [`OperationError::NoLeader`] that nobody answered as the leader in time. Leadership may have moved
-    /// then.
+    /// - [`OperationError::UnknownGroup`] if there is no such group.
+    /// - [`OperationError::InvalidNode`] if `to` is 0.
+    /// - [`OperationError::Refused`] if `to` cannot become the leader now, or another node became
+    ///   the leader instead.
+    /// - [`OperationError::NoLeader`] if no leader responded in time. Leadership may still have
+    ///   moved.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, leadership may move or not.
+    /// If the future is dropped, leadership may or may not be transferred.
     pub async fn transfer(
         &self,
         group: &GroupName,
@@ -78,17 +81,17 @@ impl RaftManager {
         seen.transfer(to, deadline).await
     }
 
-    /// The leader of a group hands its leadership to the voter that follows most closely, wherever
-    /// both are.
+    /// Transfers a group's leadership to the voter with the least replication lag. The current
+    /// leader may be on any node.
     ///
     /// # Errors
     ///
-    /// As [`RaftManager::transfer`]; [`OperationError::Refused`] also if there is no other voter, or
-    /// none that could lead.
+    /// See [`RaftManager::transfer`]. Also returns [`OperationError::Refused`] if no other voter is
+    /// able to lead.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, leadership may move or not.
+    /// If the future is dropped, leadership may or may not be transferred.
     pub async fn step_down(
         &self,
         group: &GroupName,
@@ -102,23 +105,25 @@ impl RaftManager {
         seen.transfer(successor, deadline).await
     }
 
-    /// Moves leaders until each node leads its share of all groups in sight, and returns what became
-    /// of each, in the order of the names.
+    /// Transfers leaderships until every node leads its share of all known groups. Returns a result
+    /// for each group, sorted by name.
     ///
-    /// The plan is as even as the voters of the groups allow, and moves as few as possible; what is
-    /// balanced stays as it is. One group is moved at a time, and the next one only when that one has
-    /// a leader again. A group whose leader moves by itself meanwhile is left alone. Whoever is not
-    /// heard of or lags is given nothing; call it again when it is back.
+    /// The result is as even as the groups' voter sets allow, with as few transfers as possible.
+    /// Groups are transferred one at a time, each after the previous one has a leader again. A
+    /// group whose leader changes in the meantime is skipped. Unresponsive or lagging nodes receive
+    /// no groups, so call this again after they recover.
     ///
     /// # Errors
     ///
-    /// Of each group; one failure stops no other, but a group that is left without a leader for
-    /// [`RaftManagerConfig::transfer_timeout`](crate::RaftManagerConfig::transfer_timeout) ends the
-    /// balance: the rest is [`LeaderMove::Kept`].
+    /// Each group has its own result, and a failure does not normally affect the others. However,
+    /// if a group is left without a leader for
+    /// [`RaftManagerConfig::transfer_timeout`](crate::RaftManagerConfig::transfer_timeout), the
+    /// balance stops and reports the remaining groups as [`LeaderMove::Kept`].
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the group of the moment may move or not, and the rest is left alone.
+    /// If the future is dropped, the transfer in progress may or may not complete, and no more are
+    /// started.
     pub async fn balance(&self, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
         let looked = self.look(self.seen_groups(), deadline).await;
         let seen = looked.iter().filter_map(|one| one.result.as_ref().ok());
@@ -128,7 +133,7 @@ impl RaftManager {
         let plan: BTreeMap<GroupName, Handover> = plan.collect();
         let ended = AtomicBool::new(false);
         let groups = looked.into_iter().map(|one| (one.group, one.result));
-        each_group(groups.collect(), BALANCED_AT_ONCE, |seen| async {
+        each_group(groups.collect(), BALANCE_CONCURRENCY, |seen| async {
             let (group, progress) = seen?;
             let leader = Some(progress.leader);
             let Some(step) = plan.get(group.name()) else {
@@ -150,12 +155,13 @@ impl RaftManager {
         .await
     }
 
-    /// Whom this node takes for the leader of a group that it hosts, without asking anybody.
+    /// Returns the leader of a local group according to local state, without any request.
     fn leader_here(&self, group: &GroupName) -> Option<u64> {
         self.operations(group).ok()?.status().leader
     }
 
-    /// Nodes that are given no group, although they vote in it: those that leave.
+    /// Returns the leaving and removed nodes, which receive no leadership even where they still
+    /// vote.
     fn unfit_nodes(&self) -> BTreeSet<u64> {
         let Ok(cluster) = self.cluster() else {
             return BTreeSet::new();
@@ -166,7 +172,7 @@ impl RaftManager {
         leaving.map(|entry| entry.record.node).collect()
     }
 
-    /// What the leaders of groups say of them.
+    /// Fetches each group's progress from its leader.
     async fn look(&self, groups: Vec<GroupClient>, deadline: Instant) -> Vec<GroupResult<Seen>> {
         let named = groups.into_iter();
         let named = named.map(|group| (group.name().clone(), group));
@@ -177,7 +183,7 @@ impl RaftManager {
         .await
     }
 
-    /// The group as a plan sees it.
+    /// Converts a group's progress into the planner's input.
     fn led(&self, (group, progress): &Seen) -> LedGroup {
         let voters = progress.voters.iter().copied();
         LedGroup {
@@ -189,11 +195,11 @@ impl RaftManager {
         }
     }
 
-    /// Whether a member could take over now, as far as the leader knows: it was heard of lately, and
-    /// lacks little of the log. The leader itself can.
+    /// Returns whether `node` could be the leader now: it is the leader, or it responded recently
+    /// and has little lag.
     fn could_lead(&self, progress: &GroupProgress, node: u64) -> bool {
         let silent = progress.since_acked.get(&node).copied().flatten();
-        // One that has just stopped was heard of lately, too.
+        // Check the link too, because a node that has just stopped still responded recently.
         let is_gone =
             progress.leader == self.transport().node_id().get() && !reaches(self.transport(), node);
         node == progress.leader
@@ -202,7 +208,8 @@ impl RaftManager {
                 && silent.is_some_and(|silent| silent <= self.config().candidate_silence_max))
     }
 
-    /// Whether this node reaches enough voters of a group that it hosts for anybody to be elected.
+    /// Returns whether this node can reach a majority of a local group's voters, which an election
+    /// needs.
     fn reaches_majority(&self, group: &GroupName) -> bool {
         let Ok(group) = self.operations(group) else {
             return false;
@@ -214,12 +221,13 @@ impl RaftManager {
         reached.count() * 2 > voters.len()
     }
 
-    /// Until when one group may take.
+    /// Returns the deadline for a request to one group.
     fn turn(&self, deadline: Instant) -> Instant {
         at_most(deadline, self.config().transfer_timeout)
     }
 
-    /// Nobody could take over a group: it has one voter only, or the others lag or are silent.
+    /// Builds the error for a group with no successor, because its other voters are lagging,
+    /// unresponsive or nonexistent.
     fn no_successor(&self, group: &GroupName, progress: &GroupProgress) -> OperationError {
         let leader = progress.leader;
         let closest = others(progress).min_by_key(|&node| {
@@ -245,8 +253,8 @@ impl RaftManager {
 mod tests {
     use super::*;
 
-    /// A host may do all of it in a task of its own.
-    #[expect(dead_code, reason = "it has only to compile")]
+    /// Checks that an application can run each of these futures in a spawned task.
+    #[expect(dead_code, reason = "this only needs to compile")]
     fn every_future_can_be_sent(manager: &RaftManager, group: &GroupName, deadline: Instant) {
         fn sent<T: Send>(_: T) {}
         sent(manager.transfer(group, 1, deadline));

@@ -1,4 +1,4 @@
-//! The proposer's side of exactly once. It must not know how a state machine remembers.
+//! The client side of exactly-once commands, which numbers and retries them.
 
 use std::fmt;
 
@@ -16,21 +16,22 @@ use crate::{GroupName, Proposed, RemoteGroup, RequestError, RequestOptions};
 
 type Proposing<C> = BoxFuture<'static, Result<Proposed<C>, RequestError>>;
 
-/// A client of one group whose commands are run once each, however often they are proposed.
+/// A client of one group whose commands are applied once each, even if they are proposed several
+/// times.
 ///
-/// It numbers commands and proposes them as [`RequestOptions::idempotent`], so that one of unknown
-/// fate is proposed again until the deadline. The group's state machine has to hold a
-/// [`SessionTable`](super::SessionTable).
+/// The session numbers its commands and proposes them as [`RequestOptions::idempotent`], so a
+/// command with an unknown outcome is retried until the deadline. The group's state machine must
+/// contain a [`SessionTable`](super::SessionTable).
 ///
-/// Share it by reference: several commands may be under way. When the process ends, so does the
-/// session; what was under way then is run once or not at all.
+/// Share a session by reference to keep several commands in flight. The session ends with the
+/// process, and commands in flight at that point are applied at most once.
 pub struct ClientSession<C: RaftTypeConfig> {
     group: GroupName,
     client: u128,
     opened: u64,
     window: u32,
     numbers: Numbers,
-    /// A group that is hosted here, or one that is not.
+    /// Proposes to the group, which may be local or remote.
     propose: Box<dyn Fn(C::D, RequestOptions) -> Proposing<C> + Send + Sync>,
 }
 
@@ -49,16 +50,18 @@ where
     C: RaftTypeConfig,
     C::D: Clone,
 {
-    /// A new client of a group that this node hosts. It reads the group's log index, and writes
-    /// nothing. `limits` are those of the group's table.
+    /// Opens a session with a group that this node hosts. `limits` must match those of the group's
+    /// table.
+    ///
+    /// This reads the group's log index, and writes nothing to the log.
     ///
     /// # Errors
     ///
-    /// [`RequestError`], as of a read; it may always be called again.
+    /// Returns the same errors as a read. It is always safe to retry.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn open<SM: RaftStateMachine<C>>(
         group: &Group<C, SM>,
         limits: SessionLimits,
@@ -72,15 +75,16 @@ where
         }))
     }
 
-    /// A new client of a group that only other nodes host; otherwise as [`ClientSession::open`].
+    /// Opens a session with a group that only other nodes host. Otherwise like
+    /// [`ClientSession::open`].
     ///
     /// # Errors
     ///
-    /// As [`ClientSession::open`].
+    /// See [`ClientSession::open`].
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub async fn open_remote(
         group: &RemoteGroup<C>,
         limits: SessionLimits,
@@ -111,23 +115,23 @@ where
         }
     }
 
-    /// Its group.
+    /// Returns the name of the session's group.
     pub const fn group(&self) -> &GroupName {
         &self.group
     }
 
-    /// Proposes a command, which `command` makes with its id, and returns what running it gave, be it
-    /// now or at an attempt before.
+    /// Proposes the command that `command` builds from a new ID, and returns the result of applying
+    /// it, whether in the last attempt or an earlier one.
     ///
     /// # Errors
     ///
-    /// [`RequestError::Overloaded`] if the oldest command under way is as many numbers behind as the
-    /// window has; otherwise as [`Group::propose`]. After [`RequestError::Unknown`] do not propose the
-    /// same thing again as another command: that one would have another id.
+    /// Returns [`RequestError::Overloaded`] if the oldest in-flight command is a full window
+    /// behind, and otherwise the errors of [`Group::propose`]. After [`RequestError::Unknown`], do
+    /// not propose the same operation again: it would get a new ID and could be applied twice.
     ///
     /// # Cancel safety
     ///
-    /// When it is dropped, the command is run once or not at all.
+    /// If the future is dropped, the command is applied at most once.
     pub async fn propose(
         &self,
         deadline: Instant,

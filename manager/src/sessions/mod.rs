@@ -1,23 +1,23 @@
-//! Exactly once: a command that is proposed again is not run again.
+//! Exactly-once commands: a command that is proposed again is not applied again.
 //!
-//! The proposer numbers its commands ([`ClientSession`]), and the state machine keeps the last
-//! answers of each client ([`SessionTable`]). This room must not know what a command is, nor the time.
+//! The proposer numbers its commands ([`ClientSession`]), and the state machine keeps each client's
+//! most recent responses ([`SessionTable`]).
 //!
-//! A state machine puts a table beside what it holds, in the same snapshot and, if it has one, in the
-//! same transaction on disk:
+//! The state machine stores the table alongside its own data, in the same snapshot and, if it is
+//! persistent, in the same disk transaction:
 //!
 //! ```
 //! use quicraft_manager::{CommandId, SessionLimits, SessionTable, StaleCommand};
 //! use serde::{Deserialize, Serialize};
 //!
-//! /// What the group replicates.
+//! /// The command that the group replicates.
 //! #[derive(Clone, Serialize, Deserialize)]
 //! struct Deposit {
 //!     id: CommandId,
 //!     cents: u64,
 //! }
 //!
-//! /// What a snapshot holds.
+//! /// The state machine's data, all of which goes into a snapshot.
 //! #[derive(Serialize, Deserialize)]
 //! struct Account {
 //!     balance: u64,
@@ -25,7 +25,7 @@
 //! }
 //!
 //! impl Account {
-//!     /// Called for each entry of the log, in its order, on every node.
+//!     /// Applies one log entry. Every node calls this for each entry, in log order.
 //!     fn apply(&mut self, log_index: u64, deposit: &Deposit) -> Result<u64, StaleCommand> {
 //!         let balance = &mut self.balance;
 //!         self.sessions.apply(deposit.id, log_index, || {
@@ -38,7 +38,7 @@
 //! let mut account = Account { balance: 0, sessions: SessionTable::new(SessionLimits::default()) };
 //! let deposit = Deposit { id: CommandId { client: 7, opened: 0, sequence: 1 }, cents: 100 };
 //! assert_eq!(account.apply(4, &deposit), Ok(100));
-//! // The answer was lost, and the deposit was proposed again.
+//! // The response was lost, so the deposit was proposed again.
 //! assert_eq!(account.apply(9, &deposit), Ok(100));
 //! assert_eq!(account.balance, 100);
 //! ```
@@ -54,35 +54,36 @@ use serde::{Deserialize, Serialize};
 pub use client::ClientSession;
 pub use table::{Delivery, SessionTable, StaleCommand};
 
-/// Which command of which client. It travels in the command.
+/// Identifies one command of one client. It is sent as part of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[expect(
     clippy::exhaustive_structs,
-    reason = "a host may number commands by itself; another field would change its log"
+    reason = "applications may build IDs themselves, and a new field would change their logs"
 )]
 pub struct CommandId {
-    /// The client: drawn at random, never used again.
+    /// The client's ID, which is chosen randomly and never reused.
     pub client: u128,
-    /// A log index of the group that was applied before the client's first command. By it a table
-    /// tells a client that it has forgotten from one that it has never seen.
+    /// A log index that the group had applied before the client's first command. It lets a table
+    /// distinguish an evicted client from a new one.
     pub opened: u64,
-    /// The number of the command, from 1. Another command has another number.
+    /// The command's sequence number, starting at 1. Each new command gets a new number.
     pub sequence: u64,
 }
 
-/// How much a [`SessionTable`] keeps: at most `clients` times `window` answers.
+/// The size limits of a [`SessionTable`], which keeps at most `clients` times `window` responses.
 ///
-/// The limits are part of the replicated state: they are the same on every node, travel in snapshots,
-/// and stay those with which the table was made.
+/// The limits are part of the replicated state. They must be the same on every node, are included
+/// in snapshots, and never change after the table is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SessionLimits {
-    /// Clients that are remembered, at least 1. Default 1,024. One more makes the table forget whoever
-    /// has not been heard of for the largest part of the log; a forgotten client gets
-    /// [`StaleCommand`] and opens another session.
+    /// The number of clients to remember. At least 1, and 1,024 by default.
+    ///
+    /// When the table is full, it evicts the least recently used client, measured by log index. An
+    /// evicted client gets [`StaleCommand`] and must open a new session.
     pub clients: u32,
-    /// Answers that are kept of each client, at least 1, which are the commands that it may have
-    /// under way. Default 64.
+    /// The number of responses to keep per client, which is also the number of commands that a
+    /// client may have in flight. At least 1, and 64 by default.
     pub window: u32,
 }
 
@@ -96,7 +97,8 @@ impl Default for SessionLimits {
 }
 
 impl SessionLimits {
-    /// As many clients, and as many answers of each. 0 counts as 1.
+    /// Creates limits of `clients` clients with `window` responses each. A value of 0 is treated as
+    /// 1.
     pub const fn new(clients: u32, window: u32) -> Self {
         Self {
             clients: at_least_one(clients),

@@ -1,12 +1,12 @@
-//! The numbers of the commands that a client has under way. It must not know what becomes of them.
+//! Allocates the sequence numbers of a client's in-flight commands.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
 
 use crate::lock::lock;
 
-/// Hands out numbers from 1, and none that a table may already take for too old: between the oldest
-/// number that is under way and the newest one lie less than `window`.
+/// Allocates sequence numbers from 1. The newest number is always less than `window` ahead of the
+/// oldest in-flight one, so a table never rejects an in-flight command as too old.
 #[derive(Debug)]
 pub(super) struct Numbers {
     window: u64,
@@ -16,10 +16,10 @@ pub(super) struct Numbers {
 #[derive(Debug)]
 struct State {
     next: u64,
-    under_way: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
 }
 
-/// A number that is under way until this is dropped.
+/// A sequence number that counts as in flight until it is dropped.
 #[derive(Debug)]
 pub(super) struct Number<'a> {
     numbers: &'a Numbers,
@@ -32,21 +32,21 @@ impl Numbers {
             window: window as u64,
             state: Mutex::new(State {
                 next: 1,
-                under_way: BTreeSet::new(),
+                in_flight: BTreeSet::new(),
             }),
         }
     }
 
-    /// The next number; none while it would be too far from the oldest one.
+    /// Returns the next number, or `None` if it would be too far ahead of the oldest in-flight one.
     pub(super) fn take(&self) -> Option<Number<'_>> {
         let mut state = self.state();
         let sequence = state.next;
-        let oldest = state.under_way.first().copied().unwrap_or(sequence);
+        let oldest = state.in_flight.first().copied().unwrap_or(sequence);
         if sequence - oldest >= self.window {
             return None;
         }
         state.next += 1;
-        state.under_way.insert(sequence);
+        state.in_flight.insert(sequence);
         Some(Number {
             numbers: self,
             sequence,
@@ -54,7 +54,7 @@ impl Numbers {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // The state is whole between two calls, whoever panicked.
+        // The state is consistent between calls, even after a panic.
         lock(&self.state)
     }
 }
@@ -67,6 +67,6 @@ impl Number<'_> {
 
 impl Drop for Number<'_> {
     fn drop(&mut self) {
-        self.numbers.state().under_way.remove(&self.sequence);
+        self.numbers.state().in_flight.remove(&self.sequence);
     }
 }

@@ -1,7 +1,8 @@
-//! What a state machine remembers of the commands that it has run. It must not know who proposes.
+//! The state machine's record of the commands that it has applied.
 //!
-//! A forgotten client is never taken for a new one: each id carries a log index from before its first command, and
-//! the table knows up to where it has forgotten.
+//! An evicted client is never mistaken for a new one. Each command ID carries a log index from
+//! before the client's first command, and the table records the log index up to which it has
+//! evicted clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,47 +10,48 @@ use serde::{Deserialize, Serialize};
 
 use super::{CommandId, SessionLimits};
 
-/// What a state machine has to do with a command.
+/// The action that a state machine must take for a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Delivery<R> {
-    /// Run it: it was not run before.
+    /// Apply the command, because it has not been applied before.
     Fresh,
-    /// Do not run it: it was run before, with this answer.
+    /// Do not apply the command. It was applied before, with this response.
     Repeated(R),
-    /// Do not run it: it is too old to tell. See [`StaleCommand`].
+    /// Do not apply the command. It is too old to check: see [`StaleCommand`].
     Stale,
 }
 
-/// The command is too old to tell whether it was run: its answer has left the window of its client,
-/// or its client was forgotten. It is not run now.
+/// An error for a command that is too old to check whether it was already applied, because its
+/// response has left the client's window or its client was evicted. The command is not applied now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("command {} of client {:032x} is too old to tell whether it was run", id.sequence, id.client)]
 #[non_exhaustive]
 pub struct StaleCommand {
-    /// The command.
+    /// The command's ID.
     pub id: CommandId,
 }
 
-/// The last answers of the last clients, for a state machine that runs each command once.
+/// The recent responses of recent clients, which lets a state machine apply each command only once.
 ///
-/// It is a part of that state machine: it belongs into the same snapshots and, where there is one, into the
-/// same transaction on the disk as what the commands change. Otherwise a command can be run twice.
+/// The table is part of the state machine. It must be stored in the same snapshots and, if the
+/// state machine is persistent, in the same disk transaction as the data that the commands change.
+/// Otherwise a command can be applied twice.
 ///
-/// It changes only by what the log says, so it is the same on every node, and it is bounded by its
-/// [`SessionLimits`]. Serialising it is serialising all of that.
+/// The table depends only on the log, so it is the same on every node. Its size is bounded by its
+/// [`SessionLimits`], and serializing it captures its whole state.
 ///
-/// A client that is forgotten is never taken for a new one: every id carries a log index from before
-/// the client's first command ([`CommandId::opened`]), and the table knows up to where in the log it
-/// has forgotten clients.
+/// An evicted client is never mistaken for a new one. Every ID carries a log index from before the
+/// client's first command ([`CommandId::opened`]), and the table records the log index up to which
+/// it has evicted clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored<R>")]
 pub struct SessionTable<R> {
     limits: SessionLimits,
-    /// The last use of the client that was forgotten last.
+    /// The log index at which the most recently evicted client was last used.
     forgotten: u64,
     clients: BTreeMap<u128, Client<R>>,
-    /// The clients by their last use.
+    /// The clients, ordered by last use.
     #[serde(skip)]
     uses: BTreeSet<(u64, u128)>,
 }
@@ -61,7 +63,7 @@ struct Client<R> {
     answers: BTreeMap<u64, R>,
 }
 
-/// A table as it is written.
+/// The serialized form of a table.
 #[derive(Deserialize)]
 struct Stored<R> {
     limits: SessionLimits,
@@ -82,7 +84,7 @@ impl<R> From<Stored<R>> for SessionTable<R> {
 }
 
 impl<R> SessionTable<R> {
-    /// A table that knows nobody.
+    /// Creates an empty table.
     pub const fn new(limits: SessionLimits) -> Self {
         Self {
             limits,
@@ -92,22 +94,25 @@ impl<R> SessionTable<R> {
         }
     }
 
-    /// Its limits.
+    /// Returns the table's limits.
     pub const fn limits(&self) -> SessionLimits {
         self.limits
     }
 
-    /// How many clients it remembers.
+    /// Returns the number of clients in the table.
     pub fn clients(&self) -> usize {
         self.clients.len()
     }
 
-    /// Runs a command unless it was run before, and returns its answer, now or then. `log_index` is
-    /// that of its entry; it never decreases from one call to the next.
+    /// Calls `run` to apply a command unless it was applied before, and returns the new or stored
+    /// response.
+    ///
+    /// `log_index` is the index of the command's entry, and must never decrease between calls.
     ///
     /// # Errors
     ///
-    /// [`StaleCommand`]: the command was not run now, and may have been run before.
+    /// Returns [`StaleCommand`] if the command is too old to check. It was not applied now, but may
+    /// have been applied earlier.
     pub fn apply(
         &mut self,
         id: CommandId,
@@ -128,12 +133,12 @@ impl<R> SessionTable<R> {
         }
     }
 
-    /// What to do with a command. Of a [`Delivery::Fresh`] one the answer has to be recorded, before
-    /// the next command is judged. [`SessionTable::apply`] does both.
+    /// Decides whether a command should be applied. The response to a [`Delivery::Fresh`] command
+    /// must be recorded before the next command is checked. [`SessionTable::apply`] does both.
     pub fn judge(&mut self, id: CommandId, log_index: u64) -> Delivery<&R> {
         let window = u64::from(self.limits.window);
         let Some(client) = self.clients.get_mut(&id.client) else {
-            // Whoever was forgotten had used the table after its session was opened.
+            // An evicted client last used the table after it opened its session.
             let never_seen = id.opened >= self.forgotten && id.sequence > 0;
             return if never_seen {
                 Delivery::Fresh
@@ -153,7 +158,7 @@ impl<R> SessionTable<R> {
         Delivery::Repeated(answer)
     }
 
-    /// Keeps the answer of a command that was just run.
+    /// Stores the response to a command that was just applied.
     pub fn record(&mut self, id: CommandId, log_index: u64, answer: R) {
         if !self.clients.contains_key(&id.client) {
             self.make_room();
@@ -173,7 +178,7 @@ impl<R> SessionTable<R> {
         client.answers = client.answers.split_off(&oldest);
     }
 
-    /// Forgets whoever has not been heard of for the largest part of the log.
+    /// Evicts the least recently used clients until there is room for a new one.
     fn make_room(&mut self) {
         while self.clients.len() >= self.limits.clients as usize {
             let Some((last_use, client)) = self.uses.pop_first() else {

@@ -1,4 +1,4 @@
-//! What runs once, what is too old to tell, and that a snapshot forgets nothing.
+//! Tests deduplication, stale commands, and that snapshots preserve the whole table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ fn table(clients: u32, window: u32) -> SessionTable<u64> {
     SessionTable::new(SessionLimits::new(clients, window))
 }
 
-/// Runs a command whose answer is its log index.
+/// Applies a command whose response is its log index.
 fn apply(table: &mut SessionTable<u64>, id: CommandId, at: u64) -> Result<u64, StaleCommand> {
     table.apply(id, at, || at)
 }
@@ -33,14 +33,14 @@ fn copy(table: &SessionTable<u64>) -> SessionTable<u64> {
 }
 
 #[test]
-fn the_defaults_are_those_of_the_documentation() {
+fn defaults_match_the_documentation() {
     let limits = SessionLimits::default();
     assert_eq!((limits.clients, limits.window), (1_024, 64));
     assert_eq!(SessionLimits::new(0, 0), SessionLimits::new(1, 1));
 }
 
 #[test]
-fn the_last_answer_of_a_window_is_kept_and_the_one_before_is_stale() {
+fn response_is_kept_within_the_window_and_stale_beyond_it() {
     let mut table = table(1, 3);
     for sequence in 1..=4 {
         assert_eq!(
@@ -55,12 +55,12 @@ fn the_last_answer_of_a_window_is_kept_and_the_one_before_is_stale() {
 }
 
 #[test]
-fn commands_under_way_come_in_any_order() {
+fn in_flight_commands_may_arrive_in_any_order() {
     let mut table = table(1, 3);
     for (at, sequence) in [(1, 3), (2, 1), (3, 2)] {
         assert_eq!(apply(&mut table, id(7, 0, sequence), at), Ok(at));
     }
-    // A jump past the window makes what never came too old as well.
+    // A jump past the window also makes commands that never arrived stale.
     assert_eq!(apply(&mut table, id(7, 0, 9), 4), Ok(4));
     assert_eq!(table.judge(id(7, 0, 6), 5), Delivery::Stale);
     assert_eq!(table.judge(id(7, 0, 7), 5), Delivery::Fresh);
@@ -69,39 +69,40 @@ fn commands_under_way_come_in_any_order() {
 }
 
 #[test]
-fn the_client_that_was_silent_longest_is_forgotten_and_never_taken_for_a_new_one() {
+fn least_recent_client_is_evicted_and_never_treated_as_new() {
     let mut table = table(2, 8);
     apply(&mut table, id(1, 0, 1), 10).unwrap();
     apply(&mut table, id(2, 0, 1), 11).unwrap();
-    // 1 is heard of again, by a repetition.
+    // A repeated command counts as a use by client 1.
     apply(&mut table, id(1, 0, 1), 12).unwrap();
     apply(&mut table, id(3, 9, 1), 13).unwrap();
     assert_eq!(table.clients(), 2);
     assert_eq!(apply(&mut table, id(1, 0, 1), 14), Ok(10));
     assert!(apply(&mut table, id(2, 0, 1), 15).is_err());
     assert!(apply(&mut table, id(2, 0, 2), 16).is_err());
-    // The last of 2 was at 11: a client that was opened before may be 2, and one from then on is not.
+    // Client 2 was last used at 11. A session opened earlier might be client 2, but one opened at
+    // 11 or later cannot be.
     assert_eq!(table.judge(id(4, 10, 1), 17), Delivery::Stale);
     assert_eq!(table.judge(id(4, 11, 1), 17), Delivery::Fresh);
 }
 
 #[test]
-fn a_number_is_given_up_to_the_window_and_not_past_it() {
+fn numbers_are_allocated_only_within_the_window() {
     let numbers = Numbers::new(3);
     let oldest = numbers.take().unwrap();
     let second = numbers.take().unwrap();
     let third = numbers.take().unwrap();
     assert_eq!(third.sequence(), 3);
     assert!(numbers.take().is_none());
-    // Others that end make no room while the oldest is under way.
+    // Finishing newer commands frees no room while the oldest is in flight.
     drop((second, third));
     assert!(numbers.take().is_none());
     drop(oldest);
     assert_eq!(numbers.take().map(|number| number.sequence()), Some(4));
 }
 
-/// Clients as they really are: each opens at the present log index, has a few commands under way,
-/// and any of them reaches the log any number of times, early or late.
+/// One delivery in a realistic workload: each client opens at the current log index and has a few
+/// commands in flight, any of which may reach the log repeatedly and out of order.
 #[derive(Clone, Debug)]
 struct Happening {
     client: u128,
@@ -134,8 +135,8 @@ fn ids(happenings: &[Happening]) -> Vec<CommandId> {
 }
 
 proptest! {
-    /// Whatever is repeated, late or forgotten: nothing is run twice, and a repetition has the first
-    /// answer.
+    /// Despite duplicates, reordering and eviction, no command is applied twice, and a duplicate
+    /// gets the original response.
     #[test]
     fn nothing_is_run_twice(happenings in happenings(), clients in 1..5_u32, window in 1..5_u32) {
         let mut table = table(clients, window);
@@ -153,9 +154,9 @@ proptest! {
         }
     }
 
-    /// A client that keeps to its window and is remembered is never told that it is too old.
+    /// A client that stays within its window and is not evicted never gets a stale error.
     #[test]
-    fn who_keeps_to_the_window_is_served(happenings in happenings(), window in 1..9_u32) {
+    fn command_within_the_window_is_never_stale(happenings in happenings(), window in 1..9_u32) {
         let mut table = table(6, window);
         for (at, id) in (1..).zip(ids(&happenings)) {
             let newest = ids(&happenings[..usize::try_from(at).unwrap()]);
@@ -166,9 +167,9 @@ proptest! {
         }
     }
 
-    /// A node that got a snapshot at any moment goes on like the others.
+    /// A node that installs a snapshot at any point behaves like the others afterwards.
     #[test]
-    fn a_snapshot_holds_all_of_it(
+    fn snapshot_preserves_the_whole_table(
         happenings in happenings(), clients in 1..5_u32, window in 1..5_u32, cut in 0..200_usize,
     ) {
         let mut table = table(clients, window);
@@ -188,20 +189,20 @@ proptest! {
         }
     }
 
-    /// No two numbers are the same, and none is ever a window away from the oldest under way.
+    /// Numbers are unique, and always less than a window ahead of the oldest in-flight one.
     #[test]
     fn numbers_stay_within_the_window(ends in proptest::collection::vec(any::<u8>(), 0..100), window in 1..9_u32) {
         let numbers = Numbers::new(window);
-        let mut under_way = Vec::new();
+        let mut in_flight = Vec::new();
         let mut seen = BTreeSet::new();
         for end in ends {
             if let Some(number) = numbers.take() {
                 prop_assert!(seen.insert(number.sequence()));
-                under_way.push(number);
+                in_flight.push(number);
             } else {
-                under_way.remove(usize::from(end) % under_way.len());
+                in_flight.remove(usize::from(end) % in_flight.len());
             }
-            let sequences = under_way.iter().map(|number| number.sequence());
+            let sequences = in_flight.iter().map(|number| number.sequence());
             if let (Some(oldest), Some(newest)) = (sequences.clone().min(), sequences.max()) {
                 prop_assert!(newest - oldest < u64::from(window));
             }

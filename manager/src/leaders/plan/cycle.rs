@@ -1,23 +1,23 @@
-//! A cycle of negative cost in a graph: Bellman and Ford's search.
+//! Finds a negative-cost cycle in a graph with the Bellman-Ford algorithm.
 
-/// From one place to another, at a cost.
+/// A directed edge with a cost.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Edge {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) cost: i64,
-    /// What goes there.
+    /// The index of the group that moves along this edge, if any.
     pub(super) carried: Option<usize>,
 }
 
-/// A cycle whose edges cost less than nothing together, if there is one. The same edges in the same order give the
-/// same cycle.
-pub(super) fn negative_cycle(places: usize, edges: &[Edge]) -> Option<Vec<&Edge>> {
-    // All places are starts, at no cost: a cycle may be anywhere.
-    let mut cost = vec![0; places];
-    let mut before: Vec<Option<&Edge>> = vec![None; places];
-    // Without a cycle, nothing is cheaper after as many rounds as there are places.
-    for _ in 0..=places {
+/// Returns a cycle with a negative total cost, if there is one. The result is deterministic for a
+/// given edge order.
+pub(super) fn negative_cycle(vertices: usize, edges: &[Edge]) -> Option<Vec<&Edge>> {
+    // Start from every vertex at zero cost, because the cycle may be anywhere.
+    let mut cost = vec![0; vertices];
+    let mut before: Vec<Option<&Edge>> = vec![None; vertices];
+    // Without a negative cycle, costs stop falling within one round per vertex.
+    for _ in 0..=vertices {
         let mut cheaper = None;
         for edge in edges {
             let through = cost[edge.from] + edge.cost;
@@ -27,15 +27,16 @@ pub(super) fn negative_cycle(places: usize, edges: &[Edge]) -> Option<Vec<&Edge>
                 cheaper = Some(edge.to);
             }
         }
-        // So many steps back from there end on a cycle, or at a start. A cycle shows long before the last round.
-        let back = (0..places).try_fold(cheaper?, |at, _| Some(before[at]?.from));
+        // Walking back one step per vertex ends either on a cycle or at a start. This usually finds
+        // a cycle long before the last round.
+        let back = (0..vertices).try_fold(cheaper?, |at, _| Some(before[at]?.from));
         if let Some(end) = back {
             let mut cycle = Vec::new();
-            let mut place = end;
-            while let Some(edge) = before[place] {
+            let mut vertex = end;
+            while let Some(edge) = before[vertex] {
                 cycle.push(edge);
-                place = edge.from;
-                if place == end {
+                vertex = edge.from;
+                if vertex == end {
                     return Some(cycle);
                 }
             }

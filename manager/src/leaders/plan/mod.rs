@@ -1,10 +1,10 @@
-//! Which group should be led by which node. Pure.
+//! Plans which node should lead each group. This module is pure.
 //!
-//! The best assignment is a flow of least cost: first as even as the groups allow, then with as few
-//! moves as possible. An assignment has the least cost if no exchange of groups around a cycle of
-//! nodes makes it cheaper, so the plan cancels such cycles until there are none. What a node leads in
-//! all is closed into cycles by a hub: from the hub to whoever gives a group away, and from whoever
-//! gets one back to the hub.
+//! The best assignment is a minimum-cost flow: first as even as the groups allow, then with as few
+//! moves as possible. An assignment is optimal if no exchange of groups around a cycle of nodes
+//! lowers its cost, so the planner cancels such cycles until none is left. An extra hub vertex
+//! turns changes in a node's load into cycles: an edge leads from the hub to a node that gives up a
+//! group, and from a node that gains one back to the hub.
 
 mod cycle;
 #[cfg(test)]
@@ -15,68 +15,70 @@ use std::collections::BTreeSet;
 use crate::GroupName;
 use cycle::{Edge, negative_cycle};
 
-/// A group as the plan sees it.
+/// The planner's view of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LedGroup {
-    /// Its name.
+    /// The group's name.
     pub(super) name: GroupName,
-    /// Who leads it. A group without a leader has nobody to hand it over, so it is not planned.
+    /// The current leader. Groups without a leader cannot be transferred, so they are not planned.
     pub(super) leader: u64,
-    /// The voters that can lead it now.
+    /// The voters that are currently able to lead.
     pub(super) candidates: BTreeSet<u64>,
 }
 
-/// A leader that should be another one.
+/// A planned leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Handover {
-    /// The group.
+    /// The group's name.
     pub(super) group: GroupName,
-    /// Who leads it.
+    /// The current leader.
     pub(super) from: u64,
-    /// Who should.
+    /// The desired leader.
     pub(super) to: u64,
 }
 
-/// The handovers after which every node leads its share of `groups`: none leads two more than
-/// another to which it could give one, directly or around others. Nobody in `unfit` gets a group, or
-/// keeps one that has another candidate. As few groups as possible move, each once, and the same
-/// input gives the same plan on every node, in the order of the names.
+/// Returns the transfers that balance `groups`, sorted by group name.
+///
+/// Afterwards, no node leads two more groups than another node to which it could pass one, directly
+/// or through other nodes. Nodes in `unfit` receive no group, and keep only groups that have no
+/// other candidate. As few groups as possible move, each at most once, and the same input gives the
+/// same plan on every node.
 pub(super) fn balance(groups: &[LedGroup], unfit: &BTreeSet<u64>) -> Vec<Handover> {
-    let seats = groups.iter().map(|group| Seat::new(group, unfit));
-    solve(seats.collect())
+    let assignments = groups.iter().map(|group| Assignment::new(group, unfit));
+    solve(assignments.collect())
 }
 
-/// The handovers after which `node` leads no group that has another candidate; what it gives away is
-/// spread as evenly as possible, and no other group moves.
+/// Returns the transfers after which `node` leads no group that has another candidate. Its groups
+/// are spread as evenly as possible, and no other group moves.
 pub(super) fn drain(groups: &[LedGroup], node: u64, unfit: &BTreeSet<u64>) -> Vec<Handover> {
     let mut unfit = unfit.clone();
     unfit.insert(node);
-    let seats = groups.iter().map(|group| {
+    let assignments = groups.iter().map(|group| {
         if group.leader == node {
-            Seat::new(group, &unfit)
+            Assignment::new(group, &unfit)
         } else {
-            Seat::pinned(group)
+            Assignment::pinned(group)
         }
     });
-    solve(seats.collect())
+    solve(assignments.collect())
 }
 
-/// A group, whom it may be given to, and who has it in the plan so far.
+/// A group, the nodes that it may be assigned to, and its leader in the plan so far.
 #[derive(Debug)]
-struct Seat<'a> {
+struct Assignment<'a> {
     group: &'a LedGroup,
     open: Vec<u64>,
     holder: u64,
 }
 
-impl<'a> Seat<'a> {
+impl<'a> Assignment<'a> {
     fn new(group: &'a LedGroup, unfit: &BTreeSet<u64>) -> Self {
         let fit = group.candidates.iter().filter(|node| !unfit.contains(node));
         let open: Vec<_> = fit.copied().collect();
         let Some(&first) = open.first() else {
             return Self::pinned(group);
         };
-        // If the leader cannot stay, anybody: the cycles find the best.
+        // If the leader cannot stay, start with any candidate. Cycle cancelling finds the best one.
         let stays = open.contains(&group.leader);
         Self {
             group,
@@ -93,57 +95,66 @@ impl<'a> Seat<'a> {
         }
     }
 
-    /// How many more groups move if this one is given to `node` instead of its holder.
+    /// Returns the change in the number of moves if this group is assigned to `node` instead of its
+    /// current holder.
     fn moves(&self, node: u64) -> i64 {
         i64::from(node != self.group.leader) - i64::from(self.holder != self.group.leader)
     }
 }
 
-/// What one more in the sum of squares of what each node leads costs, in moved groups: it counts before any
-/// number of moves that a plan can have, because that sum is least where the load is most even.
+/// The cost, in moves, of one unit in the sum of squared loads. That sum is smallest when the load
+/// is most even, and this weight makes it outweigh any possible number of moves.
 const UNEVEN: i64 = 1 << 32;
 
-fn solve(mut seats: Vec<Seat<'_>>) -> Vec<Handover> {
-    seats.sort_by(|one, other| one.group.name.cmp(&other.group.name));
-    let open = seats.iter().flat_map(|seat| seat.open.iter().copied());
+fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
+    assignments.sort_by(|one, other| one.group.name.cmp(&other.group.name));
+    let open = assignments
+        .iter()
+        .flat_map(|assignment| assignment.open.iter().copied());
     let nodes: BTreeSet<u64> = open.collect();
     let nodes: Vec<u64> = nodes.into_iter().collect();
-    // Each cycle makes the assignment cheaper by a whole number, so this ends.
+    // Each cycle lowers the cost by at least one, so the loop terminates.
     loop {
-        let edges = edges(&seats, &nodes);
+        let edges = edges(&assignments, &nodes);
         let Some(cycle) = negative_cycle(nodes.len() + 1, &edges) else {
             break;
         };
         for edge in cycle {
-            if let Some(seat) = edge.carried {
-                seats[seat].holder = nodes[edge.to];
+            if let Some(assignment) = edge.carried {
+                assignments[assignment].holder = nodes[edge.to];
             }
         }
     }
-    let moved = seats.iter().filter(|seat| seat.holder != seat.group.leader);
-    let handovers = moved.map(|seat| Handover {
-        group: seat.group.name.clone(),
-        from: seat.group.leader,
-        to: seat.holder,
+    let moved = assignments
+        .iter()
+        .filter(|assignment| assignment.holder != assignment.group.leader);
+    let handovers = moved.map(|assignment| Handover {
+        group: assignment.group.name.clone(),
+        from: assignment.group.leader,
+        to: assignment.holder,
     });
     handovers.collect()
 }
 
-/// From whom to whom a group can go, at what cost, and which group that is: the seat of the one that costs fewest
-/// moves. A node stands at its place in the order of ids; the hub comes after all.
-fn edges(seats: &[Seat<'_>], nodes: &[u64]) -> Vec<Edge> {
+/// Builds the graph. The edge between two nodes carries the group that costs the fewest moves to
+/// pass between them. Nodes are indexed in ID order, and the hub comes last.
+fn edges(assignments: &[Assignment<'_>], nodes: &[u64]) -> Vec<Edge> {
     let hub = nodes.len();
     let mut load = vec![0_i64; hub];
     let mut cheapest = vec![vec![None; hub]; hub];
-    for (index, seat) in seats.iter().enumerate() {
-        // Every holder is one of the open nodes of its seat.
-        let Ok(from) = nodes.binary_search(&seat.holder) else {
+    for (index, assignment) in assignments.iter().enumerate() {
+        // A holder is always one of its group's eligible nodes.
+        let Ok(from) = nodes.binary_search(&assignment.holder) else {
             continue;
         };
         load[from] += 1;
-        for node in seat.open.iter().filter(|&&node| node != seat.holder) {
+        for node in assignment
+            .open
+            .iter()
+            .filter(|&&node| node != assignment.holder)
+        {
             if let Ok(to) = nodes.binary_search(node) {
-                let offer = (seat.moves(*node), index);
+                let offer = (assignment.moves(*node), index);
                 let best = cheapest[from][to].get_or_insert(offer);
                 *best = offer.min(*best);
             }
@@ -159,10 +170,10 @@ fn edges(seats: &[Seat<'_>], nodes: &[u64]) -> Vec<Edge> {
     for (from, (offers, load)) in cheapest.into_iter().zip(load).enumerate() {
         let offers = offers.into_iter().enumerate();
         edges.extend(offers.filter_map(|(to, offer)| {
-            let (moves, seat) = offer?;
-            Some(edge(from, to, moves, Some(seat)))
+            let (moves, assignment) = offer?;
+            Some(edge(from, to, moves, Some(assignment)))
         }));
-        // (load + 1)^2 - load^2 for one more, (load - 1)^2 - load^2 for one less.
+        // Gaining a group costs (load + 1)^2 - load^2, and losing one costs (load - 1)^2 - load^2.
         edges.push(edge(from, hub, UNEVEN * (2 * load + 1), None));
         edges.push(edge(hub, from, UNEVEN * (1 - 2 * load), None));
     }

@@ -1,4 +1,4 @@
-//! Every plan against a search of all plans, and what a plan promises.
+//! Compares plans with an exhaustive search, and checks their guarantees.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ fn nobody() -> BTreeSet<u64> {
     BTreeSet::new()
 }
 
-/// The groups as they are led after a plan.
+/// Returns the groups after `plan` has been applied.
 fn after(groups: &[LedGroup], plan: &[Handover]) -> Vec<LedGroup> {
     let mut groups = groups.to_vec();
     for handover in plan {
@@ -44,7 +44,7 @@ fn unevenness(groups: &[LedGroup]) -> i64 {
     load(groups).values().map(|led| led * led).sum()
 }
 
-/// The least unevenness that there is, and the fewest moves to it, by trying everything.
+/// Finds the lowest possible unevenness, and the fewest moves that reach it, by exhaustive search.
 fn least(groups: &[LedGroup], unfit: &BTreeSet<u64>) -> (i64, usize) {
     fn search(
         rest: &[LedGroup],
@@ -75,7 +75,7 @@ fn least(groups: &[LedGroup], unfit: &BTreeSet<u64>) -> (i64, usize) {
 fn a_new_node_gets_its_share_and_nothing_else_moves() {
     let groups: Vec<_> = (0..64).map(|n| group(n, 1 + n as u64 % 3, 1..=5)).collect();
     let plan = balance(&groups, &nobody());
-    // 64 = 4 x 13 + 12; what the two new ones get is all that moves.
+    // 64 = 4 x 13 + 12. Only the groups that the two new nodes receive are moved.
     let led: Vec<_> = load(&after(&groups, &plan)).into_values().collect();
     assert!(led.iter().all(|led| [12, 13].contains(led)), "{led:?}");
     assert!(plan.iter().all(|handover| handover.to > 3), "{plan:?}");
@@ -83,8 +83,9 @@ fn a_new_node_gets_its_share_and_nothing_else_moves() {
 }
 
 #[test]
-fn a_group_goes_around_another_where_voters_differ() {
-    // 1 leads three, and shares none with the idle 3; 2 shares with both.
+fn load_moves_through_an_intermediate_node_when_voters_differ() {
+    // Node 1 leads three groups and shares none with the idle node 3. Node 2 shares groups with
+    // both.
     let mut groups: Vec<_> = (0..3).map(|n| group(n, 1, [1, 2])).collect();
     groups.push(group(3, 2, [2, 3]));
     let plan = balance(&groups, &nobody());
@@ -93,8 +94,8 @@ fn a_group_goes_around_another_where_voters_differ() {
 }
 
 #[test]
-fn a_drained_node_gives_away_what_it_can_and_nobody_else_anything() {
-    // 1 leads a group that nobody else can lead, and 2 leads more than its share.
+fn drain_moves_only_the_transferable_groups_of_the_drained_node() {
+    // Node 1 leads one group that has no other candidate, and node 2 leads more than its share.
     let mut groups: Vec<_> = (0..4).map(|n| group(n, 1, 1..=3)).collect();
     groups.extend((4..8).map(|n| group(n, 2, 1..=3)));
     groups.push(group(8, 1, [1]));
@@ -104,7 +105,7 @@ fn a_drained_node_gives_away_what_it_can_and_nobody_else_anything() {
         plan.iter()
             .all(|handover| (handover.from, handover.to) == (1, 3))
     );
-    // To a node that is unfit, nothing goes.
+    // An unfit node receives no group.
     let plan = drain(&groups, 1, &BTreeSet::from([3]));
     assert!(
         plan.iter()
@@ -150,7 +151,7 @@ fn any_unfit() -> impl Strategy<Value = BTreeSet<u64>> {
 }
 
 proptest! {
-    /// No assignment is more even, and none as even is reached with fewer moves.
+    /// No assignment is more even, and no equally even one needs fewer moves.
     #[test]
     fn no_plan_is_fairer_or_shorter(groups in any_groups(8), unfit in any_unfit()) {
         let plan = balance(&groups, &unfit);
@@ -158,10 +159,10 @@ proptest! {
         prop_assert_eq!(found, least(&groups, &unfit));
     }
 
-    /// A plan names fit voters only and no group twice; once it is done there is nothing to do, and
-    /// the order of the input does not matter.
+    /// A plan names only fit voters and no group twice. Planning again afterwards finds nothing to
+    /// do, and the input order does not matter.
     #[test]
-    fn a_plan_is_followed_once(groups in any_groups(60), unfit in any_unfit()) {
+    fn plan_is_valid_stable_and_independent_of_input_order(groups in any_groups(60), unfit in any_unfit()) {
         let plan = balance(&groups, &unfit);
         for handover in &plan {
             let group = groups.iter().find(|group| group.name == handover.group).unwrap();
@@ -175,7 +176,7 @@ proptest! {
         prop_assert_eq!(balance(&turned, &unfit), plan);
     }
 
-    /// With the same voters everywhere, no node leads two groups more than another.
+    /// If all groups have the same voters, the nodes' loads differ by at most one.
     #[test]
     fn shares_differ_by_one_where_all_vote_everywhere(
         leaders in proptest::collection::vec(1..6_u64, 1..100),
@@ -189,9 +190,9 @@ proptest! {
         prop_assert!(most.unwrap() - fewest.unwrap() <= 1, "{:?}", all);
     }
 
-    /// A drained node ends with none where another fit voter exists; only its groups move.
+    /// A drained node keeps no group that has another fit voter, and only its groups move.
     #[test]
-    fn a_drained_node_ends_with_none(groups in any_groups(60), node in 1..6_u64, unfit in any_unfit()) {
+    fn drained_node_keeps_no_transferable_group(groups in any_groups(60), node in 1..6_u64, unfit in any_unfit()) {
         let plan = drain(&groups, node, &unfit);
         prop_assert!(plan.iter().all(|handover| handover.from == node));
         for group in after(&groups, &plan) {
