@@ -1,5 +1,4 @@
-//! What a whole cluster looks like, as somebody sees it who has asked every node. It must not know how
-//! they were asked.
+//! The status of a whole cluster, built from the reports of all its nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,54 +8,54 @@ use serde::{Deserialize, Serialize};
 use super::report::{Liveness, NodeReport};
 use crate::{GroupName, GroupRole, NodeStanding};
 
-/// The cluster as its nodes report it.
+/// The status of the cluster, as reported by its nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterStatus {
-    /// The cluster's uid; 0 if it is not founded.
+    /// The cluster ID, or 0 if the cluster is not bootstrapped.
     pub uid: u128,
-    /// Every node that was not removed, and every other that has answered, in the order of their ids.
+    /// Every node that was not removed, plus any other node that responded, sorted by ID.
     pub nodes: Vec<NodeView>,
-    /// Every group that is to be or that some node has, in the order of their names.
+    /// Every group that is in the meta state or on some node, sorted by name.
     pub groups: Vec<GroupView>,
-    /// What an operator should look at; empty if all is well.
+    /// The problems that need an operator's attention. Empty if the cluster is healthy.
     pub problems: Vec<Problem>,
-    /// The lowest release of the host in the cluster, as the node that was asked knows it:
-    /// [`RaftManager::lowest_release`](crate::RaftManager::lowest_release).
+    /// The lowest application release in the cluster, according to the node that built this status.
+    /// See [`RaftManager::lowest_release`](crate::RaftManager::lowest_release).
     #[serde(default)]
     pub lowest_release: Option<u64>,
 }
 
-/// A node of the cluster.
+/// The status of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeView {
-    /// The node.
+    /// The node's ID.
     pub node: u64,
-    /// How it stands in the cluster; none if the cluster does not know it.
+    /// The node's membership state, or `None` if it is not in the cluster.
     pub standing: Option<NodeStanding>,
-    /// Where its peers reach it.
+    /// The addresses at which peers reach the node.
     pub addresses: Vec<String>,
-    /// What the host keeps about it.
+    /// The application's data about the node.
     pub data: String,
-    /// Groups that it leads, with a majority that says so.
+    /// The number of groups that the node leads, as confirmed by a majority.
     pub leads: usize,
-    /// What it says of itself, or why it says nothing.
+    /// The node's own report, or the reason why it did not respond.
     pub reach: Reach,
 }
 
-/// Whether a node has answered.
+/// The result of requesting a node's report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Reach {
-    /// It has.
+    /// The node responded with this report.
     Reached(Box<NodeReport>),
-    /// It has not, and why.
+    /// The node did not respond, for the given reason.
     Unreachable(String),
 }
 
 impl Reach {
-    /// What the node says of itself.
+    /// Returns the node's report, if it responded.
     pub fn report(&self) -> Option<&NodeReport> {
         match self {
             Self::Reached(report) => Some(report),
@@ -65,76 +64,77 @@ impl Reach {
     }
 }
 
-/// A group of the cluster.
+/// The status of one group across the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupView {
-    /// Its name.
+    /// The group's name.
     pub name: GroupName,
-    /// Its number on the wire.
+    /// The group ID used on the wire.
     pub id: u64,
-    /// Its newest leader, if that has answered and a majority says lately that it leads. What others
-    /// believe does not count.
+    /// The newest leader that responded and was recently acknowledged by a majority. A leader that
+    /// only its followers report does not count.
     pub leader: Option<u64>,
-    /// The newest term that a node knows, as openraft writes it.
+    /// The newest term that any node knows, as formatted by openraft.
     pub term: String,
-    /// The last entry of the leader's log.
+    /// The index of the last entry in the leader's log.
     pub last_log_index: Option<u64>,
-    /// Everybody who is in it or is to be, in the order of their ids.
+    /// All current and desired members, sorted by node ID.
     pub members: Vec<MemberView>,
-    /// Whether its members are those that it is to have.
+    /// Whether every member has its desired role.
     pub settled: bool,
-    /// How it is.
+    /// The group's overall health.
     pub health: GroupHealth,
 }
 
-/// A node in a group.
+/// The status of one member of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemberView {
-    /// The node.
+    /// The member's node ID.
     pub node: u64,
-    /// What it is in the group, as the leader knows; without one, as the newest of the others do.
+    /// The member's current role, according to the leader or, if there is none, the node with the
+    /// newest term.
     pub role: Option<GroupRole>,
-    /// What it is to be there.
+    /// The member's desired role.
     pub goal: Option<GroupRole>,
-    /// Whether its part of the group is there: as the leader sees it; without a leader, whether it
-    /// has answered.
+    /// The member's liveness according to the leader or, if there is none, whether the member
+    /// responded.
     pub liveness: Liveness,
-    /// Entries of the leader's log that it is not known to have.
+    /// The number of entries in the leader's log that the member is not known to have.
     pub lag_entries: Option<u64>,
-    /// The same in time.
+    /// The member's replication lag as a duration.
     pub lag: Option<Duration>,
-    /// The last entry that it has applied, as it says itself.
+    /// The index of the last applied entry, as reported by the member.
     pub applied_index: Option<u64>,
-    /// Why its part of the group runs no more, as it says itself.
+    /// The error that stopped the member's replica, as reported by the member.
     pub failure: Option<String>,
 }
 
-/// How a group is.
+/// The health of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum GroupHealth {
-    /// It has a leader, and all its members are there.
+    /// The group has a leader, and no member is dead.
     Healthy,
-    /// It has a leader, and some of its members are dead or failed.
+    /// The group has a leader, but the listed members are dead or have failed.
     Degraded(BTreeSet<u64>),
-    /// Nobody leads it now, and enough voters are there to elect a leader.
+    /// The group has no leader, but enough voters are alive to elect one.
     Leaderless,
-    /// So many of its voters are dead or failed that nobody can lead it: these.
+    /// The group cannot elect a leader, because the listed voters are dead or have failed.
     Lost(BTreeSet<u64>),
-    /// It is to be, and was not founded yet.
+    /// The group has been created but not bootstrapped yet.
     NotFounded,
 }
 
-/// Something that an operator should look at.
+/// A problem that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Problem {
-    /// The node, if it is about one.
+    /// The affected node, if any.
     pub node: Option<u64>,
-    /// The group, if it is about one.
+    /// The affected group, if any.
     pub group: Option<GroupName>,
-    /// What is wrong, in words.
+    /// A description of the problem.
     pub what: String,
 }

@@ -1,5 +1,5 @@
-//! Everything of groups, nodes and the cluster that can be observed, as one closed list: it feeds the
-//! log, the metrics, and whoever subscribes.
+//! The events of groups, nodes and the cluster. Each one goes to the log, the metrics and all
+//! subscribers.
 
 use std::time::Duration;
 
@@ -8,161 +8,164 @@ use tokio::sync::broadcast;
 use tracing::Level;
 use tracing::field::display;
 
+use super::event_message::EventMessage;
 use super::formation::FormationStage;
 use crate::cluster::ChangeStep;
 use crate::raft_config::TimingWarning;
 use crate::{GroupName, NodeStanding};
 
-/// Events that a slow subscriber may be behind; then the oldest are lost to it, and it is told how
-/// many. 4,096: a node that led a thousand groups dies, and each of them loses its leader, elects
-/// and has a new one.
+/// The number of events that a subscriber may lag behind. Beyond that, it loses the oldest events
+/// and is told how many.
+///
+/// 4,096 is enough for the death of a node that led a thousand groups, each of which loses its
+/// leader, holds an election and gets a new leader.
 pub const EVENTS_KEPT_MAX: usize = 4_096;
 
-/// Something that happened in this node's groups, or in the cluster as this node knows it.
+/// An event in this node's groups, or in the cluster as this node sees it.
 ///
-/// Nodes raise their own: what a group's leader sees of its followers is an event there only.
+/// Events are local to a node. For example, only a group's leader emits events about its followers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A group runs on this node.
+    /// A group has started on this node.
     GroupOpened {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Its number on the wire.
+        /// The group ID used on the wire.
         id: GroupId,
     },
-    /// A group was taken from this node in order.
+    /// A group was shut down and removed from this node.
     GroupClosed {
-        /// The group.
+        /// The group's name.
         group: GroupName,
     },
-    /// A group runs no more on this node, although nobody took it away. It stays so until the node
-    /// starts again.
+    /// A group has stopped unexpectedly on this node. It stays stopped until the node restarts.
     GroupFailed {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
-    /// This node takes another one for the leader of a group, or nobody any more.
+    /// This node has learned of a new leader of a group, or no longer knows one.
     LeaderChanged {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// Who led, as this node knew it.
+        /// The previously known leader, if any.
         from: Option<u64>,
-        /// Who leads.
+        /// The new leader, if one is known.
         to: Option<u64>,
-        /// The term, as openraft writes it.
+        /// The current term, as formatted by openraft.
         term: String,
     },
-    /// A term has begun in which nobody leads yet.
+    /// A new term has started and has no leader yet.
     ElectionStarted {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// The term.
+        /// The new term.
         term: String,
     },
-    /// A term has ended in which nobody led, as far as this node knows.
+    /// A term has ended without a leader, as far as this node knows.
     ElectionLost {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// The term that elected nobody.
+        /// The term that had no leader.
         term: String,
     },
-    /// The members of a group are others than before, as this node's log says.
+    /// A group's membership has changed in this node's log.
     MembershipChanged {
-        /// The group.
+        /// The group's name.
         group: GroupName,
-        /// The voters, in the order of their ids; of a joint configuration those of both.
+        /// The voters, sorted by node ID. In a joint configuration, the voters of both sets.
         voters: Vec<u64>,
-        /// The learners, in the order of their ids.
+        /// The learners, sorted by node ID.
         learners: Vec<u64>,
     },
-    /// A follower has acknowledged nothing for longer than the election timeout, in groups that this
-    /// node leads. One event for all groups in which that was seen at the same time.
+    /// A follower in groups that this node leads has acknowledged nothing for longer than the
+    /// election timeout. One event covers all groups in which this was detected at the same time.
     PeerDead {
-        /// The follower.
+        /// The follower's node ID.
         peer: u64,
-        /// The groups, in the order of their names.
+        /// The affected groups, sorted by name.
         groups: Vec<GroupName>,
-        /// For how long it has been silent in the first of them.
+        /// How long the follower has been silent in the first of those groups.
         silent: Duration,
     },
-    /// A follower that was dead acknowledges again, in groups that this node leads.
+    /// A follower that was considered dead is acknowledging again, in groups that this node leads.
     PeerAlive {
-        /// The follower.
+        /// The follower's node ID.
         peer: u64,
-        /// The groups, in the order of their names.
+        /// The affected groups, sorted by name.
         groups: Vec<GroupName>,
     },
-    /// A node stands otherwise in the cluster than before, as the `meta` group has applied it.
+    /// A node's membership state has changed in the applied state of the `meta` group.
     StandingChanged {
-        /// The node.
+        /// The node's ID.
         node: u64,
-        /// How it stood; none if it was not known.
+        /// The previous state, or `None` if the node is new.
         from: Option<NodeStanding>,
-        /// How it stands.
+        /// The new state.
         to: NodeStanding,
     },
-    /// A node was taken into all its groups, by this node.
+    /// This node has finished adding a node to all of its groups.
     NodeAdded {
-        /// The node.
+        /// The ID of the added node.
         node: u64,
-        /// How long it took, of this node's part of it.
+        /// How long this node worked on the change.
         took: Duration,
     },
-    /// A node was taken out of all its groups, by this node.
+    /// This node has finished removing a node from all of its groups.
     NodeRemoved {
-        /// The node.
+        /// The ID of the removed node.
         node: u64,
-        /// How long it took, of this node's part of it.
+        /// How long this node worked on the change.
         took: Duration,
     },
-    /// A step of a change of a node was taken, driven by this node. To wait for a learner that lags is none.
+    /// This node has completed a step of a membership change. Waiting for a lagging learner does
+    /// not count as a step.
     StepTaken {
-        /// The node that is changed.
+        /// The ID of the node being changed.
         node: u64,
-        /// The group, for the steps of one.
+        /// The group, if the step applies to a single group.
         group: Option<GroupName>,
-        /// The step.
+        /// The completed step.
         step: ChangeStep,
     },
-    /// The measured round trip to a voter makes the Raft timeouts of a group unsafe. Raised when it
-    /// becomes so, and again when the round trip has outgrown the advice.
+    /// A group's Raft timeouts are too short for the measured round-trip time to a voter. Emitted
+    /// when that starts, and again if the round-trip time outgrows the advised settings.
     TimingUnsafe {
-        /// The peer, its round trip, and the values to set.
+        /// The peer, its round-trip time, and the recommended settings.
         warning: TimingWarning,
     },
-    /// The timeouts suit the round trip again, with room to spare.
+    /// The timeouts are long enough for the round-trip time again, with a margin.
     TimingSafe {
-        /// The peer.
+        /// The peer's node ID.
         peer: u64,
-        /// Its round trip.
+        /// The measured round-trip time.
         round_trip: Duration,
     },
-    /// The forming of the cluster has come further, or has fallen back.
+    /// Cluster formation has advanced or regressed.
     FormationProgress {
-        /// How far it is.
+        /// The current stage.
         stage: FormationStage,
-        /// Nodes and groups that are where they are to be.
+        /// The number of nodes and groups that are ready.
         done: usize,
-        /// All of them, as this node knows them.
+        /// The total number of nodes and groups that this node knows.
         total: usize,
     },
-    /// The cluster has removed this node: it may never enter again under its id.
+    /// This node was removed from the cluster, and may never rejoin with the same ID.
     RemovedFromCluster,
-    /// The lowest release in the cluster is another one:
-    /// [`lowest_release`](crate::RaftManager::lowest_release) says what may be done once it has risen.
+    /// The lowest release in the cluster has changed. See
+    /// [`lowest_release`](crate::RaftManager::lowest_release) for what a higher value allows.
     ClusterReleaseChanged {
-        /// What it was; `None` if it was not known.
+        /// The previous value, or `None` if it was unknown.
         from: Option<u64>,
-        /// What it is; `None` if it is not known any more.
+        /// The new value, or `None` if it is now unknown.
         to: Option<u64>,
     },
 }
 
 impl Event {
-    /// A short, stable name for metrics and logs.
+    /// Returns a short, stable name for use in metrics and logs.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::GroupOpened { .. } => "group_opened",
@@ -186,7 +189,7 @@ impl Event {
         }
     }
 
-    /// The group that it is about, if it is about one.
+    /// Returns the group that the event is about, if any.
     pub const fn group(&self) -> Option<&GroupName> {
         match self {
             Self::GroupOpened { group, .. }
@@ -201,7 +204,7 @@ impl Event {
         }
     }
 
-    /// The other node that it is about, if it is about one.
+    /// Returns the node that the event is about, if it names one.
     pub const fn peer(&self) -> Option<u64> {
         match self {
             Self::PeerDead { peer, .. }
@@ -216,19 +219,20 @@ impl Event {
         }
     }
 
-    /// How loudly it is logged, and whether it is about the inside of a group; if not, it is about the cluster.
+    /// Returns the log level, and whether the event belongs to the Raft log target rather than the
+    /// cluster target.
     const fn line(&self) -> (Level, bool) {
         match self {
-            // An operator should look at once.
+            // These need an operator's immediate attention.
             Self::GroupFailed { .. } => (Level::ERROR, true),
             Self::RemovedFromCluster
             | Self::FormationProgress {
                 stage: FormationStage::Failed,
                 ..
             } => (Level::ERROR, false),
-            // An operator should look.
+            // These need an operator's attention.
             Self::PeerDead { .. } | Self::TimingUnsafe { .. } => (Level::WARN, true),
-            // Rare, and wanted in every log.
+            // These are rare, and useful in every log.
             Self::MembershipChanged { .. } | Self::PeerAlive { .. } | Self::TimingSafe { .. } => {
                 (Level::INFO, true)
             }
@@ -237,7 +241,7 @@ impl Event {
             | Self::StandingChanged { .. }
             | Self::NodeAdded { .. }
             | Self::NodeRemoved { .. } => (Level::INFO, false),
-            // As frequent as groups are many.
+            // These occur once per group, so they can be very frequent.
             Self::LeaderChanged { .. }
             | Self::ElectionStarted { .. }
             | Self::ElectionLost { .. } => (Level::DEBUG, true),
@@ -248,8 +252,7 @@ impl Event {
     }
 }
 
-/// Takes events from everywhere and hands them to the log, the metrics and the subscribers. Clones
-/// hand them to the same ones.
+/// Publishes events to the log, the metrics and all subscribers. Clones share the same subscribers.
 #[derive(Clone, Debug)]
 pub(crate) struct Events {
     node: NodeId,
@@ -266,7 +269,7 @@ impl Events {
         self.sender.subscribe()
     }
 
-    /// Raises an event. Never waits.
+    /// Emits an event without blocking.
     pub(crate) fn raise(&self, event: Event) {
         self.log(&event);
         metrics::counter!("quicraft_events_total", "event" => event.name()).increment(1);
@@ -274,7 +277,7 @@ impl Events {
             metrics::counter!("quicraft_node_additions_total").increment(1);
             metrics::histogram!("quicraft_node_addition_seconds").record(*took);
         }
-        // Without a subscriber there is nobody to tell.
+        // Sending fails only if there is no subscriber.
         drop(self.sender.send(event));
     }
 
@@ -282,13 +285,14 @@ impl Events {
         let (node, name) = (self.node.get(), event.name());
         let (group, peer) = (event.group().map(display), event.peer());
         let (level, is_of_raft) = event.line();
-        // A macro, because level and target of a line are part of its place in the code.
+        let message = EventMessage(event);
+        // This is a macro because a log line's level and target must be constant at the call site.
         macro_rules! line {
             ($level:ident) => {
                 if is_of_raft {
-                    tracing::$level!(target: "quicraft::raft", node, peer, group, event = name, "{event:?}");
+                    tracing::$level!(target: "quicraft::raft", node, peer, group, event = name, "{message}");
                 } else {
-                    tracing::$level!(target: "quicraft::cluster", node, peer, group, event = name, "{event:?}");
+                    tracing::$level!(target: "quicraft::cluster", node, peer, group, event = name, "{message}");
                 }
             };
         }

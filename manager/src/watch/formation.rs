@@ -1,5 +1,5 @@
-//! How far the forming of the cluster is, as one word, and when that word changes. Pure but for its
-//! gauges.
+//! Summarizes cluster formation as a single stage, and detects when it changes. Apart from its
+//! gauges, this module is pure.
 
 use metrics::Gauge;
 use serde::{Deserialize, Serialize};
@@ -7,25 +7,25 @@ use serde::{Deserialize, Serialize};
 use super::event::Event;
 use crate::cluster::{FormationReport, FormationState};
 
-/// How far the forming of the cluster is, as this node knows it.
+/// The stage of cluster formation, as seen by this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum FormationStage {
-    /// Nobody has asked for a cluster on this node.
+    /// No cluster has been started on this node.
     #[default]
     Idle,
-    /// It is not known yet whether there is a cluster.
+    /// This node does not know yet whether a cluster exists.
     Asking,
-    /// There is one, and some node or group is not where it is to be.
+    /// The cluster exists, but some node or group is not ready.
     Forming,
-    /// Every node and every group is where it is to be.
+    /// Every node and every group is ready.
     Formed,
-    /// It cannot go on without an operator.
+    /// Formation cannot continue without an operator's intervention.
     Failed,
 }
 
 impl FormationStage {
-    /// Every stage.
+    /// All stages.
     pub const ALL: [Self; 5] = [
         Self::Idle,
         Self::Asking,
@@ -34,7 +34,7 @@ impl FormationStage {
         Self::Failed,
     ];
 
-    /// A short, stable name for metrics and logs.
+    /// Returns a short, stable name for use in metrics and logs.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Idle => "idle",
@@ -59,10 +59,10 @@ impl FormationStage {
     }
 }
 
-/// What was seen of the forming last.
+/// The last observed formation progress.
 #[derive(Debug)]
 pub(crate) struct FormationTrack {
-    /// The stage, what is where it is to be, and all that there is.
+    /// The stage, the number of ready nodes and groups, and their total number.
     last: (FormationStage, usize, usize),
     gauges: [Gauge; FormationStage::ALL.len()],
 }
@@ -81,7 +81,7 @@ impl FormationTrack {
         self.last.0
     }
 
-    /// Takes how far it is now.
+    /// Records the current progress, and returns an event if it has changed.
     pub(crate) fn turn(&mut self, report: &FormationReport) -> Option<Event> {
         let states = || report.nodes.values().chain(report.groups.values());
         let stage = FormationStage::of(report);
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_change_is_told_once_and_a_fall_back_as_well() {
+    fn each_advance_and_regression_emits_one_event() {
         let pending = || FormationState::Pending("not yet".to_owned());
         let mut report = FormationReport {
             uid: None,

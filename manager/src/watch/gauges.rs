@@ -1,5 +1,5 @@
-//! The gauges of a group, and of the node. Handles are made once and kept, so that setting them is a
-//! store and no search.
+//! The gauges of groups, links and the node. Handles are cached, so that setting a gauge needs no
+//! lookup.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use quicraft_transport::link::LaneStatus;
 use super::report::GroupReport;
 use crate::GroupName;
 
-/// What a group shows.
+/// The metrics of one group.
 #[derive(Debug)]
 pub(crate) struct GroupGauges {
     group: String,
@@ -18,9 +18,9 @@ pub(crate) struct GroupGauges {
     followers: BTreeMap<u64, FollowerGauges>,
 }
 
-/// What a leader shows of a follower: entries that it lacks, the same in seconds, and the age of its last
-/// acknowledgement. A series stays from the first time that this node leads, and is NaN when it does not, because then
-/// it cannot know.
+/// A leader's gauges for one follower: its lag in entries, its lag in seconds, and the age of its
+/// last acknowledgement. A series is created when this node first leads, and is NaN while it does
+/// not lead.
 #[derive(Debug)]
 struct FollowerGauges([Gauge; 3]);
 
@@ -74,7 +74,7 @@ impl GroupGauges {
     }
 }
 
-/// What a node shows of all its groups together.
+/// The gauges that summarize all of a node's groups.
 #[derive(Debug)]
 pub(crate) struct NodeGauges {
     groups: Gauge,
@@ -117,13 +117,13 @@ impl NodeGauges {
     }
 }
 
-/// What a node shows of the link to a peer.
+/// The metrics of the link to one peer.
 #[derive(Debug)]
 pub(crate) struct LinkGauges {
     up: Gauge,
     round_trip: Gauge,
     timing_unsafe: Gauge,
-    /// Bytes sent and received, calls made and served, which the transport counts.
+    /// Per lane, the transport's counts of bytes sent, bytes received, calls made and calls served.
     lanes: Vec<[Counter; 4]>,
 }
 

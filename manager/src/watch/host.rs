@@ -1,4 +1,4 @@
-//! What the machine is that a node runs on. It must not know what the node does.
+//! Collects information about the machine that a node runs on.
 
 use std::sync::Mutex;
 
@@ -7,34 +7,35 @@ use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
 use crate::lock::lock;
 
-/// What a system does not tell.
+/// The placeholder for a value that the system does not provide.
 const UNKNOWN: &str = "unknown";
 
-/// The machine of a node, its memory in bytes. What its system does not tell is `unknown`, or 0.
+/// Information about a node's machine. Memory is in bytes. Values that the system does not provide
+/// are `unknown` or 0.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HostFacts {
-    /// Its name in the network.
+    /// The hostname.
     pub name: String,
-    /// Its operating system, for example `Ubuntu` or `Windows`.
+    /// The operating system, for example `Ubuntu` or `Windows`.
     pub os: String,
-    /// The version of that.
+    /// The operating system's version.
     pub os_version: String,
-    /// Its processor architecture, for example `x86_64`.
+    /// The CPU architecture, for example `x86_64`.
     pub arch: String,
-    /// Processors that this process may use.
+    /// The number of CPUs that this process may use.
     pub cpus: usize,
-    /// Memory that there is: of the machine, or of the container if that has less.
+    /// The total memory of the machine, or the container's limit if that is lower.
     pub memory_total: u64,
-    /// Memory that is in use, by all processes of the machine or of the container.
+    /// The memory used by all processes of the machine or container.
     pub memory_used: u64,
-    /// Memory of this process alone that is not swapped out.
+    /// The resident memory of this process.
     pub process_memory: u64,
     /// The version of Quicraft.
     pub version: String,
 }
 
-/// Reads the facts: what cannot change once, the memory whenever it is asked for.
+/// Collects [`HostFacts`]. Fixed values are read once, and memory usage is read on every call.
 #[derive(Debug)]
 pub(crate) struct Host {
     system: Mutex<System>,
@@ -43,14 +44,14 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new() -> Self {
-        let told = |fact: Option<String>| fact.unwrap_or_else(|| UNKNOWN.to_owned());
+        let or_unknown = |fact: Option<String>| fact.unwrap_or_else(|| UNKNOWN.to_owned());
         let cpus = std::thread::available_parallelism();
         Self {
             system: Mutex::new(System::new()),
             lasting: HostFacts {
-                name: told(System::host_name()),
-                os: told(System::name()),
-                os_version: told(System::os_version()),
+                name: or_unknown(System::host_name()),
+                os: or_unknown(System::name()),
+                os_version: or_unknown(System::os_version()),
                 arch: System::cpu_arch(),
                 cpus: cpus.map_or(0, usize::from),
                 memory_total: 0,
@@ -61,7 +62,8 @@ impl Host {
         }
     }
 
-    /// The facts now. It reads a few small files of the kernel, or asks it as often.
+    /// Returns the current values. This costs a few small reads of kernel files, or a few system
+    /// calls.
     pub(crate) fn facts(&self) -> HostFacts {
         let mut system = lock(&self.system);
         system.refresh_memory();

@@ -1,5 +1,4 @@
-//! The links of this node, and whether their round trips suit the timeouts of its groups. It must not
-//! know how a round trip is measured, nor what makes it unsafe.
+//! Watches this node's links, and checks their round-trip times against the timeouts of its groups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,12 +9,13 @@ use super::event::Event;
 use super::gauges::LinkGauges;
 use crate::raft_config::TimingWarning;
 
-/// A warning ends when the timeouts would suit a round trip that is longer by this part, so that one
-/// at the limit does not raise an event a second; and it is raised again when the round trip has
-/// grown by as much, because the advice has just that room.
+/// The hysteresis of timing warnings: `1 / ROOM` of the round-trip time. A warning ends only when
+/// the timeouts would tolerate a round trip that much longer, so that a value at the limit does not
+/// emit an event every second. It is emitted again when the round trip grows by that much, which is
+/// the margin that the advice allows.
 const ROOM: u32 = 4;
 
-/// What is remembered of the links.
+/// The state kept between observations of the links.
 #[derive(Debug, Default)]
 pub(crate) struct LinkWatch {
     peers: BTreeMap<u64, PeerTrack>,
@@ -27,17 +27,18 @@ struct PeerTrack {
     timing: TimingTrack,
 }
 
-/// Whether a peer was warned of.
+/// The state of the timing warning for one peer.
 #[derive(Debug, Default)]
 struct TimingTrack {
-    /// As it was raised.
+    /// The warning as it was last emitted.
     raised: Option<TimingWarning>,
-    /// As it is now.
+    /// The warning for the latest measurement.
     current: Option<TimingWarning>,
 }
 
 impl LinkWatch {
-    /// Takes how the links stand. `judge` says whether a round trip to a peer is unsafe.
+    /// Processes the links' status and returns any timing events. `judge` returns a warning if a
+    /// round-trip time to a peer is unsafe.
     pub(crate) fn observe(
         &mut self,
         links: &[LinkStatus],
@@ -70,7 +71,7 @@ impl LinkWatch {
         events
     }
 
-    /// The warnings that stand, in the order of the peers' ids.
+    /// Returns the active warnings, sorted by peer ID.
     pub(crate) fn warnings(&self) -> Vec<TimingWarning> {
         let tracks = self.peers.values();
         tracks.filter_map(|track| track.timing.current).collect()
@@ -78,7 +79,8 @@ impl LinkWatch {
 }
 
 impl TimingTrack {
-    /// A round trip was measured.
+    /// Processes a measured round-trip time, and returns an event if the warning starts, worsens or
+    /// ends.
     fn turn(
         &mut self,
         peer: u64,
@@ -121,9 +123,9 @@ mod tests {
         event.map(|event| event.name())
     }
 
-    /// `lan` is safe up to 75 ms.
+    /// The `lan` preset is safe up to 75 ms.
     #[test]
-    fn a_warning_is_raised_once_and_ends_with_room() {
+    fn warning_is_raised_once_and_ends_with_hysteresis() {
         let config = lan();
         let mut track = TimingTrack::default();
         let mut turn = |round_trip: Duration| {
@@ -133,9 +135,17 @@ mod tests {
         assert_eq!(turn(75 * MS), (None, false));
         assert_eq!(turn(80 * MS), (Some("timing_unsafe"), true));
         assert_eq!(turn(80 * MS), (None, true));
-        assert_eq!(turn(100 * MS), (None, true), "the advice has that room");
+        assert_eq!(
+            turn(100 * MS),
+            (None, true),
+            "within the margin of the advice"
+        );
         assert_eq!(turn(101 * MS), (Some("timing_unsafe"), true));
-        assert_eq!(turn(61 * MS), (None, true), "too near to call it safe");
+        assert_eq!(
+            turn(61 * MS),
+            (None, true),
+            "too close to the limit to be safe"
+        );
         assert_eq!(turn(60 * MS), (Some("timing_safe"), false));
         assert_eq!(turn(60 * MS), (None, false));
     }

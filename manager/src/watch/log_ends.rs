@@ -1,22 +1,23 @@
-//! Since when a log has had its entries: what turns a lag in entries into one in seconds.
+//! Records when a log reached each index, in order to convert a lag in entries into a lag in
+//! seconds.
 
 use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
-/// Ends of a log that are kept. When it is full, every other of the older half goes: what lies far
-/// back is then known less exactly, the oldest of all still exactly. 64 take 1.5 KiB per group, and
-/// only where a follower lacks entries that old.
+/// The maximum number of samples to keep. At the limit, every second sample in the older half is
+/// dropped, which makes old times less precise but keeps the oldest one exact. 64 samples use 1.5
+/// KiB per group, and only if a follower lags that far.
 const ENDS_MAX: usize = 64;
 
-/// Where a leader's log ended, and since when, oldest first.
+/// The history of a leader's last log index, as pairs of time and index, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct LogEnds {
     ends: VecDeque<(Instant, u64)>,
 }
 
 impl LogEnds {
-    /// The log ends at `last` now.
+    /// Records that the log ends at `last` at time `now`.
     pub(crate) fn note(&mut self, now: Instant, last: Option<u64>) {
         let Some(last) = last else { return };
         if self.ends.back().is_some_and(|&(_, known)| known >= last) {
@@ -32,13 +33,13 @@ impl LogEnds {
         self.ends.push_back((now, last));
     }
 
-    /// Since when there is an entry that a follower lacks which has everything up to `matched`.
+    /// Returns when the log first had an entry after `matched`, or `None` if it has none.
     pub(crate) fn lacking_since(&self, matched: Option<u64>) -> Option<Instant> {
         let lacks = |&&(_, end): &&(Instant, u64)| matched.is_none_or(|matched| end > matched);
         self.ends.iter().find(lacks).map(|&(at, _)| at)
     }
 
-    /// All followers have everything up to `matched`.
+    /// Drops the samples up to `matched`, which every follower has reached.
     pub(crate) fn forget(&mut self, matched: u64) {
         while self.ends.len() > 1 && self.ends.front().is_some_and(|&(_, end)| end <= matched) {
             self.ends.pop_front();
@@ -68,14 +69,15 @@ mod tests {
         assert_eq!(ends.lacking_since(Some(20)), None);
         ends.forget(10);
         assert_eq!(ends.lacking_since(Some(9)), Some(start + S * 2));
-        // The end of the log itself stays.
+        // The newest sample is always kept.
         ends.forget(20);
         assert_eq!(ends.ends.len(), 1);
     }
 
-    /// At the limit every end is there; one more thins the past and keeps the present.
+    /// Up to the limit every sample is kept. Beyond it, old samples are thinned and recent ones
+    /// kept.
     #[test]
-    fn a_long_past_is_kept_in_a_bounded_place() {
+    fn long_history_uses_bounded_memory() {
         let start = Instant::now();
         let mut ends = LogEnds::default();
         for second in 0..ENDS_MAX as u64 {
@@ -91,6 +93,6 @@ mod tests {
         }
         assert_eq!(ends.lacking_since(None), Some(start));
         let at = ends.lacking_since(Some(5_000)).unwrap();
-        assert!(at >= start + S * 5_001, "never older than it is");
+        assert!(at >= start + S * 5_001, "the lag is never overestimated");
     }
 }

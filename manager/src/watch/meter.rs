@@ -1,5 +1,5 @@
-//! Counts and times the commands of one group. The handles of those that are done are made once; each costs two
-//! reads of the clock and two additions.
+//! Counts and times the requests of one group. The metric handles for successful requests are
+//! cached, so each costs two clock reads and two additions.
 
 use std::sync::OnceLock;
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::forward::method;
 use crate::{GroupName, RequestError};
 
-/// What a group is asked for, as metrics name it, by the method that travels.
+/// The operation label for each wire method.
 const OPERATIONS: [(u16, &str); 5] = [
     (method::PROPOSE, "propose"),
     (method::READ_POINT, "read"),
@@ -18,10 +18,10 @@ const OPERATIONS: [(u16, &str); 5] = [
     (method::TRANSFER, "transfer"),
 ];
 
-/// The outcome of a command that has its answer.
+/// The outcome label of a successful request.
 const DONE: &str = "done";
 
-/// What else came of it, as metrics name it.
+/// Returns the outcome label of a failed request.
 const fn outcome(error: &RequestError) -> &'static str {
     match error {
         RequestError::NoLeader { .. } => "no_leader",
@@ -34,11 +34,12 @@ const fn outcome(error: &RequestError) -> &'static str {
     }
 }
 
-/// The meters of a group.
+/// The request metrics of one group.
 #[derive(Debug)]
 pub(crate) struct CommandMeter {
     group: String,
-    /// By operation: the handles of those that are done. What fails is counted without one.
+    /// The cached handles for successful requests, by operation. Failures are counted without a
+    /// cached handle.
     done: [OnceLock<(Histogram, Counter)>; OPERATIONS.len()],
 }
 
@@ -50,7 +51,8 @@ impl CommandMeter {
         }
     }
 
-    /// A command begins. Dropped before its end, it counts as `dropped`.
+    /// Starts measuring a request. If the result is dropped before `end` is called, the outcome is
+    /// `dropped`.
     pub(crate) fn begin(&self, method: u16) -> Measure<'_> {
         let known = OPERATIONS.iter().position(|&(known, _)| known == method);
         Measure {
@@ -69,7 +71,7 @@ impl CommandMeter {
     }
 }
 
-/// A command under way.
+/// The measurement of an in-flight request.
 #[derive(Debug)]
 pub(crate) struct Measure<'a> {
     meter: &'a CommandMeter,
@@ -79,7 +81,7 @@ pub(crate) struct Measure<'a> {
 }
 
 impl Measure<'_> {
-    /// It has ended.
+    /// Ends the measurement with the request's outcome.
     pub(crate) fn end(mut self, error: Option<&RequestError>) {
         self.outcome = error.map_or(DONE, outcome);
     }
@@ -99,7 +101,7 @@ impl Drop for Measure<'_> {
             );
             (seconds, meter.counter(operation, DONE))
         });
-        // What is refused at once would make the rest look fast, so only these are timed.
+        // Only successes are timed, because immediate refusals would make the latency look too low.
         seconds.record(self.start.elapsed());
         counter.increment(1);
     }

@@ -1,10 +1,11 @@
-//! What is seen of the groups and the links of this node: events, metrics and its report.
+//! Observes this node's groups and links, and produces events, metrics and reports.
 //!
-//! This room must not decide anything: taking it out would change nothing but what is seen.
+//! This module makes no decisions: removing it would affect only what can be observed.
 
 mod assemble;
 mod cluster_status;
 mod event;
+mod event_message;
 mod formation;
 mod gauges;
 mod group_track;

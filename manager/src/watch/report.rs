@@ -1,4 +1,4 @@
-//! What one node says of itself: a report that travels to whoever asks for the state of the cluster.
+//! The report that a node sends about itself in response to a status request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,57 +11,61 @@ use super::host::HostFacts;
 use crate::raft_config::TimingWarning;
 use crate::{GroupStatus, NodeStanding};
 
-/// Whether a node is there, as another one sees it.
+/// The liveness of a node, as seen by another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Liveness {
-    /// It has acknowledged something within the election timeout.
+    /// The node has acknowledged a message within the election timeout.
     Alive,
-    /// It has acknowledged nothing for longer than the election timeout.
+    /// The node has acknowledged nothing for longer than the election timeout.
     Dead,
-    /// Nobody can tell: the group has no leader that was asked, or sends no heartbeats.
+    /// The liveness cannot be determined, because no leader reported on the node or the group sends
+    /// no heartbeats.
     Unknown,
 }
 
-/// A voter or learner, as the leader of its group sees it.
+/// A voter or learner, as seen by its group's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FollowerReport {
-    /// The node.
+    /// The follower's node ID.
     pub node: u64,
-    /// Whether it is there. True on an idle group as well, because heartbeats are acknowledged.
+    /// The follower's liveness. This is accurate for idle groups too, because heartbeats are
+    /// acknowledged.
     pub liveness: Liveness,
-    /// The last entry that it is known to have.
+    /// The index of the last entry that the follower is known to have.
     pub matched: Option<u64>,
-    /// Entries of the leader's log that it is not known to have; none while it has acknowledged
-    /// nothing to this leader.
+    /// The number of entries in the leader's log that the follower is not known to have, or `None`
+    /// if it has not acknowledged anything to this leader.
     pub lag_entries: Option<u64>,
-    /// How long ago the oldest entry was written that it is not known to have, as exactly as
-    /// [`RaftManagerConfig::watch_interval`](crate::RaftManagerConfig::watch_interval); of a dead one,
-    /// at least the time since it was last heard of; else 0.
+    /// The age of the oldest entry that the follower is not known to have, or zero if there is
+    /// none. The precision is
+    /// [`RaftManagerConfig::watch_interval`](crate::RaftManagerConfig::watch_interval). For a dead
+    /// follower, this is at least the time since it last responded.
     pub lag: Duration,
-    /// The time since the last message was sent that it has acknowledged; none if it has
-    /// acknowledged none to this leader.
+    /// The time since the latest acknowledged message was sent, or `None` if the follower has not
+    /// acknowledged anything to this leader.
     pub since_acked: Option<Duration>,
 }
 
-/// A group on the node that reports.
+/// The state of one group on the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupReport {
-    /// How it stands there.
+    /// The group's status on that node.
     pub status: GroupStatus,
-    /// The term as a number, where the terms of the group's type config are numbers.
+    /// The term as a number, if the group's type config uses numeric terms.
     pub term: Option<u64>,
-    /// The silence after which a follower counts as dead, and a leader without a majority as none:
-    /// the longest election timeout.
+    /// The maximum election timeout. After this much silence a follower counts as dead, and a
+    /// leader without a majority no longer counts as the leader.
     pub dead_after: Duration,
-    /// On the leader: all other voters and learners, in the order of their ids.
+    /// All other voters and learners, sorted by node ID. Only set on the leader.
     pub followers: Option<Vec<FollowerReport>>,
 }
 
 impl GroupReport {
-    /// Whether the node that reports leads the group, and a majority has said so lately.
+    /// Returns whether the reporting node leads the group and was recently acknowledged by a
+    /// majority.
     pub fn leads(&self) -> bool {
         let acked = self.status.since_quorum;
         self.status.failure.is_none()
@@ -70,19 +74,19 @@ impl GroupReport {
     }
 }
 
-/// How the node that reports stands to a peer.
+/// The state of the reporting node's link to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum LinkStanding {
-    /// No link, and nobody needs one.
+    /// There is no link, and none is needed.
     Idle,
-    /// There is a link.
+    /// The link is established.
     Up,
-    /// The first dial since there was a link is on its way.
+    /// The first dial since the last link is in progress.
     Dialling,
-    /// No link, and why.
+    /// There is no link, for the given reason.
     Down(String),
-    /// The peer refused for good, and why.
+    /// The node is backing off after a fatal refusal by the peer, for the given reason.
     Parked(String),
     /// A state that this version does not know.
     Other,
@@ -101,21 +105,21 @@ impl From<&LinkState> for LinkStanding {
     }
 }
 
-/// The link to a peer.
+/// The status of the link to one peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LinkReport {
-    /// The peer.
+    /// The peer's node ID.
     pub peer: u64,
-    /// How the node stands to it.
+    /// The link's state.
     pub standing: LinkStanding,
-    /// How long it has been so.
+    /// How long the link has been in that state.
     pub since: Duration,
-    /// The address of the link, or of the last dial.
+    /// The peer's address on the link, or in the last dial.
     pub address: Option<String>,
-    /// The smoothed round trip.
+    /// The smoothed round-trip time.
     pub round_trip: Option<Duration>,
-    /// How the last connection ended, and how long ago.
+    /// The reason why the last connection closed, and how long ago it did.
     pub last_close: Option<(String, Duration)>,
 }
 
@@ -133,33 +137,34 @@ impl LinkReport {
     }
 }
 
-/// What a node says of itself: its machine, its groups, its links.
+/// A node's report about its machine, its groups and its links.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// The node.
+    /// The node's ID.
     pub node: u64,
-    /// The uid of its cluster; 0 as long as it knows none.
+    /// The node's cluster ID, or 0 if it does not know one yet.
     pub uid: u128,
-    /// Random per start of the node.
+    /// A random value that is chosen each time the node starts.
     pub boot: u128,
-    /// How it stands in the cluster, as it knows itself.
+    /// The node's membership state, according to its own meta state.
     pub standing: Option<NodeStanding>,
-    /// How far the forming of the cluster is, as it knows.
+    /// The stage of cluster formation, as seen by the node.
     pub formation: FormationStage,
-    /// What is not where it is to be, by node or group, and why.
+    /// The nodes and groups that are not ready, each with the reason.
     pub pending: BTreeMap<String, String>,
-    /// The machine that it runs on.
+    /// The machine that the node runs on.
     pub host: HostFacts,
-    /// Its groups, in the order of their names.
+    /// The node's groups, sorted by name.
     pub groups: Vec<GroupReport>,
-    /// Its links, in the order of the peers' ids.
+    /// The node's links, sorted by peer ID.
     pub links: Vec<LinkReport>,
-    /// Round trips to voters that make its groups' timeouts unsafe, in the order of the peers' ids.
+    /// Warnings for voters whose round-trip time is too long for the groups' timeouts, sorted by
+    /// peer ID.
     pub timing: Vec<TimingWarning>,
 }
 
-/// A group's number as serde writes it: a plain number.
+/// Serializes a group ID as a plain integer.
 pub(crate) mod number {
     use quicraft_transport::GroupId;
     use serde::{Deserialize as _, Deserializer, Serializer};

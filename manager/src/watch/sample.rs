@@ -1,4 +1,4 @@
-//! What is read of a group at one moment. It must not know what was read before.
+//! Takes a point-in-time sample of a group's state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,36 +13,36 @@ use openraft::vote::RaftTerm as _;
 use crate::GroupStatus;
 use crate::group::LocalRaft;
 
-/// A group of this node at one moment.
+/// The state of a local group at one point in time.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupSample {
-    /// How it stands.
+    /// The group's status.
     pub status: GroupStatus,
-    /// The term as a number, where the terms of the group's type config are numbers.
+    /// The term as a number, if the group's type config uses numeric terms.
     pub term: Option<u64>,
-    /// Whether it is being closed here: what fails now is no failure.
+    /// Whether the group is shutting down, in which case a stopped Raft is not a failure.
     pub closing: bool,
-    /// Its openraft settings.
+    /// The group's openraft config.
     pub config: Arc<openraft::Config>,
-    /// On the leader: all other voters and learners, in the order of their ids.
+    /// All other voters and learners, sorted by node ID. Only set on the leader.
     pub followers: Option<Vec<FollowerSample>>,
 }
 
-/// A voter or learner, as the leader of its group sees it.
+/// A voter or learner, as seen by its group's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FollowerSample {
-    /// The node.
+    /// The follower's node ID.
     pub node: u64,
-    /// The last entry of the leader's log that it is known to have.
+    /// The index of the last entry of the leader's log that the follower is known to have.
     pub matched: Option<u64>,
-    /// The time since the last message was sent that it has acknowledged; none if it has
-    /// acknowledged none to this leader.
+    /// The time since the latest acknowledged message was sent, or `None` if the follower has not
+    /// acknowledged anything to this leader.
     pub since_acked: Option<Duration>,
 }
 
-/// Reads a group. It only borrows what openraft publishes, and does not wait.
+/// Samples a group from openraft's published metrics, without blocking.
 pub(crate) fn sample<C, SM>(raft: &LocalRaft<C, SM>) -> GroupSample
 where
     C: RaftTypeConfig,
@@ -51,7 +51,7 @@ where
     let (me, status) = (raft.origin.me(), raft.status());
     let receiver = raft.metrics();
     let metrics = receiver.borrow_watched();
-    // What a Raft that has ended said last is not true any more.
+    // The last metrics of a stopped Raft are stale.
     let leads = metrics.replication.is_some() && metrics.running_state.is_ok();
     let followers = leads.then(|| {
         let members = raft.members(&metrics).into_values();
@@ -66,7 +66,8 @@ where
     }
 }
 
-/// Yields whenever openraft publishes another vote, leader or membership of a group.
+/// Returns a stream that yields whenever openraft publishes a new vote, leader or membership for
+/// the group.
 pub(crate) fn moves<C, SM>(raft: &LocalRaft<C, SM>) -> BoxStream<'static, ()>
 where
     C: RaftTypeConfig,

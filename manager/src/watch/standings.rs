@@ -1,10 +1,10 @@
-//! What two states of the `meta` group tell of the nodes. Pure.
+//! Derives node events from the difference between two states of the `meta` group.
 
 use super::event::Event;
 use crate::{MetaState, NodeStanding};
 
-/// The nodes that stand otherwise in `now` than in `before`, in the order of their ids; last, that
-/// `me` was removed.
+/// Returns an event for each node whose membership state differs between `before` and `now`, sorted
+/// by node ID, followed by one more if `me` was removed.
 pub(crate) fn standing_changes(before: &MetaState, now: &MetaState, me: u64) -> Vec<Event> {
     let nodes = now.nodes.iter().filter_map(|(&node, entry)| {
         let from = before.standing(node);
@@ -25,7 +25,7 @@ mod tests {
     use crate::{GroupName, Meta, MetaCommand, MetaReply, NewGroup, NodeRecord};
 
     #[test]
-    fn each_change_is_told_once_and_my_own_removal_at_last() {
+    fn each_change_emits_one_event_with_own_removal_last() {
         let meta = Meta::new();
         let empty = meta.state();
         let node = |id: u64| NodeRecord::new(id, [format!("10.0.0.{id}:4000")]);
@@ -49,8 +49,8 @@ mod tests {
         let mut gone = MetaState::clone(&founded);
         gone.nodes.get_mut(&2).unwrap().standing = NodeStanding::Removed;
         let removed = changed(2, Some(joining), NodeStanding::Removed);
-        let told = standing_changes(&founded, &gone, 2);
-        assert_eq!(told, [removed.clone(), Event::RemovedFromCluster]);
+        let events = standing_changes(&founded, &gone, 2);
+        assert_eq!(events, [removed.clone(), Event::RemovedFromCluster]);
         assert_eq!(standing_changes(&founded, &gone, 1), [removed]);
     }
 }

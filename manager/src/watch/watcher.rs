@@ -1,5 +1,5 @@
-//! Looks at all groups and links of a manager, and at its cluster. What it finds goes to the events, the metrics
-//! and the report.
+//! Samples a manager's groups, links and cluster, and feeds the results into events, metrics and
+//! reports.
 
 use std::collections::BTreeMap;
 use std::ptr::addr_eq;
@@ -26,24 +26,24 @@ use crate::cluster::FormationReport;
 use crate::raft_config::TimingWarning;
 use crate::{GroupName, GroupOperations, Meta, MetaState};
 
-/// What is watched: a manager, as far as the watcher needs to know it.
+/// The parts of a manager that the watcher reads.
 pub(crate) trait Watched: Send + Sync {
-    /// The groups of this node, in the order of their names.
+    /// Returns this node's groups, sorted by name.
     fn running(&self) -> Vec<Arc<dyn GroupOperations>>;
-    /// How far the forming of the cluster is, if one was begun here.
+    /// Returns the progress of cluster formation, if a cluster was started on this node.
     fn formation(&self) -> Option<FormationReport>;
-    /// The lowest release of the host in the cluster, if it is known.
+    /// Returns the lowest application release in the cluster, if it is known.
     fn lowest_release(&self) -> Option<u64>;
 }
 
-/// Watches for one manager. Dropping it ends its tasks.
+/// The watcher of one manager. Dropping it stops its tasks.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     watch: Arc<Watch>,
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// What the tasks and the manager share.
+/// The state shared by the watcher's tasks and the manager.
 #[derive(Debug)]
 struct Watch {
     watched: OnceLock<Weak<dyn Watched>>,
@@ -51,7 +51,7 @@ struct Watch {
     events: Events,
     host: OnceLock<Host>,
     meta: OnceLock<Meta>,
-    /// Groups have come or gone.
+    /// Notified when groups are added or removed.
     wake: Notify,
     known: Mutex<Known>,
 }
@@ -62,7 +62,7 @@ struct Known {
     links: LinkWatch,
     gauges: NodeGauges,
     formation: FormationTrack,
-    /// The lowest release that the last event has told.
+    /// The lowest release that the last event reported.
     release: Option<u64>,
 }
 
@@ -72,12 +72,13 @@ struct KnownGroup {
     config: Arc<openraft::Config>,
     track: GroupTrack,
     gauges: GroupGauges,
-    /// Whether the task is told when it moves. A report may have been the first to look at it.
+    /// Whether the task has subscribed to the group's changes. A report may have sampled the group
+    /// first.
     followed: bool,
 }
 
 impl Watcher {
-    /// A watcher that does not look at anything before it is started.
+    /// Creates a watcher that is idle until it is started.
     pub(crate) fn new(transport: &TransportHandle) -> Self {
         let watch = Arc::new(Watch {
             watched: OnceLock::new(),
@@ -100,8 +101,9 @@ impl Watcher {
         }
     }
 
-    /// Watches the groups of a manager at this interval, and whenever one of them has moved. The task
-    /// ends with the manager, so the manager has to be there: only the first call counts.
+    /// Starts sampling the manager's groups at the interval `every`, and whenever one of them
+    /// changes. The task ends when the manager is gone, so the manager must already exist. Only the
+    /// first call has an effect.
     pub(crate) fn start(&self, every: Duration, watched: Weak<dyn Watched>) {
         if self.watch.watched.set(watched).is_ok() {
             self.spawn(look_at_groups(Arc::clone(&self.watch), every));
@@ -114,11 +116,11 @@ impl Watcher {
     }
 
     fn tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
-        // A set is whole between two calls, whoever panicked.
+        // The set is consistent between calls, even after a panic.
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether its tasks were started and none has ended.
+    /// Returns whether the tasks have been started and none has ended.
     #[cfg(test)]
     pub(crate) fn runs(&self) -> bool {
         let mut tasks = self.tasks();
@@ -129,24 +131,24 @@ impl Watcher {
         &self.watch.events
     }
 
-    /// Groups have come or gone: looks at the new ones without waiting for its next turn.
+    /// Makes the watcher sample new groups now, rather than on its next tick.
     pub(crate) fn wake(&self) {
         self.watch.wake.notify_one();
     }
 
-    /// Follows what the `meta` group applies, from now on. Only the first call counts.
+    /// Starts watching the `meta` group's applied state. Only the first call has an effect.
     pub(crate) fn follow(&self, meta: &Meta) {
         if self.watch.meta.set(meta.clone()).is_ok() {
             self.spawn(look_at_cluster(Arc::clone(&self.watch), meta.changes()));
         }
     }
 
-    /// This node now.
+    /// Returns a current report of this node.
     pub(crate) fn report(&self, watched: &dyn Watched) -> NodeReport {
         self.watch.report(watched)
     }
 
-    /// Ends the tasks; its series of groups are unknown from now on.
+    /// Stops the tasks, and resets the groups' metric series to unknown.
     pub(crate) fn stop(&self) {
         self.tasks().abort_all();
         self.watch.look_at_all(&[]);
@@ -165,7 +167,7 @@ async fn look_at_groups(watch: Arc<Watch>, every: Duration) {
                 let groups = watched.running();
                 moves.extend(watch.look_at_new(&groups));
                 watch.look_at_all(&groups);
-                // What is formed stays so until the state of the `meta` group changes.
+                // A formed cluster stays formed until the `meta` state changes.
                 if watch.known().formation.stage() != FormationStage::Formed {
                     watch.look_at_formation(&*watched);
                 }
@@ -180,7 +182,7 @@ async fn look_at_groups(watch: Arc<Watch>, every: Duration) {
     }
 }
 
-/// Follows the applied state of the `meta` group.
+/// Emits events for changes to the applied state of the `meta` group.
 async fn look_at_cluster(watch: Arc<Watch>, mut changes: Receiver<Arc<MetaState>>) {
     let mut known = Arc::clone(&changes.borrow_and_update());
     while changes.changed().await.is_ok() {
@@ -202,12 +204,12 @@ impl Watch {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        // Whoever panicked, a group is looked at anew each time.
+        // Poisoning is harmless, because every group is sampled again each time.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at the groups that were not there before, and returns what tells when groups move that
-    /// nobody follows yet.
+    /// Samples newly added groups, and returns change streams for the groups that are not
+    /// subscribed to yet.
     fn look_at_new(
         &self,
         groups: &[Arc<dyn GroupOperations>],
@@ -224,7 +226,7 @@ impl Watch {
         moves.collect()
     }
 
-    /// Looks at one group that has moved.
+    /// Samples one group after it has changed.
     fn look_again(&self, name: &GroupName) {
         let mut known = self.known();
         let group = known.groups.get(name);
@@ -233,12 +235,12 @@ impl Watch {
         }
     }
 
-    /// Looks at all groups and links, and forgets the groups that are no more.
+    /// Samples all groups and links, and forgets groups that no longer exist.
     fn look_at_all(&self, groups: &[Arc<dyn GroupOperations>]) -> Vec<LinkReport> {
         let links = self.transport.status();
         let mut known = self.known();
         known.look(groups, &self.events);
-        // Both are sorted by name.
+        // `groups` is sorted by name.
         let is_here = |name: &GroupName| {
             let found = groups.binary_search_by(|group| group.name().cmp(name));
             found.is_ok()
@@ -261,7 +263,7 @@ impl Watch {
         links.iter().map(LinkReport::of).collect()
     }
 
-    /// Looks at how far the forming is.
+    /// Checks the progress of cluster formation, and emits an event if it has changed.
     fn look_at_formation(&self, watched: &dyn Watched) -> Option<FormationReport> {
         let report = watched.formation()?;
         if let Some(event) = self.known().formation.turn(&report) {
@@ -305,8 +307,8 @@ impl Watch {
     }
 }
 
-/// The warning of the group with the shortest heartbeat among those in which this node and the peer
-/// vote and for which the round trip is unsafe.
+/// Returns the timing warning, if any, for the group with the shortest heartbeat among the unsafe
+/// groups in which both this node and `peer` vote.
 fn judge(
     groups: &BTreeMap<GroupName, KnownGroup>,
     me: u64,
@@ -326,22 +328,23 @@ fn judge(
 }
 
 impl Known {
-    /// Whether this very group is known, and not one before it of the same name.
+    /// Returns whether this exact group is known, rather than an earlier group with the same name.
     fn has(&self, group: &Arc<dyn GroupOperations>) -> bool {
-        // As long as a weak handle is here, no other group can be at its place.
+        // The weak reference keeps the allocation alive, so no other group can have the same
+        // address.
         let is = |known: &KnownGroup| addr_eq(known.group.as_ptr(), Arc::as_ptr(group));
         self.groups.get(group.name()).is_some_and(is)
     }
 
-    /// Whether a group is not followed yet. It is from now on.
+    /// Marks a group as subscribed to, and returns whether it was not before.
     fn follow(&mut self, name: &GroupName) -> bool {
         let known = self.groups.get_mut(name);
         known.is_some_and(|known| !std::mem::replace(&mut known.followed, true))
     }
 
-    /// Looks at these groups, and raises what has changed in them.
+    /// Samples `groups` and emits events for their changes.
     fn look(&mut self, groups: &[Arc<dyn GroupOperations>], events: &Events) {
-        // By follower, so that one event tells it for all these groups.
+        // Collect by follower, so that one event covers all affected groups.
         let mut died: BTreeMap<u64, (Duration, Vec<GroupName>)> = BTreeMap::new();
         let mut back: BTreeMap<u64, Vec<GroupName>> = BTreeMap::new();
         for group in groups {

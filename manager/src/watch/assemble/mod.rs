@@ -1,5 +1,4 @@
-//! Puts the reports of all nodes together. Pure: what they say comes in, with why the silent ones say
-//! nothing.
+//! Combines the reports of all nodes into a cluster status. This module is pure.
 
 #[cfg(test)]
 mod tests;
@@ -12,11 +11,11 @@ use crate::watch::cluster_status::{
 use crate::watch::report::{FollowerReport, GroupReport, Liveness, NodeReport};
 use crate::{GroupName, GroupRecord, GroupRole, MetaState, NodeStanding};
 
-/// The cluster, from what every node has answered, or why it has not.
+/// Builds the cluster status from each node's report, or the reason why it did not respond.
 ///
-/// A node is never taken for alive because somebody remembers it: a leader counts if it has answered
-/// itself and a majority has acknowledged it within the election timeout, and a follower by what that
-/// leader sees of it.
+/// A node is never considered alive based on stale information. A leader counts only if it
+/// responded itself and a majority acknowledged it within the election timeout. A follower's
+/// liveness is taken from that leader.
 pub fn assemble(
     reports: BTreeMap<u64, Result<NodeReport, String>>,
     meta: &MetaState,
@@ -34,7 +33,7 @@ pub fn assemble(
         problems: problems(&nodes, &groups),
         nodes,
         groups,
-        // Only a node that runs knows it.
+        // Only a running node knows the lowest release.
         lowest_release: None,
     }
 }
@@ -66,35 +65,36 @@ fn nodes(
     ids.into_iter().map(view).collect()
 }
 
-/// What each node says of a group, by node.
-type Said<'a> = BTreeMap<u64, &'a GroupReport>;
+/// Each node's report of one group, by node ID.
+type Reports<'a> = BTreeMap<u64, &'a GroupReport>;
 
 fn groups(reports: &BTreeMap<u64, Result<NodeReport, String>>, meta: &MetaState) -> Vec<GroupView> {
-    let mut said: BTreeMap<&GroupName, Said<'_>> = BTreeMap::new();
+    let mut by_node: BTreeMap<&GroupName, Reports<'_>> = BTreeMap::new();
     for name in meta.groups.keys() {
-        said.entry(name).or_default();
+        by_node.entry(name).or_default();
     }
     for (&node, report) in reports {
         for group in report.iter().flat_map(|report| &report.groups) {
-            said.entry(&group.status.name)
+            by_node
+                .entry(&group.status.name)
                 .or_default()
                 .insert(node, group);
         }
     }
-    let views = said
+    let views = by_node
         .into_iter()
-        .map(|(name, said)| group(name, &said, meta));
+        .map(|(name, by_node)| group(name, &by_node, meta));
     views.collect()
 }
 
-fn group(name: &GroupName, said: &Said<'_>, meta: &MetaState) -> GroupView {
+fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView {
     let goal = meta.groups.get(name);
-    // The newest term counts: a leader that was cut off may not know that there is another.
-    let newest = said.values().max_by_key(|group| term(group)).copied();
-    let leaders = said.iter().filter(|(_, group)| group.leads());
+    // Prefer the newest term, because a partitioned leader may not know that it was replaced.
+    let newest = by_node.values().max_by_key(|group| term(group)).copied();
+    let leaders = by_node.iter().filter(|(_, group)| group.leads());
     let leader = leaders.max_by_key(|(_, group)| term(group));
     let leader = leader.map(|(&node, group)| (node, *group));
-    let members = members(said, leader, newest, goal);
+    let members = members(by_node, leader, newest, goal);
     let founded = goal.is_some_and(|goal| goal.founded);
     let health = health(leader.is_some(), founded, &members);
     let id = newest.map(|group| group.status.id.get());
@@ -105,21 +105,23 @@ fn group(name: &GroupName, said: &Said<'_>, meta: &MetaState) -> GroupView {
         leader: leader.map(|(node, _)| node),
         term: newest.map_or_else(String::new, |group| group.status.term.clone()),
         last_log_index: leader.and_then(|(_, group)| group.status.last_log_index),
-        // What the cluster holds nothing about is where its host wants it.
+        // A group that is not in the meta state is placed by the application, so it counts as
+        // settled.
         settled: goal.is_none() || members.iter().all(in_place),
         members,
         health,
     }
 }
 
-/// Terms compare as numbers where they are; as texts they do if longer ones are greater.
+/// Returns a sort key for a term: its numeric value if it has one, then its text, with longer texts
+/// sorting higher.
 fn term(group: &GroupReport) -> (Option<u64>, usize, &str) {
     let text = group.status.term.as_str();
     (group.term, text.len(), text)
 }
 
 fn members(
-    said: &Said<'_>,
+    by_node: &Reports<'_>,
     leader: Option<(u64, &GroupReport)>,
     newest: Option<&GroupReport>,
     goal: Option<&GroupRecord>,
@@ -133,7 +135,7 @@ fn members(
         ids.extend(goal.voters.iter().chain(&goal.learners));
     }
     let view = |node: u64| {
-        let own = said.get(&node).copied();
+        let own = by_node.get(&node).copied();
         let failure = own.and_then(|own| own.status.failure.clone());
         let followers = leader.and_then(|(_, group)| group.followers.as_deref());
         let followers = followers.unwrap_or_default();
@@ -174,19 +176,20 @@ fn liveness(
     match (leads, seen, own) {
         (true, _, _) => Liveness::Alive,
         (_, Some(seen), _) => seen.liveness,
-        // The leader has not heard of it, so nobody has seen it in the group.
+        // The leader does not track this node, so its liveness in the group is unknown.
         (_, None, _) if led => Liveness::Unknown,
         (_, None, Some(_)) => Liveness::Alive,
         (_, None, None) => Liveness::Dead,
     }
 }
 
-/// `founded` says whether the cluster has noted that it was.
+/// Determines a group's health. `founded` is whether the meta state records the group as
+/// bootstrapped.
 fn health(led: bool, founded: bool, members: &[MemberView]) -> GroupHealth {
     let known = members.iter().any(|member| member.role.is_some());
-    // Where nobody has answered who knows the members, those count that are to be there.
+    // If no responding node knows the membership, use the desired roles.
     let role = |member: &MemberView| if known { member.role } else { member.goal };
-    // Without a leader it matters who can vote for one.
+    // Without a leader, only voters matter.
     let counts = |member: &&MemberView| match role(member) {
         Some(GroupRole::Learner) => led,
         role => role.is_some(),
@@ -213,13 +216,13 @@ fn problems(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Problem> {
     for view in nodes {
         let mut of_node = |what| note(Some(view.node), None, what);
         match &view.reach {
-            Reach::Unreachable(why) => of_node(format!("it does not answer: {why}")),
+            Reach::Unreachable(why) => of_node(format!("it does not respond: {why}")),
             Reach::Reached(report) => {
                 for warning in &report.timing {
                     of_node(warning.to_string());
                 }
                 if view.standing.is_none() || view.standing == Some(NodeStanding::Removed) {
-                    of_node("it answers, and is no node of the cluster".to_owned());
+                    of_node("it responds but is not in the cluster".to_owned());
                 }
             }
         }
@@ -228,20 +231,23 @@ fn problems(nodes: &[NodeView], groups: &[GroupView]) -> Vec<Problem> {
         let mut of_group = |node, what| note(node, Some(view), what);
         for member in &view.members {
             if let Some(failure) = &member.failure {
-                of_group(Some(member.node), format!("it has failed there: {failure}"));
+                of_group(
+                    Some(member.node),
+                    format!("it has failed on this node: {failure}"),
+                );
             }
         }
         match &view.health {
             GroupHealth::Healthy => {}
             GroupHealth::Degraded(dead) => of_group(None, format!("dead: {dead:?}")),
-            GroupHealth::Leaderless => of_group(None, "nobody leads it".to_owned()),
+            GroupHealth::Leaderless => of_group(None, "it has no leader".to_owned()),
             GroupHealth::Lost(dead) => {
                 of_group(
                     None,
-                    format!("no majority of its voters is there; dead: {dead:?}"),
+                    format!("a majority of its voters is unavailable; dead: {dead:?}"),
                 );
             }
-            GroupHealth::NotFounded => of_group(None, "it is not founded yet".to_owned()),
+            GroupHealth::NotFounded => of_group(None, "it is not bootstrapped yet".to_owned()),
         }
     }
     problems

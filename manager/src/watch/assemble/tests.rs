@@ -1,4 +1,4 @@
-//! The state of a cluster is true when nodes die, lie or say nothing.
+//! Tests that the cluster status is accurate when nodes are dead, out of date or unreachable.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn name(text: &str) -> GroupName {
     GroupName::parse(text).unwrap()
 }
 
-/// Nodes 1 to 3, members all, and the group `orders/0` of all of them.
+/// Returns a state with members 1 to 3, all of which vote in the group `orders/0`.
 fn meta() -> MetaState {
     let meta = Meta::new();
     let node = |id: u64| NodeRecord::new(id, [format!("10.0.0.{id}:4000")]);
@@ -32,13 +32,13 @@ fn meta() -> MetaState {
     for entry in state.nodes.values_mut() {
         entry.standing = NodeStanding::Member;
     }
-    // The tests look at one group.
+    // The tests only need one group.
     state.groups.remove(&name("meta"));
     state
 }
 
-/// What a node says that takes `leader` for the leader.
-fn said(node: u64, term: u64, leader: Option<u64>) -> NodeReport {
+/// Builds the report of a node that believes `leader` is the leader.
+fn report_of(node: u64, term: u64, leader: Option<u64>) -> NodeReport {
     let group = GroupReport {
         status: GroupStatus {
             name: name("orders/0"),
@@ -118,8 +118,8 @@ const ALIVE: Liveness = Liveness::Alive;
 const DEAD: Liveness = Liveness::Dead;
 
 #[test]
-fn all_is_well() {
-    let reports = (1..4).map(|node| (node, Ok(said(node, 5, Some(2)))));
+fn healthy_cluster_has_no_problems() {
+    let reports = (1..4).map(|node| (node, Ok(report_of(node, 5, Some(2)))));
     let status = assemble(reports.collect(), &meta());
     assert_eq!((status.uid, status.nodes.len()), (7, 3));
     let view = one(&status);
@@ -136,12 +136,16 @@ fn all_is_well() {
     assert_eq!(status.nodes[0].reach.report().unwrap().host.name, "host-1");
 }
 
-/// A follower that is dead is shown as dead, although nothing is written and the leader is well.
+/// A dead follower is reported as dead, even if the group is idle and its leader is healthy.
 #[test]
 fn w23_a_dead_follower_is_dead() {
-    let mut leader = said(2, 5, Some(2));
+    let mut leader = report_of(2, 5, Some(2));
     kill(&mut leader, 1);
-    let reports = BTreeMap::from([(1, silent()), (2, Ok(leader)), (3, Ok(said(3, 5, Some(2))))]);
+    let reports = BTreeMap::from([
+        (1, silent()),
+        (2, Ok(leader)),
+        (3, Ok(report_of(3, 5, Some(2)))),
+    ]);
     let status = assemble(reports, &meta());
     let view = one(&status);
     assert_eq!(
@@ -161,10 +165,10 @@ fn w23_a_dead_follower_is_dead() {
     assert_eq!(about, [(Some(1), false), (None, true)]);
 }
 
-/// The others still believe in a leader that is dead. What they believe does not count.
+/// A dead leader is not reported as the leader, even while its followers still believe in it.
 #[test]
-fn w23_a_dead_leader_is_no_leader() {
-    let others = [2, 3].map(|node| (node, Ok(said(node, 5, Some(1)))));
+fn w23_a_dead_leader_is_not_reported_as_leader() {
+    let others = [2, 3].map(|node| (node, Ok(report_of(node, 5, Some(1)))));
     let mut reports = BTreeMap::from(others);
     reports.insert(1, silent());
     let status = assemble(reports, &meta());
@@ -176,40 +180,41 @@ fn w23_a_dead_leader_is_no_leader() {
 
 #[test]
 fn without_a_majority_a_group_is_lost() {
-    let reports = BTreeMap::from([(1, silent()), (2, silent()), (3, Ok(said(3, 5, None)))]);
+    let reports = BTreeMap::from([(1, silent()), (2, silent()), (3, Ok(report_of(3, 5, None)))]);
     let view = assemble(reports, &meta());
     assert_eq!(one(&view).health, GroupHealth::Lost(BTreeSet::from([1, 2])));
 }
 
-/// A leader that was cut off answers us, and does not know that there is another.
+/// A partitioned leader responds to the status request, unaware that it was replaced.
 #[test]
 fn of_two_leaders_the_one_with_a_majority_and_the_newer_term_counts() {
-    let mut stale = said(1, 9, Some(1));
+    let mut stale = report_of(1, 9, Some(1));
     stale.groups[0].status.since_quorum = Some(LIMIT + SOON);
     for term in [10, 8] {
         let reports = BTreeMap::from([
             (1, Ok(stale.clone())),
-            (2, Ok(said(2, term, Some(2)))),
-            (3, Ok(said(3, term, Some(2)))),
+            (2, Ok(report_of(2, term, Some(2)))),
+            (3, Ok(report_of(3, term, Some(2)))),
         ]);
         assert_eq!(one(&assemble(reports, &meta())).leader, Some(2), "{term}");
     }
-    // At the limit it still counts, and the newer term decides.
+    // Exactly at the limit it still counts as a leader, and the newer term wins.
     stale.groups[0].status.since_quorum = Some(LIMIT);
     for (term, leader) in [(10, 2), (8, 1)] {
-        let reports = BTreeMap::from([(1, Ok(stale.clone())), (2, Ok(said(2, term, Some(2))))]);
+        let reports =
+            BTreeMap::from([(1, Ok(stale.clone())), (2, Ok(report_of(2, term, Some(2))))]);
         let status = assemble(reports, &meta());
         assert_eq!(one(&status).leader, Some(leader), "{term}");
     }
 }
 
 #[test]
-fn a_group_that_has_failed_on_a_node_is_dead_there() {
-    let mut failed = said(3, 5, Some(2));
+fn failed_replica_is_reported_as_dead() {
+    let mut failed = report_of(3, 5, Some(2));
     failed.groups[0].status.failure = Some("the disk is full".to_owned());
     let reports = BTreeMap::from([
-        (1, Ok(said(1, 5, Some(2)))),
-        (2, Ok(said(2, 5, Some(2)))),
+        (1, Ok(report_of(1, 5, Some(2)))),
+        (2, Ok(report_of(2, 5, Some(2)))),
         (3, Ok(failed)),
     ]);
     let status = assemble(reports, &meta());
@@ -221,7 +226,7 @@ fn a_group_that_has_failed_on_a_node_is_dead_there() {
 }
 
 #[test]
-fn who_is_not_in_its_groups_yet_and_who_is_no_node_are_told() {
+fn pending_member_and_unknown_node_are_reported() {
     let mut state = meta();
     let record = NodeRecord::new(4, ["10.0.0.4:4000"]);
     let mut entry = state.nodes[&3].clone();
@@ -234,9 +239,9 @@ fn who_is_not_in_its_groups_yet_and_who_is_no_node_are_told() {
         .voters
         .insert(4);
     let mut reports: BTreeMap<_, _> = (1..4)
-        .map(|node| (node, Ok(said(node, 5, Some(2)))))
+        .map(|node| (node, Ok(report_of(node, 5, Some(2)))))
         .collect();
-    let mut stranger = said(9, 5, None);
+    let mut stranger = report_of(9, 5, None);
     stranger.groups.clear();
     reports.insert(9, Ok(stranger));
     let status = assemble(reports, &state);
@@ -248,30 +253,30 @@ fn who_is_not_in_its_groups_yet_and_who_is_no_node_are_told() {
         (4, None, Some(GroupRole::Voter))
     );
     assert_eq!(view.health, GroupHealth::Healthy);
-    let told: Vec<_> = status
+    let problems: Vec<_> = status
         .problems
         .iter()
         .map(|it| (it.node, it.what.as_str()))
         .collect();
     assert_eq!(
-        told,
+        problems,
         [
-            (Some(4), "it does not answer: it was not asked"),
-            (Some(9), "it answers, and is no node of the cluster"),
+            (Some(4), "it does not respond: it was not asked"),
+            (Some(9), "it responds but is not in the cluster"),
         ]
     );
 }
 
 #[test]
-fn a_group_that_nobody_has_is_not_founded() {
+fn group_that_no_node_hosts_is_not_bootstrapped() {
     let status = assemble(BTreeMap::new(), &meta());
     assert_eq!(one(&status).health, GroupHealth::NotFounded);
     assert_eq!(one(&status).members.len(), 3);
 }
 
-/// Nobody is left who could say that there is such a group, but the cluster has noted it.
+/// No responding node hosts the group, but the meta state records it as bootstrapped.
 #[test]
-fn a_founded_group_whose_nodes_are_all_silent_is_lost() {
+fn bootstrapped_group_with_no_responding_node_is_lost() {
     let mut state = meta();
     let group = state.groups.get_mut(&name("orders/0")).unwrap();
     group.founded = true;
@@ -281,11 +286,11 @@ fn a_founded_group_whose_nodes_are_all_silent_is_lost() {
     assert_eq!(*health, GroupHealth::Lost(BTreeSet::from([1, 2, 3])));
 }
 
-/// It travels, and it is shown.
+/// Reports are sent between nodes, so they must round-trip.
 #[test]
 fn a_report_survives_its_encoding() {
     use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
-    let report = said(2, 5, Some(2));
+    let report = report_of(2, 5, Some(2));
     let mut bytes = bytes::BytesMut::new();
     RaftCodec::encode(&report, &mut bytes).unwrap();
     let back: NodeReport = RaftCodec::decode(&bytes).unwrap();

@@ -1,5 +1,5 @@
-//! What has changed in a group since it was last looked at. Pure: samples and the time come in,
-//! events and a report come out.
+//! Detects changes between samples of a group. This module is pure: it maps samples and the time to
+//! events and a report.
 
 #[cfg(test)]
 mod tests;
@@ -14,42 +14,42 @@ use crate::watch::log_ends::LogEnds;
 use crate::watch::report::{FollowerReport, GroupReport, Liveness};
 use crate::watch::sample::{FollowerSample, GroupSample};
 
-/// What is remembered of a group.
+/// The state kept between samples of a group.
 #[derive(Debug, Default)]
 pub(crate) struct GroupTrack {
-    /// What the sample before said.
+    /// The report from the previous sample.
     last: Option<GroupReport>,
-    /// The newest term, if nobody was seen to lead in it.
+    /// The newest term, if no leader has been seen in it.
     electing: Option<String>,
-    /// While this node leads: where its log ended when.
+    /// The history of the log's last index, while this node leads.
     ends: LogEnds,
-    /// While this node leads: its followers.
+    /// The followers, while this node leads.
     followers: BTreeMap<u64, Follower>,
 }
 
 #[derive(Debug)]
 struct Follower {
-    /// Since when it is one of this leader's. A learner that was just added has not been silent for as long as
-    /// its leader leads.
+    /// When this leader first saw the follower. A newly added learner's silence is measured from
+    /// here, not from the start of the leadership.
     since: Instant,
-    /// Whether it was found dead, and not alive since.
+    /// Whether the follower was found dead and has not been seen alive since.
     dead: bool,
 }
 
-/// What a sample has brought.
+/// The changes detected in one sample.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) events: Vec<Event>,
-    /// Followers that were found dead now, and for how long they have been silent.
+    /// The followers that were newly found dead, each with the length of its silence.
     pub(crate) died: Vec<(u64, Duration)>,
-    /// Followers that were dead and are there again.
+    /// The followers that were dead and are alive again.
     pub(crate) back: Vec<u64>,
-    /// Terms that began since the sample before.
+    /// The number of terms that started since the previous sample.
     pub(crate) elections: u64,
 }
 
 impl GroupTrack {
-    /// Takes a sample.
+    /// Processes a sample and returns the changes since the previous one.
     pub(crate) fn observe(&mut self, sample: GroupSample, now: Instant) -> Seen {
         let mut seen = Seen::default();
         self.compare(&sample, &mut seen);
@@ -78,12 +78,12 @@ impl GroupTrack {
         seen
     }
 
-    /// What the last sample said.
+    /// Returns the report from the latest sample.
     pub(crate) const fn report(&self) -> Option<&GroupReport> {
         self.last.as_ref()
     }
 
-    /// Raises what is different now, and counts the terms that began.
+    /// Adds an event for each difference from the previous sample, and counts new terms.
     fn compare(&mut self, sample: &GroupSample, seen: &mut Seen) {
         let status = &sample.status;
         let (group, term) = (|| status.name.clone(), || status.term.clone());
@@ -131,7 +131,7 @@ impl GroupTrack {
         }
     }
 
-    /// What this leader sees of a follower.
+    /// Updates and returns this leader's view of one follower.
     fn follow(
         &mut self,
         sample: &GroupSample,
@@ -150,12 +150,12 @@ impl GroupTrack {
             dead: false,
         };
         let known = self.followers.entry(node).or_insert(new);
-        // Who never answered this leader is silent for as long as it follows it.
+        // A follower that never responded to this leader has been silent since it was first seen.
         let silent = since_acked.unwrap_or(now - known.since);
-        // Without heartbeats an idle group is silent by itself.
-        let told = sample.config.enable_heartbeat || matched < last;
+        // Without heartbeats, silence is normal for a follower that is up to date.
+        let expects_ack = sample.config.enable_heartbeat || matched < last;
         let liveness = match silent > dead_after(sample) {
-            true if told => Liveness::Dead,
+            true if expects_ack => Liveness::Dead,
             false if since_acked.is_some() => Liveness::Alive,
             true | false => Liveness::Unknown,
         };
@@ -183,7 +183,7 @@ impl GroupTrack {
     }
 }
 
-/// The silence after which a follower counts as dead.
+/// Returns how long a follower may be silent before it counts as dead.
 fn dead_after(sample: &GroupSample) -> Duration {
     Duration::from_millis(sample.config.election_timeout_max)
 }

@@ -1,4 +1,4 @@
-//! What a change of samples tells, and what it does not.
+//! Tests which events and reports result from a sequence of samples.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ const MS: Duration = Duration::from_millis(1);
 const S: Duration = Duration::from_secs(1);
 const ZERO: Duration = Duration::ZERO;
 
-/// The longest election timeout of the samples.
+/// The maximum election timeout in the samples.
 const LIMIT: Duration = Duration::from_secs(2);
 
 fn name() -> GroupName {
@@ -68,13 +68,13 @@ fn followers(track: &GroupTrack) -> &[FollowerReport] {
 }
 
 #[test]
-fn an_election_is_told_from_its_start_to_its_end() {
+fn election_emits_events_from_start_to_end() {
     let (mut track, now) = (GroupTrack::default(), Instant::now());
     let mut see = |term, leader| {
         let seen = track.observe(sample(term, leader), now);
         (names(&seen), seen.elections)
     };
-    assert_eq!(see(4, None), (vec![], 0), "nothing is known of before");
+    assert_eq!(see(4, None), (vec![], 0), "there is no earlier sample");
     assert_eq!(see(5, None), (vec!["election_started"], 1));
     assert_eq!(see(5, None), (vec![], 0));
     assert_eq!(see(7, None), (vec!["election_lost", "election_started"], 2));
@@ -82,7 +82,7 @@ fn an_election_is_told_from_its_start_to_its_end() {
     assert_eq!(see(7, Some(2)), (vec![], 0));
     assert_eq!(see(7, None), (vec!["leader_changed"], 0));
     assert_eq!(see(8, Some(3)), (vec!["leader_changed"], 1));
-    // A leader that was elected again in another term is still the leader.
+    // A leader that is re-elected in a later term causes no leader change.
     assert_eq!(see(9, Some(3)), (vec![], 1));
 }
 
@@ -101,7 +101,7 @@ fn a_change_of_leader_names_both_and_the_term() {
 }
 
 #[test]
-fn members_and_failures_are_told_once_and_an_orderly_end_is_no_failure() {
+fn membership_and_failure_events_fire_once_and_not_on_shutdown() {
     let (mut track, now) = (GroupTrack::default(), Instant::now());
     track.observe(sample(1, Some(1)), now);
     let mut other = sample(1, Some(1));
@@ -122,9 +122,9 @@ fn members_and_failures_are_told_once_and_an_orderly_end_is_no_failure() {
     assert_eq!(names(&track.observe(closing, now)), [""; 0]);
 }
 
-/// On an idle group nothing lags, and yet a follower is dead that acknowledges no heartbeat.
+/// An idle group has no lag, but a follower that acknowledges no heartbeat is still dead.
 #[test]
-fn w23_silence_kills_on_an_idle_group_as_well() {
+fn w23_silent_follower_is_dead_even_in_an_idle_group() {
     let (mut track, start) = (GroupTrack::default(), Instant::now());
     let mut see = |at: Duration, silent: Duration| {
         let sample = leading(10, &[follower(2, 10, silent), follower(3, 10, 50 * MS)]);
@@ -150,7 +150,7 @@ fn w23_silence_kills_on_an_idle_group_as_well() {
 }
 
 #[test]
-fn who_never_answered_this_leader_is_silent_as_long_as_it_leads() {
+fn silence_of_an_unheard_follower_counts_from_the_start_of_leadership() {
     let (mut track, start) = (GroupTrack::default(), Instant::now());
     let mute = FollowerSample {
         node: 2,
@@ -160,22 +160,22 @@ fn who_never_answered_this_leader_is_silent_as_long_as_it_leads() {
     let mut see = |at: Duration| {
         let seen = track.observe(leading(10, std::slice::from_ref(&mute)), start + at);
         let first = &followers(&track)[0];
-        assert_eq!(first.lag_entries, None, "nobody knows");
+        assert_eq!(first.lag_entries, None, "the lag is unknown");
         (seen.died, first.liveness)
     };
     assert_eq!(see(ZERO), (vec![], Liveness::Unknown));
     assert_eq!(see(LIMIT), (vec![], Liveness::Unknown));
     let past = LIMIT + MS;
     assert_eq!(see(past), (vec![(2, past)], Liveness::Dead));
-    // It leads no more, and again: a new count begins.
+    // After losing and regaining leadership, the silence is measured afresh.
     track.observe(sample(2, Some(3)), start + 10 * S);
     let seen = track.observe(leading(10, &[mute]), start + 11 * S);
     assert_eq!(seen.died, []);
 }
 
-/// It never answered, as it was added a moment ago, by a leader that led for long.
+/// A follower that a long-standing leader just added is not dead, although it has never responded.
 #[test]
-fn who_was_just_added_has_not_been_silent() {
+fn silence_of_a_new_follower_counts_from_its_addition() {
     let (mut track, start) = (GroupTrack::default(), Instant::now());
     let alone = || leading(10, &[follower(2, 10, ZERO)]);
     let both = || {
@@ -193,13 +193,13 @@ fn who_was_just_added_has_not_been_silent() {
     assert_eq!(track.observe(both(), late + LIMIT).died, []);
     let past = LIMIT + MS;
     assert_eq!(track.observe(both(), late + past).died, [(4, past)]);
-    // Taken out and in again, it begins anew.
+    // Removing and re-adding the follower restarts the measurement.
     track.observe(alone(), late + 2 * LIMIT);
     assert_eq!(track.observe(both(), late + 4 * LIMIT).died, []);
 }
 
 #[test]
-fn without_heartbeats_an_idle_follower_is_no_dead_one() {
+fn idle_follower_is_not_dead_without_heartbeats() {
     let (mut track, now) = (GroupTrack::default(), Instant::now());
     let mut see = |last| {
         let mut sample = leading(last, &[follower(2, 10, 10 * S)]);
@@ -224,7 +224,7 @@ fn a_lag_in_seconds_is_the_age_of_the_oldest_entry_that_is_lacking() {
         (first.lag_entries.unwrap(), first.lag)
     };
     assert_eq!(see(ZERO, 10, 10), (0, ZERO));
-    // Under steady writes a healthy follower is a few entries behind and never a second.
+    // Under steady writes, a healthy follower lags by a few entries but never by a second.
     assert_eq!(see(S, 1_010, 1_000), (10, ZERO));
     assert_eq!(see(2 * S, 2_010, 2_000), (10, ZERO));
     assert_eq!(
