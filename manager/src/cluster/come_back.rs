@@ -144,8 +144,8 @@ impl Cluster {
     /// Records why the node cannot vote in a group yet, and logs it once.
     fn waits(&self, group: &GroupName, why: &str) {
         let why = format!(
-            "node {} has come back to the group and does not vote yet: {why}; start a majority of the \
-             group's other voters, and let them reach this node",
+            "node {} has come back to the group and does not vote yet: {why}; start a majority of \
+             the group's other voters, and let them reach this node",
             self.me()
         );
         if !self.problem(group, Some(why.clone())) {

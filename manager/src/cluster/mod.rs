@@ -152,7 +152,10 @@ impl Cluster {
         let (group, floor) = match self.enter(entrance).await {
             Ok(entered) => entered,
             Err(error) => {
-                tracing::error!(target: "quicraft::cluster", node = self.me(), %error, "cannot join the cluster");
+                tracing::error!(
+                    target: "quicraft::cluster",
+                    node = self.me(), %error, "cannot join the cluster"
+                );
                 self.phase.send_replace(Phase::Failed(error));
                 return;
             }

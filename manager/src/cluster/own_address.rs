@@ -62,7 +62,7 @@ impl Cluster {
                 last = error.to_string();
                 tracing::warn!(
                     target: "quicraft::cluster",
-                    node = self.me(), %error, "the cluster has not recorded this node's new address yet"
+                    node = self.me(), %error, "this node's new address is not recorded yet"
                 );
             }
             self.pause().await;

@@ -228,7 +228,7 @@ impl Cluster {
         {
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.me(), peer = node.get(), error, "cannot add a cluster node to the roster"
+                node = self.me(), peer = node.get(), error, "cannot add a node to the roster"
             );
         }
     }

@@ -66,7 +66,7 @@ pub enum LogStoreError {
     },
     /// A segment file is missing. The directory was not modified.
     #[error(
-        "{} is missing: restore the file, or replace this node with one that has an empty directory",
+        "{} is missing: restore it, or replace this node with one that has an empty directory",
         path.display()
     )]
     MissingSegment {

@@ -105,8 +105,7 @@ impl RaftManager {
             groups: Mutex::default(),
             cluster: Mutex::default(),
         });
-        // Start the watcher only after `shared` exists. Otherwise its task could fail to upgrade
-        // the weak reference and exit.
+        // Start the watcher last: its task exits if it runs before `shared` exists.
         let watched: Weak<dyn Watched> = Arc::<Shared>::downgrade(&shared);
         shared.watcher.start(every, watched);
         Ok(Self { shared })
@@ -274,8 +273,7 @@ impl RaftManager {
         let (shared, named) = (Arc::downgrade(&self.shared), name.clone());
         let hosted = move || {
             let (_, client) = shared.upgrade()?.hosted(&named)?;
-            // If the local replica no longer accepts the application's requests, use the other
-            // members.
+            // Use the other members if the local replica no longer accepts requests.
             let serves = !client.origin.is_closed() && client.origin.accepts().is_ok();
             (client.id() == id && serves).then_some(client)
         };

@@ -162,7 +162,7 @@ proptest! {
     /// A plan names only fit voters and no group twice. Planning again afterwards finds nothing to
     /// do, and the input order does not matter.
     #[test]
-    fn plan_is_valid_stable_and_independent_of_input_order(groups in any_groups(60), unfit in any_unfit()) {
+    fn plan_is_valid_and_stable(groups in any_groups(60), unfit in any_unfit()) {
         let plan = balance(&groups, &unfit);
         for handover in &plan {
             let group = groups.iter().find(|group| group.name == handover.group).unwrap();
