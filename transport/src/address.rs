@@ -1,4 +1,4 @@
-//! Where a peer can be dialled: host and port as an operator writes them, and how they resolve.
+//! Peer addresses in `host:port` form, and their resolution to socket addresses.
 
 use std::fmt;
 use std::io;
@@ -7,33 +7,33 @@ use std::str::FromStr;
 
 use futures_util::future::BoxFuture;
 
-/// An address of a peer: `host:port`, `1.2.3.4:port` or `[v6]:port`.
+/// The address of a peer: `host:port`, `1.2.3.4:port` or `[v6]:port`.
 ///
-/// It is kept as it was written and resolved anew at every dial, so that a name may move.
+/// The address is stored as written and resolved again for every dial, so DNS changes take effect.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PeerAddress {
     host: String,
     port: u16,
 }
 
-/// Why a text is no address of a peer.
+/// The error returned when a string is not a valid peer address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no address of a peer: {reason}; write host:port or [v6]:port")]
+#[error("{text:?} is not a valid peer address: {reason}; write host:port or [v6]:port")]
 #[non_exhaustive]
 pub struct InvalidAddress {
-    /// What was written.
+    /// The string that failed to parse.
     pub text: String,
-    /// What is wrong with it.
+    /// The reason the string is invalid.
     pub reason: &'static str,
 }
 
 impl PeerAddress {
-    /// The host: a name, or an IP address without brackets.
+    /// Returns the host name, or the IP address without brackets.
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// The UDP port; never 0.
+    /// Returns the UDP port, which is never 0.
     pub const fn port(&self) -> u16 {
         self.port
     }
@@ -54,9 +54,9 @@ impl FromStr for PeerAddress {
             Some(rest) => {
                 let (host, port) = rest
                     .split_once("]:")
-                    .ok_or_else(|| invalid("there is no `]:` behind the host"))?;
+                    .ok_or_else(|| invalid("there is no `]:` after the host"))?;
                 host.parse::<Ipv6Addr>()
-                    .map_err(|_| invalid("the brackets hold no IPv6 address"))?;
+                    .map_err(|_| invalid("the brackets do not contain an IPv6 address"))?;
                 (host, port)
             }
             None => {
@@ -93,7 +93,7 @@ fn check_name(host: &str) -> Result<(), &'static str> {
     }
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     if !host.bytes().all(allowed) {
-        return Err("the host has a character that no name has");
+        return Err("the host name contains an invalid character");
     }
     Ok(())
 }
@@ -117,17 +117,18 @@ impl fmt::Display for PeerAddress {
     }
 }
 
-/// Turns an address as written into the socket addresses of now.
+/// Resolves a [`PeerAddress`] to its current socket addresses.
 pub trait Resolver: Send + Sync + 'static {
-    /// All socket addresses of `address`, best first. Families take turns in a dial, IPv6 first, and it
-    /// tries [`DIAL_TARGETS_MAX`](crate::limits::DIAL_TARGETS_MAX) of them at most.
+    /// Returns all socket addresses for `address`, most preferred first. A dial alternates between
+    /// address families, starting with IPv6, and tries at most
+    /// [`DIAL_TARGETS_MAX`](crate::limits::DIAL_TARGETS_MAX) addresses.
     ///
-    /// The transport calls it at every dial, in a task of its own, and gives it
+    /// The transport calls this for every dial, from a separate task, with a timeout of
     /// [`RESOLVE_LIMIT`](crate::limits::RESOLVE_LIMIT).
     fn resolve(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 }
 
-/// Asks the operating system.
+/// A [`Resolver`] that uses the operating system's name resolution.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct SystemResolver;
@@ -144,8 +145,8 @@ impl Resolver for SystemResolver {
     }
 }
 
-/// Orders dial targets so that families alternate, keeping the order inside each family, and
-/// leaves out what the socket cannot reach (RFC 8305, section 4).
+/// Orders dial targets so that address families alternate (RFC 8305, section 4). Keeps the order
+/// within each family and omits addresses that the socket cannot reach.
 pub(crate) fn dial_order(
     found: &[SocketAddr],
     socket_is_v6: bool,
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_survive_their_text() {
+    fn addresses_round_trip_through_strings() {
         for text in [
             "a:1",
             "node-1.prod.example:65535",
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_addresses_say_what_is_wrong() {
+    fn malformed_addresses_report_the_reason() {
         for (text, reason) in [
             ("", "it is empty"),
             ("host", "there is no port"),
@@ -194,9 +195,9 @@ mod tests {
             ("host:", "the port is not a number from 1 to 65535"),
             ("host:+80", "the port is not a number"),
             ("::1:80", "an IPv6 address needs brackets"),
-            ("[::1]80", "there is no `]:` behind the host"),
-            ("[host]:80", "the brackets hold no IPv6 address"),
-            ("ho st:80", "the host has a character that no name has"),
+            ("[::1]80", "there is no `]:` after the host"),
+            ("[host]:80", "the brackets do not contain an IPv6 address"),
+            ("ho st:80", "the host name contains an invalid character"),
             ("http://host:80", "an IPv6 address needs brackets"),
         ] {
             assert_eq!(

@@ -1,7 +1,7 @@
-//! Where random numbers come from: the operating system, or the seed of a simulation.
+//! The source of random numbers: the operating system, or a seed in simulations.
 //!
-//! A simulation that runs on one thread seeds that thread, and its nodes then draw the same numbers in each
-//! run. Only the feature `fuzzing`, which no host sets, can do that. It must not know who draws.
+//! A single-threaded simulation seeds its thread so that its nodes get the same numbers in every
+//! run. Seeding requires the `fuzzing` feature, which applications do not enable.
 
 #[cfg(feature = "fuzzing")]
 use std::cell::RefCell;
@@ -13,7 +13,7 @@ thread_local! {
     static SEEDED: RefCell<Option<rand::rngs::StdRng>> = const { RefCell::new(None) };
 }
 
-/// A random number.
+/// Returns a random value.
 pub fn random<T>() -> T
 where
     StandardUniform: Distribution<T>,
@@ -25,7 +25,7 @@ where
     rand::random()
 }
 
-/// A random number from the seed of this thread, if it has one.
+/// Returns a random value from this thread's seeded generator, or `None` if the thread is unseeded.
 #[cfg(feature = "fuzzing")]
 pub fn seeded<T>() -> Option<T>
 where
@@ -36,7 +36,7 @@ where
     SEEDED.with_borrow_mut(|rng| rng.as_mut().map(|rng| rng.random()))
 }
 
-/// From now on the random numbers of this thread follow from this seed; without one, from nothing.
+/// Seeds this thread's generator, or restores unseeded randomness if `seed` is `None`.
 #[cfg(feature = "fuzzing")]
 pub fn seed(seed: Option<u64>) {
     use rand::SeedableRng as _;

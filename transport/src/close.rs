@@ -1,28 +1,30 @@
-//! Every reason a link ends, its number on the wire, and what the dialer does about it.
+//! The reasons a link can be closed, their numbers on the wire, and how the dialer reacts.
 //!
-//! The numbers are QUIC application close codes (PROTOCOL.md, C clauses). They are exact, so that
-//! operators at both ends see the reason; the text beside them is coarse. Only these codes can be
-//! fatal: a TLS alert or a transport error can be forged by anyone on the path.
+//! The numbers are QUIC application close codes (PROTOCOL.md, C clauses). Each code is specific, so
+//! that operators on both sides see the reason, while the accompanying text reveals no details.
+//! Only these codes can be fatal, because anyone on the path can forge a TLS alert or a transport
+//! error.
 
 use std::fmt;
 
 use quinn::VarInt;
 
-/// What the dialer does after a refusal or the loss of a link.
+/// The dialer's reaction to a refused connection or a lost link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CloseClass {
     /// Dial again with the ordinary backoff.
     Retry,
-    /// Dial again, but not before a wait that the code asks for.
+    /// Dial again after the delay that the peer requested.
     RetryAfter,
-    /// Park the peer: dialling again cannot help until an operator changed something.
+    /// Park the peer, which means retrying only rarely. A dial cannot succeed until an operator
+    /// changes something.
     Fatal,
 }
 
 macro_rules! close_codes {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $class:ident, $label:literal;)*) => {
-        /// Why a link was closed or refused by one of its ends.
+        /// The reason one side closed a link or refused a connection.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[non_exhaustive]
         pub enum CloseCode {
@@ -30,25 +32,25 @@ macro_rules! close_codes {
         }
 
         impl CloseCode {
-            /// All codes, in the order of their numbers.
+            /// All codes, in numerical order.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// The number on the wire.
+            /// Returns the code's number on the wire.
             pub const fn to_wire(self) -> u32 {
                 match self { $(Self::$name => $number,)* }
             }
 
-            /// The code behind a number, if it is one of ours.
+            /// Returns the code with the given number, or `None` if the number is unknown.
             pub const fn from_wire(number: u64) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)* _ => None }
             }
 
-            /// What the dialer does about it.
+            /// Returns how the dialer reacts to this code.
             pub const fn class(self) -> CloseClass {
                 match self { $(Self::$name => CloseClass::$class,)* }
             }
 
-            /// The name that logs, metrics and documents use.
+            /// Returns the name used in logs, metrics and documentation.
             pub const fn label(self) -> &'static str {
                 match self { $(Self::$name => $label,)* }
             }
@@ -57,35 +59,36 @@ macro_rules! close_codes {
 }
 
 close_codes! {
-    /// The end of the process or of the transport, in order.
+    /// The process or the transport is shutting down gracefully.
     Shutdown = 0x100, Retry, "SHUTDOWN";
-    /// A connection of the same boots with a higher rank exists.
+    /// A higher-ranked connection exists between the same two incarnations.
     Superseded = 0x101, Retry, "SUPERSEDED";
-    /// A newer incarnation of this node took its place while it was silent.
+    /// This node did not respond to a probe and was replaced by a newer incarnation.
     Replaced = 0x102, Fatal, "REPLACED";
-    /// A replaced connection whose calls have all ended.
+    /// The connection was replaced and has finished draining.
     Retired = 0x103, Retry, "RETIRED";
-    /// The link was not used for longer than the setting allows.
+    /// The link was unused for longer than `idle_link_timeout`.
     Idle = 0x104, Retry, "IDLE";
-    /// The peer was suspended by its operator.
+    /// An operator has suspended the peer.
     Suspended = 0x105, RetryAfter, "SUSPENDED";
-    /// A handshake message that cannot be read.
+    /// A handshake message could not be decoded.
     BadHello = 0x110, Fatal, "BAD_HELLO";
-    /// A handshake message did not come in time.
+    /// A handshake message did not arrive in time.
     HelloTimeout = 0x111, Retry, "HELLO_TIMEOUT";
-    /// No common version of the protocol.
+    /// The two nodes have no protocol version in common.
     VersionMismatch = 0x112, Fatal, "VERSION_MISMATCH";
-    /// Another cluster, or another founding of a cluster of the same name.
+    /// The peer belongs to a cluster with a different name, or to a separately bootstrapped cluster
+    /// with the same name.
     WrongCluster = 0x113, Fatal, "WRONG_CLUSTER";
-    /// The dialer wanted another node than the one that it reached.
+    /// The dialer reached a different node than it intended.
     WrongTarget = 0x114, RetryAfter, "WRONG_TARGET";
-    /// The hello names another node than the certificate.
+    /// The node ID in the handshake does not match the certificate.
     IdMismatch = 0x115, Fatal, "ID_MISMATCH";
-    /// No common codec.
+    /// The two nodes use different codecs.
     CodecMismatch = 0x116, Fatal, "CODEC_MISMATCH";
-    /// Another version of the Raft messages.
+    /// The two nodes use different versions of the Raft message format.
     RaftWireMismatch = 0x117, Fatal, "RAFT_WIRE_MISMATCH";
-    /// The roster does not know this node (yet).
+    /// This node is not in the roster, or not yet.
     NotMember = 0x120, RetryAfter, "NOT_MEMBER";
     /// This node was removed from the cluster.
     Removed = 0x121, Fatal, "REMOVED";
@@ -93,23 +96,23 @@ close_codes! {
     Revoked = 0x122, Fatal, "REVOKED";
     /// The certificate has expired.
     CertificateExpired = 0x123, Fatal, "CERTIFICATE_EXPIRED";
-    /// Another key than the one that the roster pins for this node.
+    /// The node's key differs from the key pinned in the roster.
     KeyNotPinned = 0x124, Fatal, "KEY_NOT_PINNED";
-    /// The chain is not trusted any more.
+    /// The certificate chain is no longer trusted.
     Untrusted = 0x125, Fatal, "UNTRUSTED";
-    /// Another process with this node's identity is alive and answers.
+    /// Another process with this node's identity is alive and responding.
     DuplicateNode = 0x130, RetryAfter, "DUPLICATE_NODE";
-    /// An older incarnation of this node than one that was already seen.
+    /// A newer incarnation of this node has already been seen.
     StaleIncarnation = 0x131, Fatal, "STALE_INCARNATION";
-    /// The peer shows our own identity.
+    /// The peer presented the local node's own identity.
     SelfId = 0x132, Fatal, "SELF_ID";
-    /// Another newcomer is being judged; come back.
+    /// Another new connection from this node is being checked. Try again later.
     Busy = 0x133, RetryAfter, "BUSY";
-    /// A bound on handshakes is reached, or on what one link may keep waiting here.
+    /// A limit was reached, either on handshakes or on the data that one link may have buffered.
     Overloaded = 0x140, RetryAfter, "OVERLOADED";
-    /// A message that the protocol does not allow here.
+    /// A message violated the protocol.
     ProtocolError = 0x150, RetryAfter, "PROTOCOL_ERROR";
-    /// A frame over the limit on the Control lane.
+    /// A frame on the Control lane exceeded the size limit.
     FrameTooLarge = 0x151, RetryAfter, "FRAME_TOO_LARGE";
 }
 
@@ -125,21 +128,22 @@ impl fmt::Display for CloseCode {
     }
 }
 
-/// Codes with which one stream is reset or stopped; the link lives on (PROTOCOL.md, S clauses).
+/// Codes for resetting or stopping a single stream while the link stays up (PROTOCOL.md, S
+/// clauses).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StreamCode {
-    /// The caller dropped the call, or the receiver has no more use for it.
+    /// The caller dropped the call, or the receiver no longer needs the stream.
     Cancelled,
     /// A frame or a body that the protocol does not allow on this stream.
     Malformed,
-    /// A frame over the limit.
+    /// A frame exceeded the size limit.
     TooLarge,
 }
 
 impl StreamCode {
     pub(crate) fn varint(self) -> VarInt {
-        // S1: the numbers.
+        // S1: stream codes are numbered from 0x200.
         VarInt::from_u32(0x200 + self as u32)
     }
 }
@@ -149,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_unique_and_survive_the_wire() {
+    fn close_codes_are_unique_and_round_trip() {
         let mut numbers: Vec<_> = CloseCode::ALL.iter().map(|code| code.to_wire()).collect();
         numbers.dedup();
         assert_eq!(numbers.len(), CloseCode::ALL.len());
@@ -160,9 +164,9 @@ mod tests {
         assert_eq!(CloseCode::from_wire(u64::MAX), None);
     }
 
-    /// S1: the numbers of streams are apart from those of links.
+    /// S1: stream codes do not overlap with link close codes.
     #[test]
-    fn stream_codes_have_their_numbers() {
+    fn stream_codes_are_stable_and_distinct_from_close_codes() {
         let codes = [
             (StreamCode::Cancelled, 0x200),
             (StreamCode::Malformed, 0x201),
@@ -174,9 +178,9 @@ mod tests {
         }
     }
 
-    /// C2: the classes.
+    /// C2: only codes that need an operator's intervention are fatal.
     #[test]
-    fn what_only_an_operator_can_mend_is_fatal() {
+    fn codes_that_need_an_operator_are_fatal() {
         assert_eq!(CloseCode::Removed.class(), CloseClass::Fatal);
         assert_eq!(CloseCode::StaleIncarnation.class(), CloseClass::Fatal);
         // A lagging node may not know a new member yet, and a duplicate may go away.

@@ -1,6 +1,7 @@
-//! Settings: plain data with a default and a check for each. Behaviour is given to the builder.
+//! Transport settings, with their defaults and validation. Anything that is not plain data, such as
+//! the resolver, is set on the builder.
 
-#![expect(deprecated, reason = "former settings go on working")]
+#![expect(deprecated, reason = "deprecated settings must keep working")]
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
@@ -13,160 +14,196 @@ use crate::openraft_010::limits::HEARTBEAT_WINDOW_MAX;
 
 /// The settings of a transport.
 ///
-/// Every field has a default that a cluster can run with; the derived ones follow openraft's
-/// default election timeout of 150 to 300 ms badly, so derive them from your own `openraft::Config`
-/// with [`RaftTiming`](crate::openraft_010::RaftTiming).
+/// Every field has a working default. However, the default timings are a poor fit for openraft's
+/// default election timeout of 150 to 300 ms, so derive them from your `openraft::Config` with
+/// [`RaftTiming`](crate::openraft_010::RaftTiming).
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 #[must_use]
 pub struct TransportConfig {
-    /// The first wait after a failed dial (50 ms). Doubles up to `dial_backoff_max`; every wait is
-    /// drawn between half and all of it, so that peers do not knock in step.
+    /// The initial delay after a failed dial (default 50 ms). It doubles up to `dial_backoff_max`.
+    /// Each delay is randomized to between half and all of its value, so that peers do not retry in
+    /// lockstep.
     pub dial_backoff_min: Duration,
-    /// The longest wait between two dials (500 ms, at most a day): below the election timeout, so that
-    /// a peer that is back is found before its absence causes an election. One that refuses may be left
-    /// alone for longer (PROTOCOL.md, C2 and C3).
+    /// The maximum delay between two dials (default 500 ms, at most one day). Keep it below the
+    /// election timeout, so that a restarted peer is reconnected before it triggers an election.
+    /// The delay may be longer if the peer refuses the connection (PROTOCOL.md, C2 and C3).
     pub dial_backoff_max: Duration,
-    /// Time for one dial of one address, TLS included (1 s, at most a day).
+    /// The timeout for dialling one address, including TLS (default 1 s, at most one day).
     pub dial_limit: Duration,
-    /// How long the node with the larger id leaves a dial to the other one (250 ms, at most a day), so
-    /// that two dials rarely cross. Where only the larger id can reach the other, this is what it costs.
+    /// How long the node with the larger ID waits for the other node to dial first (default 250 ms,
+    /// at most one day). This makes simultaneous dials rare. If only the node with the larger ID
+    /// can reach the other, connecting takes this much longer.
     pub dial_grace: Duration,
-    /// Dials of this node under way at once (32), over all peers; one more waits its turn. As many
-    /// as a node accepts without asking for a validated address.
+    /// The maximum number of concurrent dials across all peers (default 32). Further dials wait.
+    /// The default matches the number of handshakes that a node accepts without address validation.
     pub dials_max: usize,
-    /// A link that carried no call for this long is closed by the end that dialled it, if that end
-    /// keeps no link to the peer ([`Dial::ByNeed`](crate::Dial::ByNeed)); at most a quarter later
-    /// (5 min, at most a day). `None` keeps all links.
+    /// How long a link may carry no calls before the node that dialled it closes it (default 5
+    /// minutes, at most one day). Applies only to peers that are dialled on demand
+    /// ([`Dial::ByNeed`](crate::Dial::ByNeed)). The link may be closed up to a quarter of this time
+    /// late. `None` keeps all links open.
     pub idle_link_timeout: Option<Duration>,
-    /// Whether a link survives a new address of the node that dialled it (off). With it, anyone who
-    /// can copy a packet faster than the path can make this node answer elsewhere for a round trip
-    /// (RFC 9000, section 9.3); without it, the link is replaced after its idle timeout.
+    /// Whether a link survives an address change of the node that dialled it (default `false`).
+    ///
+    /// If enabled, an attacker who can deliver a copy of a packet faster than the original can
+    /// redirect this node's responses for one round trip (RFC 9000, section 9.3). If disabled, the
+    /// link is replaced after its idle timeout.
     pub migration: bool,
-    /// Whether the key of a node that is admitted for the first time is pinned in the roster, where
-    /// that lists the node without a pin (off). A node that only an [`open`](crate::Roster::open)
-    /// roster lets in gets none. A host that wants the pin to outlive the process keeps what
-    /// [`Event::KeyPinned`](crate::Event::KeyPinned) says; a node that renews its certificate with
-    /// a new key is refused then, until the host inserts it with that pin.
+    /// Whether to pin a node's key on its first admission, if the roster lists the node without a
+    /// pin (default `false`). Unlisted nodes that an [`open`](crate::Roster::open) roster admits
+    /// are not pinned.
+    ///
+    /// To keep pins across restarts, store the hash from
+    /// [`Event::KeyPinned`](crate::Event::KeyPinned). A pinned node that renews its certificate
+    /// with a new key is refused until the application inserts it with the new pin.
     pub pin_first_key: bool,
-    /// A link without a received packet for this long is lost (3 s); at least three keep-alives, and at
-    /// most an hour. Of the settings of its two ends the shorter one holds.
+    /// How long a link may receive no packets before it is considered lost (default 3 s). Must be
+    /// at least three times `keep_alive` and at most one hour. If the two nodes differ, the shorter
+    /// timeout applies.
     pub idle_timeout: Duration,
-    /// A packet is sent at least this often (500 ms).
+    /// The maximum interval between packets on a link (default 500 ms).
     pub keep_alive: Duration,
-    /// Handshakes of peers under way that have proven nothing (128, from 1 to 4,096); past it a first packet
-    /// gets no answer. One that goes silent costs 60 KB (measured, `quicraft-bench handshake-flood`), so
-    /// 128 x 60 KB = 7.7 MB. One that fills what quinn and rustls keep of a TLS message that is not whole,
-    /// 16 KiB out of order on each of two levels and 64 KiB in order, costs 160 KB by their limits (not
-    /// measured), so 128 x 160 KB = 20 MB at the worst.
+    /// The maximum number of concurrent handshakes with unauthenticated peers (default 128, from 1
+    /// to 4,096). Further connection attempts get no response.
     ///
-    /// What else bounds them follows from it:
+    /// A stalled handshake uses about 60 KB (measured with `quicraft-bench handshake-flood`), or
+    /// 7.7 MB for 128. In the worst case, a peer fills quinn's and rustls's buffers with an
+    /// incomplete TLS message: 16 KiB out of order at each of two encryption levels, and 64 KiB in
+    /// order. By calculation, that is 160 KB per handshake, or 20 MB for 128.
     ///
-    /// - 32 of them, or half where there are no more, are kept for known peers: for validated addresses, by
-    ///   IP, that the roster lists, that its names resolved to, or that a link came from. So strangers have
-    ///   128 - 32 = 96.
-    /// - From 32 on a first packet must bring a token that was sent to its address: one round trip more.
-    ///   Below that anybody's packet, from any address that it claims, begins TLS and is answered with up to
-    ///   four times its bytes (measured: 3.1; a token: 0.1).
-    /// - One source whose address is validated has 16: an IP address of IPv4 or of a known peer, otherwise 64
-    ///   bits of IPv6. One more is refused. It takes six sources to fill the 96 places for strangers.
-    /// - TLS may take 3 s, and each message behind it 2 s. A place is free half a second later, so whoever
-    ///   holds all places for strangers has to begin 96 / 3.5 s = 27 handshakes a second.
-    /// - 256 connections, 8 of one node, may have shown a certificate of the cluster and owe their hello. Each
-    ///   may have sent 64 KiB: 256 x (60 KB + 64 KiB) = 32 MB, of those alone who have a certificate.
+    /// These related limits also apply:
+    ///
+    /// - 32 slots, or half if there are 32 or fewer, are reserved for known peers. A known peer has
+    ///   a validated IP address that the roster lists, that a name in the roster resolved to, or
+    ///   that a link came from. By default, this leaves 96 slots for unknown addresses.
+    /// - Once 32 handshakes are in progress, a new peer must validate its address with a retry
+    ///   token, which costs one extra round trip. Below that, any packet starts TLS, even from a
+    ///   spoofed address, and the response is up to four times its size (typically 3.1 times,
+    ///   compared with 0.1 for a retry).
+    /// - Each validated source gets at most 16 slots, and further attempts are refused. A source is
+    ///   an IPv4 address, the address of a known peer, or otherwise an IPv6 /64. Filling the 96
+    ///   unreserved slots therefore takes six sources.
+    /// - TLS may take 3 s, and each later handshake message 2 s. A slot is freed half a second
+    ///   after the timeout, so an attacker must start 96 / 3.5 s = 27 handshakes per second to hold
+    ///   all unreserved slots.
+    /// - At most 256 connections, and 8 per node, may have presented a valid cluster certificate
+    ///   without yet sending their `Hello`. Each may have sent 64 KiB, so certificate holders can
+    ///   use up to 256 x (60 KB + 64 KiB) = 32 MB.
     pub handshakes_max: usize,
-    /// Handshakes under way from which on a first packet must bring a token (32). 0 asks everybody. Together
-    /// with `handshakes_reserved` at most `handshakes_max`.
-    #[deprecated(note = "`handshakes_max` gives it")]
+    /// The number of concurrent handshakes at which new peers must validate their address with a
+    /// retry token (default 32). 0 requires validation of every peer. The sum of this and
+    /// `handshakes_reserved` must not exceed `handshakes_max`.
+    #[deprecated(note = "derived from `handshakes_max`; set that instead")]
     pub handshakes_soft_max: usize,
-    /// Those of `handshakes_max` that are kept for known peers (32). Less than `handshakes_max`; 0 keeps none.
-    #[deprecated(note = "`handshakes_max` gives it")]
+    /// The number of `handshakes_max` slots reserved for known peers (default 32). Must be less
+    /// than `handshakes_max`. 0 reserves none.
+    #[deprecated(note = "derived from `handshakes_max`; set that instead")]
     pub handshakes_reserved: usize,
-    /// Handshakes under way from one source whose address is validated (16). From 1 to all that strangers
-    /// have.
-    #[deprecated(note = "`handshakes_max` gives it")]
+    /// The maximum number of concurrent handshakes from one validated source (default 16). Must be
+    /// between 1 and the number of unreserved slots.
+    #[deprecated(note = "derived from `handshakes_max`; set that instead")]
     pub handshakes_per_source_max: usize,
-    /// Time for TLS, as acceptor (3 s, at most 30 s). A slower peer is dropped.
-    #[deprecated(note = "3 s are enough on any path that Raft can use")]
+    /// The TLS timeout for incoming connections (default 3 s, at most 30 s). Slower peers are
+    /// dropped.
+    #[deprecated(note = "the default of 3 s is enough on any path that Raft can use")]
     pub handshake_limit: Duration,
-    /// Time for each of `Hello`, `Welcome` and `Confirm`, behind TLS (2 s, at most 30 s). Past it:
-    /// `HELLO_TIMEOUT`.
-    #[deprecated(note = "2 s are enough on any path that Raft can use")]
+    /// The timeout for each of `Hello`, `Welcome` and `Confirm` after TLS (default 2 s, at most 30
+    /// s). On timeout, the connection is closed with `HELLO_TIMEOUT`.
+    #[deprecated(note = "the default of 2 s is enough on any path that Raft can use")]
     pub hello_limit: Duration,
-    /// Connections that have shown a certificate of the cluster and whose hello is not judged yet (256, at
-    /// most 4,096); past it a newcomer is closed with `OVERLOADED`.
-    #[deprecated(note = "256 are enough for any cluster")]
+    /// The maximum number of connections that have presented a valid cluster certificate but whose
+    /// `Hello` has not been checked yet (default 256, at most 4,096). Further connections are
+    /// closed with `OVERLOADED`.
+    #[deprecated(note = "the default of 256 is enough for any cluster")]
     pub hellos_pending_max: usize,
-    /// The same of one node, by its certificate (8). From 1 to `hellos_pending_max`.
-    #[deprecated(note = "an honest node needs no more than 8")]
+    /// The maximum number of pending `Hello`s per node, as identified by its certificate (default
+    /// 8). Must be between 1 and `hellos_pending_max`.
+    #[deprecated(note = "the default of 8 is enough for any correct node")]
     pub hellos_per_node_max: usize,
-    /// quinn's first guess of a round trip (50 ms, at most a day). Its own, 333 ms, repeats a lost
-    /// first packet only after a second.
+    /// The initial round-trip time estimate (default 50 ms, at most one day). With quinn's own
+    /// default of 333 ms, a lost first packet would be retransmitted only after a second.
     pub initial_rtt: Duration,
-    /// Bytes of the congestion window at the start of a link (128 KiB), so that a first snapshot on
-    /// a WAN does not creep through slow start.
+    /// The initial congestion window in bytes (default 128 KiB). It is large so that slow start
+    /// does not hold back the first snapshot over a WAN.
     pub initial_window_bytes: u64,
-    /// The congestion controller (CUBIC).
+    /// The congestion controller (default CUBIC).
     pub congestion: Congestion,
-    /// Bytes of the largest frame body on Append and Call (8 MiB, also the most; at least 64 KiB); a
-    /// peer's smaller limit wins. Past it: [`CallError::TooLarge`](crate::CallError::TooLarge).
+    /// The maximum size in bytes of a frame body on the Append and Call lanes (default 8 MiB, from
+    /// 64 KiB to 8 MiB). If the peer's limit is smaller, that limit applies. Larger bodies fail
+    /// with [`CallError::TooLarge`](crate::CallError::TooLarge).
     pub frame_bytes_max: usize,
-    /// Bytes of the largest encoded log entry that may be proposed (4 MiB, also the most, and at most half of
-    /// `frame_bytes_max`). What stands in a log is sent if a frame holds it.
+    /// The maximum size in bytes of an encoded log entry that may be proposed (default 4 MiB). Must
+    /// not exceed 4 MiB or half of `frame_bytes_max`. A larger entry that is already in a log is
+    /// still sent if it fits in a frame.
     pub entry_bytes_max: usize,
-    /// An append session is given up when for this long, while a request is in flight, neither an
-    /// answer came nor a byte that the peer has taken (5 s, at most a day). A slow path or a slow disk is
-    /// not a dead peer, so this is far above any heartbeat.
+    /// How long an append stream with a request in flight may make no progress before it is aborted
+    /// (default 5 s, at most one day). Progress means that a response arrives or the peer consumes
+    /// more bytes. The default is far above any heartbeat interval, because a slow path or disk
+    /// does not mean that the peer is dead.
     pub append_stall_limit: Duration,
-    /// Heartbeats of all groups to one peer that are made within this time of the last that left are
-    /// gathered and leave together (2 ms, at most 10 ms); so do the answers. One that a linearizable read
-    /// waits for leaves as soon as nothing is under way. 0 gathers only what is ready at the same moment.
+    /// The window for batching the heartbeats of all groups to one peer (default 2 ms, at most 10
+    /// ms).
     ///
-    /// Measured with `quicraft-bench heartbeats`, 1,000 groups with ten a second each: 2 ms take 600
-    /// datagrams a second and 155 to 200 ms of processor time at both ends together; 5 ms take a
-    /// third of both. But on a busy node a read still waits for a window at each end, and 10 ms are much
-    /// beside a round trip within a data centre.
+    /// Heartbeats created within this time after the previous batch are sent together, as are their
+    /// responses. A heartbeat that a linearizable read is waiting for is sent as soon as no batch
+    /// is in flight. 0 batches only heartbeats that are ready at the same moment.
+    ///
+    /// A longer window saves datagrams and CPU time: with 1,000 groups that each send ten
+    /// heartbeats per second, 5 ms needs about a third of what 2 ms does (see
+    /// `quicraft-bench heartbeats`). However, on a busy node a read still waits for one window on
+    /// each side, and 10 ms is long compared with a round trip inside a data centre.
     pub heartbeat_window: Duration,
-    /// A snapshot is given up when for this long the receiver had something to do and not a byte of it
-    /// moved (10 s, at most a day). One that waits so long for a place beside others is given up too; waits
-    /// for the node's own rate do not count.
+    /// How long a snapshot transfer may make no progress while waiting on the receiver before it is
+    /// aborted (default 10 s, at most one day). A transfer that waits this long for a free slot is
+    /// also aborted. Time spent waiting for this node's own rate limit does not count.
     pub snapshot_stall_limit: Duration,
-    /// Bytes a second that this node sends as snapshots, over all links; 0 is no limit (0).
+    /// The rate limit for outgoing snapshots in bytes per second, across all links. The default of
+    /// 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
-    /// Snapshots that this node sends at once (8); one more waits, to its stall limit. One that its receiver
-    /// has installed for half of that limit does not count any more.
+    /// The maximum number of snapshots that this node sends concurrently (default 8). Further
+    /// snapshots wait for up to `snapshot_stall_limit`. A snapshot stops counting once its receiver
+    /// has spent half of that time installing it.
     pub snapshots_sent_max: usize,
-    /// Bytes asked of the kernel for each of the socket's two buffers (4 MiB). Less is an
+    /// The size in bytes to request for each of the socket's send and receive buffers (default 4
+    /// MiB). If the kernel grants less, the transport raises
     /// [`Event::SocketBufferSmall`](crate::Event::SocketBufferSmall).
     pub socket_buffer_bytes: usize,
-    /// The largest datagram that path MTU discovery looks for, and that this node takes (8,952 bytes, which is what
-    /// jumbo frames carry). On other paths it finds what they do.
+    /// The largest datagram in bytes that this node accepts and that path MTU discovery probes for
+    /// (default 8,952, which fits a jumbo frame). On paths with a smaller MTU, discovery finds the
+    /// smaller size.
     pub datagram_bytes_max: u16,
-    /// Whether the kernel or the card may cut large sends into datagrams (true). Without that there are a third
-    /// fewer calls a second, and a third of the bytes. A card that refuses such sends is noticed. Switch it off
-    /// for one that loses them in silence: small calls pass there, and large ones stall.
+    /// Whether the kernel or network card may split large sends into datagrams (default `true`).
+    ///
+    /// Disabling this reduces the call rate by a third and bulk throughput to a third. A card that
+    /// rejects such sends is detected automatically. Disable it for a card that drops them
+    /// silently, which shows as small calls succeeding while large ones stall.
     pub segmentation_offload: bool,
-    /// The uid of the founded cluster, for hosts that keep it themselves (0: what the incarnation
-    /// keeps).
+    /// The cluster's unique ID, for applications that store it themselves. The default of 0 uses
+    /// the ID stored with the incarnation.
     pub cluster_uid: u128,
 }
 
-/// A congestion controller of quinn.
+/// The congestion controller to use for links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Congestion {
-    /// RFC 9438 between two bounds. No more is on its way than the path carries and a queue of 2 ms (3
-    /// ms at 100, 0.5 below 2), so that heartbeats do not wait behind bulk: beside a snapshot on a loopback
-    /// 99 of 100 take 7 ms instead of 210, beside large appends 8 instead of 789; the snapshot alone is then
-    /// slower by up to a third. And single losses leave `initial_window_bytes`, as long as fewer than
-    /// one packet of 17 is lost: with CUBIC alone on a path of 100 ms that loses one packet of a hundred,
-    /// 64 groups share a dozen packets, and a commit that lost nothing takes 2.1 times as long.
+    /// CUBIC (RFC 9438), with an upper and a lower bound on the congestion window.
+    ///
+    /// The upper bound limits data in flight to the path's capacity plus a queue of about 2 ms (3
+    /// ms at a round-trip time of 100 ms, and 0.5 ms below 2 ms). This keeps heartbeats from
+    /// waiting behind bulk data, but can slow a snapshot by up to a third.
+    ///
+    /// The lower bound keeps the window at `initial_window_bytes` or more as long as fewer than one
+    /// packet in 17 is lost. Without it, a 100 ms path with 1% loss would leave all groups sharing
+    /// about a dozen packets, which delays even the commits that lose no packet.
     #[default]
     Cubic,
-    /// quinn's BBR as it is, which calls itself experimental. It keeps its speed on lossy paths as
-    /// well. But while the sender has less to send than the path takes, its window grows without end
-    /// (139 MB on a loopback), and when it looks for the shortest round trip it sends 4 packets a round
-    /// trip for 200 ms and more, heartbeats among them.
+    /// quinn's experimental BBR implementation, unmodified.
+    ///
+    /// BBR also keeps its throughput on lossy paths, but has two drawbacks. Its window grows
+    /// without bound while the sender has less to send than the path can carry. And while it probes
+    /// for the minimum round-trip time, it sends only 4 packets per round trip, including
+    /// heartbeats, for 200 ms or more.
     Bbr,
 }
 
@@ -209,21 +246,21 @@ impl Default for TransportConfig {
     }
 }
 
-/// A setting that cannot be, with its name, its value and what it may be.
+/// The error returned when a setting has an invalid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the setting {name} is {value}; it must be {must}")]
 #[non_exhaustive]
 pub struct InvalidSetting {
-    /// Which setting.
+    /// The name of the setting.
     pub name: &'static str,
-    /// Its value.
+    /// The invalid value.
     pub value: String,
-    /// What it must be.
+    /// A description of the allowed values.
     pub must: &'static str,
 }
 
 impl TransportConfig {
-    /// The same settings with the times that fit a Raft configuration.
+    /// Applies the timings derived from a Raft configuration.
     pub const fn with_timing(mut self, timing: RaftTiming) -> Self {
         self.dial_backoff_min = timing.dial_backoff_min;
         self.dial_backoff_max = timing.dial_backoff_max;
@@ -233,18 +270,19 @@ impl TransportConfig {
         self
     }
 
-    /// Checks every setting and how they fit together.
+    /// Checks that each setting is valid and consistent with the others.
     ///
     /// # Errors
     ///
-    /// The first [`InvalidSetting`].
+    /// Returns the first [`InvalidSetting`] found.
     pub fn validate(&self) -> Result<(), InvalidSetting> {
         self.validate_times()?;
         self.validate_places()?;
         self.validate_sizes()
     }
 
-    /// The places of unproven peers. What was not set gives way to `handshakes_max`.
+    /// Returns the limits on unauthenticated handshakes. Settings left at their defaults are
+    /// reduced to fit `handshakes_max`.
     pub(crate) fn places(&self) -> PlaceLimits {
         let fit = |set: usize, default: usize, most: usize| match set == default {
             true => set.min(most),
@@ -265,17 +303,17 @@ impl TransportConfig {
         }
     }
 
-    /// Those who have shown a certificate and owe their hello.
+    /// Creates the tracker for connections that have completed TLS but not yet sent their `Hello`.
     pub(crate) fn hellos(&self) -> Hellos {
         Hellos::new(self.hellos_pending_max, self.hellos_per_node_max)
     }
 
-    /// Time for TLS, as acceptor.
+    /// Returns the TLS timeout for incoming connections.
     pub(crate) const fn tls_limit(&self) -> Duration {
         self.handshake_limit
     }
 
-    /// Time for each message of the handshake.
+    /// Returns the timeout for each handshake message.
     pub(crate) const fn message_limit(&self) -> Duration {
         self.hello_limit
     }
@@ -291,16 +329,16 @@ impl TransportConfig {
         Setting("handshakes_max", max).within(1..=HANDSHAKES_CEILING, "from 1 to 4,096")?;
         Setting("handshakes_reserved", reserved).within(
             0..=max - 1,
-            "less than handshakes_max, so that a new node can enter",
+            "less than handshakes_max, so that a new node can connect",
         )?;
         Setting("handshakes_soft_max", soft).within(
             0..=strangers,
-            "at most handshakes_max less handshakes_reserved, because an address that anybody can \
-             claim takes no place of the reserve",
+            "at most handshakes_max minus handshakes_reserved, because an unvalidated address \
+             cannot use a reserved slot",
         )?;
         Setting("handshakes_per_source_max", per_source).within(
             1..=strangers,
-            "from 1 to handshakes_max less handshakes_reserved",
+            "from 1 to handshakes_max minus handshakes_reserved",
         )?;
         Setting("hellos_pending_max", hellos).within(1..=HANDSHAKES_CEILING, "from 1 to 4,096")?;
         Setting("hellos_per_node_max", self.hellos_per_node_max)
@@ -340,11 +378,12 @@ impl TransportConfig {
         )?;
         Setting("heartbeat_window", self.heartbeat_window).within(
             Duration::ZERO..=HEARTBEAT_WINDOW_MAX,
-            "at most 10 ms, because openraft waits for an answer for 3/4 of its heartbeat interval",
+            "at most 10 ms, because openraft waits only 3/4 of a heartbeat interval for a response",
         )?;
         Setting("idle_timeout", self.idle_timeout).within(
             self.keep_alive.saturating_mul(3)..=IDLE_TIMEOUT_MAX,
-            "at least three keep_alive, so that two lost packets do not end a link, and at most an hour",
+            "at least three times keep_alive, so that two lost packets do not end a link, and at \
+             most an hour",
         )
     }
 
@@ -366,19 +405,20 @@ impl TransportConfig {
     }
 }
 
-/// The shortest time that is one.
+/// The shortest non-zero duration.
 const SHORTEST: Duration = Duration::from_nanos(1);
 
-/// A link that may be silent for longer than an hour is not watched at all.
+/// The maximum idle timeout. A longer one would effectively disable failure detection.
 const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
-/// 4,096 handshakes of 60 KB are 246 MB, for strangers: more is a mistake.
+/// The maximum for the handshake limits. At 60 KB each, 4,096 handshakes already let
+/// unauthenticated peers use 246 MB.
 const HANDSHAKES_CEILING: usize = 4_096;
 
-/// Nobody who takes longer than this for one message is waited for.
+/// The maximum timeout for one step of a handshake.
 const UNPROVEN_TIME_CEILING: Duration = Duration::from_secs(30);
 
-/// A setting by its name.
+/// A setting's name and value.
 struct Setting<T>(&'static str, T);
 
 impl<T: Debug + PartialOrd> Setting<T> {
@@ -397,7 +437,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_valid_and_bad_values_are_named() {
+    fn defaults_are_valid_and_errors_name_the_invalid_setting() {
         assert_eq!(TransportConfig::default().validate(), Ok(()));
         let named = |change: fn(&mut TransportConfig)| {
             let mut config = TransportConfig::default();
@@ -438,9 +478,9 @@ mod tests {
         );
     }
 
-    /// A wait that no clock can reckon with would panic where it is used, long after the start.
+    /// A duration too large for the clock would panic when first used, long after startup.
     #[test]
-    fn no_wait_is_longer_than_a_day() {
+    fn durations_longer_than_a_day_are_rejected() {
         type Set = fn(&mut TransportConfig, Duration);
         let waits: [(&str, Set); 8] = [
             ("dial_backoff_max", |c, wait| c.dial_backoff_max = wait),
@@ -474,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn places_that_cannot_be_are_named_with_their_value() {
+    fn invalid_handshake_limits_are_reported_with_their_value() {
         let refused = |change: fn(&mut TransportConfig)| {
             let mut config = TransportConfig::default();
             change(&mut config);
@@ -536,9 +576,10 @@ mod tests {
         }
     }
 
-    /// The others need not be set with it, and what was allowed without that is as it was.
+    /// Setting only `handshakes_max` yields valid limits, and values that already fit are
+    /// unchanged.
     #[test]
-    fn one_setting_bounds_all_handshakes() {
+    fn default_handshake_limits_shrink_to_fit_handshakes_max() {
         let places = |max| {
             let config = TransportConfig {
                 handshakes_max: max,
@@ -557,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_themselves_are_allowed() {
+    fn values_at_the_limits_are_accepted() {
         let mut config = TransportConfig::default();
         config.idle_timeout = config.keep_alive * 3;
         config.frame_bytes_max = limits::CONTROL_BODY_BYTES_MAX;

@@ -1,6 +1,6 @@
-//! Follows the files of a node's credentials, so that a rotation is a matter of writing files.
+//! Watches a node's credential files, so that rotating credentials only requires writing new files.
 //!
-//! It must not know links: who holds them is told by the store.
+//! The credential store notifies the links of any change.
 
 use std::sync::Arc;
 
@@ -13,26 +13,26 @@ use tokio::time::sleep;
 use crate::event::{Event, Events};
 use crate::limits::CREDENTIAL_FILES_POLL;
 
-/// Why the files of the credentials were not taken. The former credentials stay in use.
+/// An error from reloading the credential files. The previous credentials stay in use.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReloadError {
-    /// A file cannot be read, or what it holds cannot be used.
+    /// A file cannot be read, or its contents are unusable.
     #[error(transparent)]
     Load(#[from] CredentialError),
-    /// They are those of another node, or not valid now.
+    /// The credentials belong to another node or are not currently valid.
     #[error(transparent)]
     Replace(#[from] ReplaceError),
-    /// The runtime stops.
+    /// The runtime is shutting down.
     #[error("the runtime stopped before the files were read")]
     Stopped,
 }
 
-/// Reads the files and takes what they hold.
+/// Loads the credentials from `files` and installs them in `store`.
 ///
 /// # Errors
 ///
-/// [`ReloadError`]; the former credentials stay in use.
+/// Returns [`ReloadError`] on failure. The previous credentials stay in use.
 pub(crate) async fn read(
     store: &Arc<CredentialStore>,
     files: &CredentialFiles,
@@ -46,9 +46,11 @@ pub(crate) async fn read(
     reading.await.map_err(|_| ReloadError::Stopped)?
 }
 
-/// Reads the files, looks at them again and again, and reads them when one has changed. What was
-/// refused is read at every look: a key that is made private keeps its size and its time, and a
-/// certificate becomes valid without any change.
+/// Loads the files, then polls them and reloads them whenever one changes.
+///
+/// Rejected files are retried on every poll, because they can become valid without appearing to
+/// change: fixing a key's permissions changes neither its size nor its modification time, and a
+/// certificate can become valid as time passes.
 #[expect(clippy::infinite_loop, reason = "the task ends with the transport")]
 pub(crate) async fn follow(
     store: Arc<CredentialStore>,
@@ -56,14 +58,14 @@ pub(crate) async fn follow(
     settings: CredentialSettings,
     events: Events,
 ) {
-    // What the last event was about: how the files looked, and what was wrong with them. What the
-    // host has read may be older than what lies there by now, and a revocation would be missed; so
-    // the first look finds a change.
-    let mut told = None;
+    // The file stamp and error of the last event. This starts as `None` so that the first poll
+    // always reloads: the files may have changed since the application read them, and a revocation
+    // must not be missed.
+    let mut reported = None;
     loop {
         let found = stamp(&files).await;
-        if told != Some((found.clone(), None)) {
-            // Someone may be writing them one after the other: they are read when they rest.
+        if reported != Some((found.clone(), None)) {
+            // The files may be written one at a time, so wait until they stop changing.
             sleep(CREDENTIAL_FILES_POLL / 4).await;
             if stamp(&files).await != found {
                 continue;
@@ -71,8 +73,8 @@ pub(crate) async fn follow(
             let problem = read(&store, &files, &settings).await.err();
             let problem = problem.map(|error| words(&error));
             let outcome = Some((found, problem.as_deref().map(without_numbers)));
-            if told != outcome {
-                told = outcome;
+            if reported != outcome {
+                reported = outcome;
                 events.raise(Event::CredentialsRead { problem });
             }
         }
@@ -80,7 +82,8 @@ pub(crate) async fn follow(
     }
 }
 
-/// The words of a problem alone: some tell the time, and would be another problem every second.
+/// Removes the digits from an error message. Some messages include the current time and would
+/// otherwise look like a new error every second.
 fn without_numbers(problem: &str) -> String {
     problem.replace(|letter: char| letter.is_ascii_digit(), "")
 }
@@ -91,7 +94,7 @@ async fn stamp(files: &CredentialFiles) -> Option<FileStamp> {
     stamp.await.ok()
 }
 
-/// An error with its causes, in one line.
+/// Formats an error and its sources on one line.
 fn words(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let causes: Vec<_> = causes.map(ToString::to_string).collect();
@@ -115,12 +118,12 @@ mod tests {
         UnixTime::since_unix_epoch(Duration::from_secs(seconds))
     }
 
-    /// A node whose files hold a newer certificate than the one that it was started with.
+    /// A node whose files hold a newer certificate than the one it started with.
     struct Rotation {
         clock: WallClock,
         files: CredentialFiles,
         store: Arc<CredentialStore>,
-        _folder: TempDir,
+        _directory: TempDir,
     }
 
     impl Rotation {
@@ -132,70 +135,70 @@ mod tests {
             let former = authority.issue(node).unwrap();
             let mut options = IssueOptions::default();
             options.not_before = Some(at(not_before));
-            let folder = tempfile::tempdir().unwrap();
+            let directory = tempfile::tempdir().unwrap();
             let newer = authority.issue_with(node, &options).unwrap();
             Self {
                 clock,
-                files: newer.write(&folder.path().join("node")).unwrap(),
+                files: newer.write(&directory.path().join("node")).unwrap(),
                 store: CredentialStore::new(former.credentials(&authority).unwrap()),
-                _folder: folder,
+                _directory: directory,
             }
         }
 
-        /// Follows the files until the test ends, and returns what is told of them.
+        /// Watches the files until the test ends, and returns the resulting events.
         fn follow(&self) -> Receiver<Event> {
             let events = Events::new(NodeId::new(1).unwrap());
-            let told = events.subscribe();
+            let receiver = events.subscribe();
             let mut settings = CredentialSettings::default();
             settings.clock = self.clock.clone();
             let (store, files) = (Arc::clone(&self.store), self.files.clone());
             drop(tokio::spawn(follow(store, files, settings, events)));
-            told
+            receiver
         }
     }
 
-    /// What the next event says; it must come soon.
-    async fn next_problem(told: &mut Receiver<Event>) -> Option<String> {
-        let event = timeout(Duration::from_secs(5), told.recv()).await;
+    /// Waits up to 5 s for the next event and returns its error message, if any.
+    async fn next_problem(events: &mut Receiver<Event>) -> Option<String> {
+        let event = timeout(Duration::from_secs(5), events.recv()).await;
         match event.expect("an event in time").unwrap() {
             Event::CredentialsRead { problem } => problem,
             event => panic!("{event:?}"),
         }
     }
 
-    /// The repair that the event advises changes neither the size of the file nor its time.
+    /// The suggested `chmod` changes neither the file's size nor its modification time.
     #[cfg(unix)]
     #[tokio::test(start_paused = true)]
-    async fn a_key_is_taken_once_it_is_private() {
+    async fn key_is_loaded_once_its_permissions_are_fixed() {
         use std::fs::{Permissions, set_permissions};
         use std::os::unix::fs::PermissionsExt;
 
         let rotation = Rotation::to_certificate_from(NOW);
         let mode = |mode| set_permissions(&rotation.files.key, Permissions::from_mode(mode));
         mode(0o644).unwrap();
-        let mut told = rotation.follow();
-        let problem = next_problem(&mut told).await.unwrap();
+        let mut events = rotation.follow();
+        let problem = next_problem(&mut events).await.unwrap();
         assert!(problem.contains("chmod 600"), "{problem}");
         mode(0o600).unwrap();
-        assert_eq!(next_problem(&mut told).await, None);
+        assert_eq!(next_problem(&mut events).await, None);
         assert_eq!(rotation.store.generation(), 2);
     }
 
-    /// The clock of the CA is ahead of ours. The text of the problem tells the time, and is told
-    /// once all the same.
+    /// The CA's clock is ahead of ours. The error is reported only once, even though its message
+    /// includes the current time.
     #[tokio::test(start_paused = true)]
-    async fn a_certificate_is_taken_once_it_is_valid() {
+    async fn certificate_is_loaded_once_it_becomes_valid() {
         let rotation = Rotation::to_certificate_from(NOW + 10);
-        let mut told = rotation.follow();
-        let problem = next_problem(&mut told).await.unwrap();
+        let mut events = rotation.follow();
+        let problem = next_problem(&mut events).await.unwrap();
         assert!(problem.contains("not valid yet"), "{problem}");
         for _ in 1..10 {
             rotation.clock.advance(Duration::from_secs(1));
             sleep(Duration::from_secs(1)).await;
-            assert!(told.is_empty(), "{:?}", told.try_recv());
+            assert!(events.is_empty(), "{:?}", events.try_recv());
         }
         rotation.clock.advance(Duration::from_secs(1));
-        assert_eq!(next_problem(&mut told).await, None);
+        assert_eq!(next_problem(&mut events).await, None);
         assert_eq!(rotation.store.generation(), 2);
     }
 }

@@ -1,6 +1,7 @@
-//! The host's object: one UDP socket, one link to each peer, all groups of the process.
+//! Starting and stopping a [`Transport`], which serves all groups of a process over one UDP socket
+//! and one link per peer.
 //!
-//! This room builds and stops; what happens on a link is decided in `connection_state` and `admission`.
+//! Decisions about individual links are made in `connection_state` and `admission`.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -27,52 +28,53 @@ use crate::link::{
 use crate::socket;
 use crate::{Incarnation, Resolver, Roster, SystemResolver, TransportHandle};
 
-/// Why a transport did not start. Nothing is left bound or running then.
+/// An error from starting a transport. No socket is left bound and no task is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A setting cannot be.
+    /// A setting is invalid.
     #[error(transparent)]
     Setting(#[from] InvalidSetting),
-    /// The socket cannot be had.
+    /// The UDP socket could not be bound.
     #[error("cannot bind the UDP socket to {address}{}", bind_remedy(source))]
     Bind {
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// The socket was bound but cannot be used.
     #[error("cannot use the UDP socket")]
     Socket(#[source] std::io::Error),
-    /// The credentials make no TLS configuration.
+    /// A TLS configuration could not be built from the credentials.
     #[error("{0}")]
     Tls(String),
-    /// `start` was called outside a tokio runtime and none was given.
+    /// `start` was called outside a tokio runtime, and no runtime was set on the builder.
     #[error("there is no tokio runtime: call `start` inside one, or give one to the builder")]
     NoRuntime,
 }
 
-/// What to do about a refused bind, where its reason says that.
+/// Returns advice for fixing a bind error, or an empty string if there is none.
 fn bind_remedy(refused: &std::io::Error) -> &'static str {
     match refused.kind() {
-        ErrorKind::AddrInUse => "; is another process there already?",
+        ErrorKind::AddrInUse => "; is another process already using it?",
         ErrorKind::AddrNotAvailable => "; give an address of this machine, or 0.0.0.0 or [::]",
-        ErrorKind::PermissionDenied => "; a port below 1024 needs a privilege on most systems",
+        ErrorKind::PermissionDenied => "; a port below 1024 requires privileges on most systems",
         _ => "",
     }
 }
 
-/// What a shutdown had to cut.
+/// The outcome of a graceful shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShutdownReport {
-    /// Calls, requests and transfers of this node that were still in flight.
+    /// The number of this node's calls, append requests and snapshot transfers that were aborted
+    /// because they were still in flight.
     pub calls_cut: usize,
-    /// Links that were closed.
+    /// The number of links that were closed.
     pub links_closed: usize,
-    /// Whether all tasks had ended within the limit, or within [`TASKS_END_LIMIT`] where that was longer,
-    /// and the socket was closed.
+    /// Whether the socket was closed and all tasks ended in time. Tasks get the shutdown limit or
+    /// [`TASKS_END_LIMIT`], whichever is longer.
     pub tasks_ended: bool,
 }
 
@@ -105,45 +107,47 @@ impl std::fmt::Debug for TransportBuilder {
 }
 
 impl TransportBuilder {
-    /// Which run of this node this is; [`Incarnation::unordered`] unless it is set.
+    /// Sets the incarnation, which lets peers distinguish a restart from an outdated copy of this
+    /// node. Defaults to [`Incarnation::unordered`].
     pub fn incarnation(mut self, incarnation: Incarnation) -> Self {
         self.incarnation = Some(incarnation);
         self
     }
 
-    /// The settings; their defaults unless they are set.
+    /// Sets the configuration. Defaults to [`TransportConfig::default`].
     pub fn config(mut self, config: TransportConfig) -> Self {
         self.config = config;
         self
     }
 
-    /// The nodes of the cluster; an empty, closed roster unless it is set.
+    /// Sets the roster, which lists the nodes of the cluster. Defaults to an empty, closed roster.
     pub fn roster(mut self, roster: Roster) -> Self {
         self.roster = roster;
         self
     }
 
-    /// How names become addresses; the operating system unless it is set.
+    /// Sets the resolver for peer addresses. Defaults to [`SystemResolver`].
     pub fn resolver(mut self, resolver: Arc<dyn Resolver>) -> Self {
         self.resolver = resolver;
         self
     }
 
-    /// Where to bind the UDP socket; any IPv4 address and any port unless it is set. One on an IPv6
-    /// address reaches IPv4 peers too, where the system can do both. What is advertised to peers is the
-    /// roster's business.
+    /// Sets the address to bind the UDP socket to. Defaults to `0.0.0.0:0`.
+    ///
+    /// A socket bound to an IPv6 address also reaches IPv4 peers if the system supports dual-stack
+    /// sockets. This address is not advertised: peers dial the addresses in their roster.
     pub fn bind(mut self, address: SocketAddr) -> Self {
         self.socket = SocketChoice::Bind(address);
         self
     }
 
-    /// A socket that the host has bound.
+    /// Uses a UDP socket that the application has already bound.
     pub fn udp_socket(mut self, socket: UdpSocket) -> Self {
         self.socket = SocketChoice::Std(socket);
         self
     }
 
-    /// A socket of another kind, with the runtime that drives it: for simulation.
+    /// Uses a custom socket and the quinn runtime that drives it. Intended for simulation.
     pub fn abstract_socket(
         mut self,
         socket: Arc<dyn AsyncUdpSocket>,
@@ -153,27 +157,26 @@ impl TransportBuilder {
         self
     }
 
-    /// The tokio runtime of all tasks; the current one unless it is set. A host whose runtime may
-    /// be busy gives one of its own, so that heartbeats are never late.
+    /// Sets the tokio runtime for all tasks. Defaults to the current runtime. If the application's
+    /// runtime can be busy, use a dedicated one so that heartbeats are not delayed.
     pub fn runtime(mut self, runtime: tokio::runtime::Handle) -> Self {
         self.runtime = Some(runtime);
         self
     }
 
-    /// The number of the host's own release; 0 unless it is set, as for every host that says none. Peers are
-    /// told it at each handshake, and nobody is refused for it.
+    /// Sets the application's release number. Defaults to 0. The number is sent to peers in every
+    /// handshake and never causes a connection to be refused.
     ///
-    /// Give each release a higher number than the one before. Then
-    /// [`lowest_release`](TransportHandle::lowest_release) says from when on a command may be written that
-    /// the releases before could not read, and when an upgrade is complete.
+    /// Give each release a higher number than the last.
+    /// [`lowest_release`](TransportHandle::lowest_release) then shows when an upgrade is complete,
+    /// and when it is safe to write commands that older releases cannot read.
     pub const fn release(mut self, release: u64) -> Self {
         self.release = release;
         self
     }
 
-    /// The versions of the protocol that the node speaks; those of this release unless it is set. A later
-    /// one is spoken with the bytes of this release, so that the tests of this repository can have the
-    /// releases before and after this one.
+    /// Overrides the supported protocol versions, so that this repository's tests can simulate
+    /// older and newer nodes. Future versions use the current wire format.
     #[cfg(feature = "fuzzing")]
     #[doc(hidden)]
     pub const fn speaking(mut self, versions: Versions) -> Self {
@@ -181,11 +184,11 @@ impl TransportBuilder {
         self
     }
 
-    /// Binds the socket and starts to dial the roster's nodes.
+    /// Binds the socket and starts dialling the nodes in the roster.
     ///
     /// # Errors
     ///
-    /// [`StartError`]; nothing is left bound or running then.
+    /// Returns [`StartError`] on failure. No socket is left bound and no task is left running.
     pub fn start(self) -> Result<Transport, StartError> {
         self.config.validate()?;
         let runtime = match self.runtime {
@@ -264,18 +267,21 @@ fn open_socket(choice: SocketChoice, config: &TransportConfig) -> Result<OpenedS
     Ok((socket, runtime, shortage))
 }
 
-/// A running transport. It owns every task that it started; dropping it stops them all at once and
-/// closes the links with `SHUTDOWN`. [`Transport::shutdown`] does it in order. Where the runtime ends with it,
-/// only that one waits until the peers are told; otherwise they notice when the link has been silent for long.
+/// A running transport.
 ///
-/// It dereferences to its [`TransportHandle`], where the methods are.
+/// The transport owns every task that it starts. Dropping it stops all tasks immediately and closes
+/// the links with `SHUTDOWN`, while [`Transport::shutdown`] stops gracefully. If the runtime is
+/// about to exit, use `shutdown`: only it waits until the peers have been notified. Otherwise peers
+/// may notice only after their idle timeout.
+///
+/// Most methods are on [`TransportHandle`], to which this type dereferences.
 #[derive(Debug)]
 pub struct Transport {
     handle: TransportHandle,
 }
 
 impl Transport {
-    /// Begins to build a transport for the node that `credentials` prove.
+    /// Returns a builder for a transport that identifies itself with `credentials`.
     pub fn builder(credentials: Arc<CredentialStore>) -> TransportBuilder {
         TransportBuilder {
             credentials,
@@ -290,21 +296,25 @@ impl Transport {
         }
     }
 
-    /// A handle that can be cloned and that does not keep the transport running.
+    /// Returns a cloneable handle that does not keep the transport running.
     pub fn handle(&self) -> TransportHandle {
         self.handle.clone()
     }
 
-    /// Stops in order: new calls of this node are refused, the peers are told, and its calls in flight
-    /// have `limit` to end, at most a day. As soon as none is left the links are closed, which cuts the
-    /// calls of peers that are served here; then all tasks are joined, and the port is free. Where
-    /// peers or tasks are slow to end, this takes longer than `limit`: by
-    /// [`LAST_PACKETS_LIMIT`](crate::limits::LAST_PACKETS_LIMIT) and [`TASKS_END_LIMIT`] at most. The next
-    /// [`Incarnation`] of the data folder can begin then, also in this process.
+    /// Shuts the transport down gracefully.
+    ///
+    /// New outgoing calls are refused, peers are notified, and outgoing calls in flight get up to
+    /// `limit` (at most one day) to finish. As soon as none is left, the links are closed, which
+    /// aborts any incoming calls still being served. Finally, all tasks are joined and the port is
+    /// released. The next [`Incarnation`] can then use the data directory, even in the same
+    /// process.
+    ///
+    /// If peers or tasks are slow to finish, this can exceed `limit` by at most
+    /// [`LAST_PACKETS_LIMIT`](crate::limits::LAST_PACKETS_LIMIT) plus [`TASKS_END_LIMIT`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future stops everything at once, as dropping the transport does.
+    /// Dropping the future stops everything immediately, like dropping the transport.
     pub async fn shutdown(self, limit: Duration) -> ShutdownReport {
         let deadline = Instant::now() + limit.min(WAIT_MAX);
         let local = Arc::clone(&self.handle.local);
@@ -312,14 +322,14 @@ impl Transport {
         let endpoint = local.endpoint();
         drop(self);
         local.tasks.close();
-        // The close frames need a moment to leave.
+        // Give the close frames time to be sent.
         if let Some(endpoint) = endpoint {
             local.sockets.close(&endpoint).await;
         }
         let joined = deadline.max(Instant::now() + TASKS_END_LIMIT);
         let tasks_ended = timeout_at(joined, local.tasks.wait()).await.is_ok();
         if tasks_ended {
-            // Nothing writes there any more, whoever still has a handle.
+            // Nothing writes to the data directory any more, even if handles remain.
             crate::link::lock(&local.incarnation).release();
         }
         ShutdownReport {
@@ -344,16 +354,18 @@ impl Drop for Transport {
     }
 }
 
-/// The socket of a running transport.
+/// Methods for changing the socket of a running transport.
 impl TransportHandle {
-    /// Moves this node to another UDP socket, for the failover of a network path, and makes a new
-    /// link to each peer from there. Until it stands the link before it is used; a peer that does
-    /// not allow [`migration`](TransportConfig::migration) drops what comes on that one from the
-    /// new address, so calls in flight may be cut.
+    /// Switches to another UDP socket and establishes a new link to each peer from it. Use this to
+    /// fail over to another network path.
+    ///
+    /// The old link stays in use until the new one is up. A peer that does not allow
+    /// [`migration`](TransportConfig::migration) drops the old link's packets from the new address,
+    /// so calls in flight may be aborted.
     ///
     /// # Errors
     ///
-    /// [`StartError`]; the former socket stays in use then.
+    /// Returns [`StartError`] on failure. The previous socket stays in use.
     pub fn rebind(&self, socket: UdpSocket) -> Result<(), StartError> {
         let entered = self.local.runtime.enter();
         let (socket, _, shortage) = open_socket(SocketChoice::Std(socket), &self.local.config)?;
@@ -364,11 +376,11 @@ impl TransportHandle {
         self.rebind_abstract(socket)
     }
 
-    /// The same with a socket of another kind, for simulation.
+    /// Switches to a custom socket, like [`rebind`](Self::rebind). Intended for simulation.
     ///
     /// # Errors
     ///
-    /// [`StartError`]; the former socket stays in use then.
+    /// Returns [`StartError`] on failure. The previous socket stays in use.
     pub fn rebind_abstract(&self, socket: Arc<dyn AsyncUdpSocket>) -> Result<(), StartError> {
         let (config, token) = (&self.local.config, self.local.tasks.token());
         let capped = Arc::new(CappedSocket::new(socket, config, token));
@@ -384,13 +396,13 @@ impl TransportHandle {
         Ok(())
     }
 
-    /// Runs a task that ends when the transport stops.
+    /// Spawns a task that ends when the transport stops.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(self.local.spawn(task));
     }
 
-    /// One of the bounded places for sending snapshots, once there is one.
+    /// Waits for a permit to send a snapshot.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
     pub(crate) async fn snapshot_slot(&self) -> Option<tokio::sync::OwnedSemaphorePermit> {
         let slots = Arc::clone(&self.local.snapshot_slots);

@@ -1,7 +1,6 @@
-//! What a caller of a peer can get instead of a reply, sorted by what it should do next.
+//! The errors that a call to a peer can return, classified by what the caller should do next.
 //!
-//! This room must not know how a link ends or what Raft makes of an error; it only keeps the facts:
-//! which peer, which group, which address, and why.
+//! Each error records the peer, the group and the cause, and the address where that is relevant.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -11,105 +10,105 @@ use quicraft_identity::NodeId;
 
 use crate::{GroupId, Refusal};
 
-/// Why a call has no reply.
+/// An error from a call to a peer.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// Nothing was sent. Back off: the peer is down, unknown, refused us, or our queue to it is full.
+    /// Nothing was sent, because the peer is down or unknown, has refused the connection, or its
+    /// send queue is full. Back off before retrying.
     #[error(
         "node {peer} is unreachable for group {group}{}: {reason}",
         at(address)
     )]
     Unreachable {
-        /// The peer.
+        /// The peer that was called.
         peer: NodeId,
         /// The group of the call.
         group: GroupId,
-        /// Where it was last tried.
+        /// The address that was last tried.
         address: Option<SocketAddr>,
-        /// Why.
+        /// The reason the peer is unreachable.
         reason: UnreachableReason,
     },
-    /// The link or the stream ended after the call was (at least in part) sent; the peer may or may
-    /// not have run it, whatever ended. `end` says whether asking again at once makes sense, for a
-    /// call that is safe to repeat.
+    /// The link or stream ended after the call was at least partly sent, so the peer may or may not
+    /// have run it. If the call is safe to repeat, `end` indicates whether to retry immediately.
     #[error(
-        "a call of group {group} to node {peer}{} was cut ({end}): {reason}",
+        "a call for group {group} to node {peer}{} was interrupted ({end}): {reason}",
         at(address)
     )]
     Cut {
-        /// The peer.
+        /// The peer that was called.
         peer: NodeId,
         /// The group of the call.
         group: GroupId,
-        /// The address of the link.
+        /// The remote address of the link.
         address: Option<SocketAddr>,
-        /// What ended.
+        /// Whether the link was lost, the link was replaced, or only the stream ended.
         end: LinkEnd,
-        /// Why, in words.
+        /// A description of the cause.
         reason: String,
     },
-    /// The deadline passed; the peer may or may not have run the call.
+    /// The deadline passed. The peer may or may not have run the call.
     #[error(
-        "node {peer} did not answer a call of group {group}{} within {limit:?}",
+        "node {peer} did not respond to a call for group {group}{} within {limit:?}",
         at(address)
     )]
     Timeout {
-        /// The peer.
+        /// The peer that was called.
         peer: NodeId,
         /// The group of the call.
         group: GroupId,
-        /// The address of the link, if there was one.
+        /// The remote address of the link, if there was a link.
         address: Option<SocketAddr>,
         /// How long the call waited.
         limit: Duration,
     },
-    /// The peer said no, and why. Whether it may have run the call is told by the
-    /// [code](crate::RefusalCode).
-    #[error("node {peer} refused a call of group {group}: {refusal}")]
+    /// The peer refused the call. The [code](crate::RefusalCode) indicates whether the call may
+    /// have run.
+    #[error("node {peer} refused a call for group {group}: {refusal}")]
     Refused {
-        /// The peer.
+        /// The peer that was called.
         peer: NodeId,
         /// The group of the call.
         group: GroupId,
-        /// Its answer.
+        /// The peer's refusal.
         refusal: Refusal,
     },
-    /// The body is over the frame limit; nothing was sent. The caller has to split it.
+    /// The body exceeds the frame size limit, so nothing was sent. The caller must split it.
     #[error("a body of {size} bytes for node {peer}, group {group}, is over the limit of {limit}")]
     TooLarge {
-        /// The peer.
+        /// The peer that was called.
         peer: NodeId,
         /// The group of the call.
         group: GroupId,
-        /// Bytes of the body.
+        /// The size of the body in bytes.
         size: usize,
-        /// Bytes that may be sent.
+        /// The maximum size in bytes.
         limit: usize,
     },
     /// The local source of a transfer could not be read. Nothing is wrong with the peer.
     #[error("the source of a transfer to node {peer}, group {group}, could not be read: {reason}")]
     Source {
-        /// The peer.
+        /// The peer that the transfer was addressed to.
         peer: NodeId,
         /// The group of the transfer.
         group: GroupId,
-        /// What the reader said.
+        /// The error from reading the source.
         reason: String,
     },
 }
 
-/// What ended under a call that was cut. In every case the peer may have run the call.
+/// The way in which a call in flight was interrupted. In every case the peer may have run the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LinkEnd {
-    /// The link died, or the peer left (it shut down, refused us, was silent or was reset), and no
-    /// other one is there. Asking again fails until the peer is dialled again: back off.
+    /// The link was lost and there is no replacement: the peer shut down, refused the connection,
+    /// timed out or reset it. Retries fail until the peer is reconnected, so back off.
     Lost,
-    /// A newer connection to the peer took this one's place, or the link was closed in order because
-    /// it rested. Nothing is wrong with the peer: ask again at once.
+    /// A newer connection replaced the link, or the link was closed gracefully because it was idle.
+    /// The peer is healthy, so retry immediately.
     Replaced,
-    /// Only the stream of the call ended; the link lives on. Ask again at once.
+    /// Only the call's stream ended, and the link is still up. Retry immediately.
     StreamOnly,
 }
 
@@ -123,40 +122,40 @@ impl fmt::Display for LinkEnd {
     }
 }
 
-/// Why nothing could be sent.
+/// The reason a call could not be sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnreachableReason {
-    /// The roster does not know this node. Not given at present: a node that the roster does not know, or
-    /// bars, is [`Down`](UnreachableReason::Down) and its text says so.
-    #[error("the roster does not know it")]
+    /// The peer is not in the roster. This variant is currently unused: an unknown or barred peer
+    /// is reported as [`Down`](UnreachableReason::Down), with the reason in its text.
+    #[error("it is not in the roster")]
     Unknown,
-    /// There is no link, and none is waited for: the next dial is not due yet, the peer is parked or
-    /// leaves, or the roster does not let it in.
+    /// There is no link, and the call does not wait for one: the next dial is not due yet, the peer
+    /// is parked after a fatal error or is shutting down, or the roster does not admit it.
     #[error("the link is down: {0}")]
     Down(String),
     /// No link was established before the deadline of the call.
-    #[error("no link before the deadline")]
+    #[error("no link was established before the deadline")]
     Dialling,
-    /// A local queue or bound of the lane is full.
+    /// A local queue or limit of the lane is full.
     #[error("the {lane} lane is full ({limit} {unit})")]
     LaneFull {
         /// The lane's name.
         lane: &'static str,
-        /// Its bound.
+        /// The limit that was reached.
         limit: usize,
-        /// What the bound counts.
+        /// The unit of `limit`.
         unit: &'static str,
     },
-    /// The peer was suspended by `suspend_peer`. Not given at present either: it is
-    /// [`Down`](UnreachableReason::Down).
+    /// The peer was suspended by `suspend_peer`. This variant is currently unused: a suspended peer
+    /// is reported as [`Down`](UnreachableReason::Down).
     #[error("the peer is suspended")]
     Suspended,
     /// This transport is shutting down.
     #[error("this transport is shutting down")]
     ShuttingDown,
-    /// The call is for this very node.
-    #[error("it is this node itself")]
+    /// The call is addressed to the local node.
+    #[error("it is the local node")]
     Myself,
 }
 
@@ -188,16 +187,20 @@ mod tests {
             (
                 known,
                 LinkEnd::Lost,
-                " at 10.0.0.2:7000 was cut (the link is lost)",
+                " at 10.0.0.2:7000 was interrupted (the link is lost)",
             ),
-            (None, LinkEnd::Replaced, " was cut (the link was replaced)"),
+            (
+                None,
+                LinkEnd::Replaced,
+                " was interrupted (the link was replaced)",
+            ),
             (
                 None,
                 LinkEnd::StreamOnly,
-                " was cut (only the stream ended)",
+                " was interrupted (only the stream ended)",
             ),
         ] {
-            let expected = format!("a call of group 3 to node 2{text}: reset");
+            let expected = format!("a call for group 3 to node 2{text}: reset");
             assert_eq!(cut(address, end), expected);
         }
     }

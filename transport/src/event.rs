@@ -1,7 +1,6 @@
-//! Everything that can be observed, as one closed list: it feeds the log, the metrics, and
-//! whoever subscribes, tests included.
+//! The events that the transport reports to the log, to metrics and to subscribers.
 //!
-//! This room must not decide anything: taking it out would change nothing but what is seen.
+//! Events are purely informational and never affect the transport's behaviour.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,174 +11,177 @@ use tokio::sync::broadcast;
 use crate::GroupId;
 use crate::admission::AdmissionRefusal;
 use crate::close::{CloseClass, CloseCode};
+use crate::event_text::EventText;
 use crate::frame::Lane;
 use crate::limits::EVENTS_KEPT_MAX;
 
-/// Something that happened.
+/// An event reported by the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A connection was admitted and is the link now.
+    /// A connection was admitted and is now the link to the peer.
     LinkUp {
         /// The peer.
         peer: NodeId,
-        /// Its address.
+        /// The peer's address.
         address: SocketAddr,
-        /// Whether this node dialled.
+        /// Whether this node dialled the connection.
         dialled: bool,
-        /// The peer's boot.
+        /// The peer's boot ID, which is random for each start.
         boot: u128,
-        /// Time from the start of the handshake to here.
+        /// The duration of the handshake.
         took: Duration,
     },
-    /// A connection was lost or closed, and there is no link now. If another one still drains, its end is
-    /// told too.
+    /// A connection was lost or closed, and there is now no link to the peer. If another connection
+    /// is still draining, its end is also reported.
     LinkDown {
         /// The peer.
         peer: NodeId,
-        /// Its address.
+        /// The peer's address.
         address: SocketAddr,
-        /// Who ended it and why, in words.
+        /// A description of which side ended the connection and why.
         reason: String,
-        /// The code, where one of the two ends gave one.
+        /// The close code, if either side sent one.
         code: Option<CloseCode>,
     },
-    /// A connection takes no new calls and finishes those that it has: a newer one took its place, or the
-    /// end that dialled it needs none any more.
+    /// A connection accepts no new calls and is finishing those in flight, because a newer
+    /// connection replaced it or its dialer no longer needs it.
     LinkDraining {
         /// The peer.
         peer: NodeId,
     },
-    /// A dial failed; another follows, if a link is kept to the peer. Otherwise the first call behind the
-    /// wait dials.
+    /// A dial failed. If the link to this peer is kept open permanently, another dial follows.
+    /// Otherwise, the first call after the backoff triggers the next dial.
     DialFailed {
         /// The peer.
         peer: NodeId,
-        /// The address that was tried last, if any resolved.
+        /// The last address tried, if any address resolved.
         address: Option<SocketAddr>,
-        /// Why.
+        /// The reason the dial failed.
         reason: String,
-        /// The wait before the next dial.
+        /// The delay before the next dial.
         retry_in: Duration,
     },
-    /// The peer told us that dialling again cannot help; it is tried rarely from now on.
+    /// The peer closed the connection with a fatal code, so it is dialled only rarely from now on.
     Parked {
         /// The peer.
         peer: NodeId,
-        /// Its code.
+        /// The close code that the peer sent.
         code: CloseCode,
     },
-    /// We refused a peer.
+    /// This node refused a peer's connection.
     Refused {
-        /// The node in its certificate; where we dialled, the node that we wanted.
+        /// The node named in the peer's certificate or, if this node dialled, the intended node.
         peer: NodeId,
-        /// Its address.
+        /// The peer's address.
         address: SocketAddr,
-        /// What it was told.
+        /// The close code sent to the peer.
         code: CloseCode,
-        /// What only we know.
+        /// Details that are not sent to the peer.
         detail: String,
     },
-    /// A live link was ended, because its peer may not be here any more.
+    /// An established link was closed because the peer is no longer allowed to connect.
     Evicted {
         /// The peer.
         peer: NodeId,
-        /// Its address.
+        /// The peer's address.
         address: SocketAddr,
-        /// What it was told.
+        /// The close code sent to the peer.
         code: CloseCode,
-        /// What only we know.
+        /// Details that are not sent to the peer.
         detail: String,
     },
-    /// The key of a peer was seen first and is the only one that it may show from now on.
+    /// A peer's key was pinned on first use. No other key is accepted for this peer from now on.
     KeyPinned {
         /// The peer.
         peer: NodeId,
-        /// SHA-256 of its subject public key info: what the roster holds now.
+        /// The SHA-256 hash of the peer's subject public key info, as now stored in the roster.
         key_hash: [u8; 32],
     },
-    /// The files of our credentials have changed and what they hold was taken, or was refused and
-    /// the former credentials stay.
+    /// This node's credential files changed and were reloaded. If they were rejected, the previous
+    /// credentials stay in use.
     CredentialsRead {
-        /// Why they were refused, if they were.
+        /// The reason the files were rejected, or `None` on success.
         problem: Option<String>,
     },
-    /// The revocation list that is due first has come nearer to its end. Past its grace no newcomer is
-    /// let in.
+    /// The certificate revocation list (CRL) that expires first is close to or past its expiry.
+    /// Once its grace period ends, new connections are refused.
     CrlDue {
-        /// The name of its CA, quoted and escaped.
+        /// The name of the CA that issued the CRL, quoted and escaped.
         issuer: String,
-        /// When the next list is due, in seconds since 1970.
+        /// The time at which the next CRL is due, in seconds since the Unix epoch.
         next_update: u64,
-        /// How near that is.
+        /// The stage of expiry that the CRL has reached.
         stage: CrlStage,
     },
-    /// The certificate of an end was refused, inside TLS. It has proven nothing, so whatever the
-    /// certificate names has nothing to do with it.
+    /// A remote certificate was rejected during TLS. The remote side is unauthenticated, so this
+    /// says nothing about the node that the certificate names.
     CertificateRefused {
-        /// Its address.
+        /// The remote address.
         address: SocketAddr,
-        /// Whether that end dialled or was dialled.
+        /// Whether the remote side was the dialer or the acceptor.
         role: PeerRole,
-        /// What is wrong, as metrics name it.
+        /// The reason for the rejection, as labelled in metrics.
         reason: &'static str,
-        /// The same with its values; the other end is not told them.
+        /// A description of the reason, with the values involved. It is not sent to the remote
+        /// side.
         detail: String,
     },
-    /// A peer refused us.
+    /// A peer refused a connection with this node.
     RefusedByPeer {
-        /// The peer, whichever end dialled.
+        /// The peer, regardless of which side dialled.
         peer: NodeId,
-        /// What it told us.
+        /// The close code that the peer sent.
         code: CloseCode,
-        /// What we do about it.
+        /// The class of the code, which determines how this node reacts.
         class: CloseClass,
     },
-    /// A handshake ended before the peer was proven.
+    /// A handshake failed before the peer was authenticated.
     HandshakeFailed {
-        /// Its address.
+        /// The remote address.
         address: SocketAddr,
-        /// Why.
+        /// The reason the handshake failed.
         reason: String,
     },
-    /// Two live processes claim the same node.
+    /// Two running processes claim the same node ID.
     DuplicateNode {
-        /// The node.
+        /// The node ID that both processes claim.
         peer: NodeId,
-        /// Where the newcomer is.
+        /// The address of the process that connected second.
         newcomer: SocketAddr,
     },
-    /// A peer announced that it shuts down.
+    /// A peer announced that it is shutting down.
     GoingAway {
         /// The peer.
         peer: NodeId,
     },
-    /// A lane's bound was reached, and a call or a session of ours was refused here.
+    /// An outgoing call or append stream was rejected locally because its lane reached a limit.
     LaneFull {
         /// The peer.
         peer: NodeId,
-        /// The lane.
+        /// The lane that is full.
         lane: Lane,
     },
-    /// A Raft message named another node than the one that sent it; it was refused.
+    /// A Raft message was refused because it named a node other than its sender.
     OriginMismatch {
-        /// Who sent it.
+        /// The authenticated sender.
         peer: NodeId,
-        /// For which group.
+        /// The group that the message was addressed to.
         group: GroupId,
-        /// Whom it names.
+        /// The node ID in the message.
         named: u64,
     },
-    /// A Raft is served on this node that was made as another one. It answers no peer.
+    /// A Raft instance served on this node was created with a different node ID. It responds to no
+    /// peer.
     RaftIdMismatch {
         /// The group.
         group: GroupId,
-        /// The id that the Raft was made with.
+        /// The node ID that the Raft instance was created with.
         raft: u64,
-        /// This node, as its certificate names it.
+        /// This node's ID according to its certificate.
         node: NodeId,
     },
-    /// A log holds an entry that no frame to the peer holds; the group cannot replicate past it.
+    /// A log entry is too large for a frame to the peer, so the group cannot replicate past it.
     EntryTooLarge {
         /// The peer.
         peer: NodeId,
@@ -187,14 +189,14 @@ pub enum Event {
         group: GroupId,
         /// The entry's log index.
         index: u64,
-        /// Its encoded bytes.
+        /// The entry's encoded size in bytes.
         size: usize,
-        /// The peer's limit.
+        /// The peer's limit in bytes.
         limit: usize,
     },
-    /// A log holds an entry that the application of one node cannot read, because it is of another release
-    /// than the one that wrote it. The group stands still there until that node is upgraded. Raised by both
-    /// ends, each time that it is tried.
+    /// One node cannot decode a log entry, because the entry was written by a different release of
+    /// the application. The group is stalled on that node until it is upgraded. Raised on both
+    /// sides for every attempt.
     EntryUndecodable {
         /// The peer at the other end.
         peer: NodeId,
@@ -202,59 +204,61 @@ pub enum Event {
         group: GroupId,
         /// The entry's log index.
         index: u64,
-        /// Whether this node has the entry and the peer cannot read it; if not, it is the other way round.
+        /// `true` if this node sent the entry and the peer cannot decode it, or `false` if this
+        /// node cannot decode it.
         sent: bool,
-        /// What the decoder says.
+        /// The decoder's error message.
         reason: String,
     },
-    /// A handler panicked; its call was refused and the link lives on.
+    /// A handler panicked. The call was refused, and the link stays up.
     HandlerPanicked {
-        /// Whose call it was.
+        /// The peer that made the call.
         peer: NodeId,
-        /// For which group.
+        /// The group that the call was addressed to.
         group: GroupId,
     },
-    /// A snapshot is on its way, or its rest. Raised at both ends, as its progress and its failure are.
+    /// A snapshot transfer started or resumed. Like the progress and failure events, this is raised
+    /// on both sides.
     SnapshotBegun {
         /// The peer at the other end.
         peer: NodeId,
         /// The group.
         group: GroupId,
-        /// Which end this is.
+        /// Whether this node is the sender or the receiver.
         direction: SnapshotDirection,
-        /// Bytes that the receiver has kept and that are not sent again.
+        /// Bytes that the receiver kept from an earlier attempt, which are not sent again.
         offset: u64,
-        /// Bytes of the whole snapshot.
+        /// The total size of the snapshot in bytes.
         length: u64,
     },
-    /// How far a snapshot is: at most once a second for each.
+    /// Progress of a snapshot transfer, raised at most once per second for each transfer.
     SnapshotProgress {
         /// The peer at the other end.
         peer: NodeId,
         /// The group.
         group: GroupId,
-        /// Which end this is.
+        /// Whether this node is the sender or the receiver.
         direction: SnapshotDirection,
-        /// Bytes that this end has read from its source, or taken from the link, behind those that the
-        /// receiver had kept; these count too.
+        /// Bytes read from the source or received from the link so far, including any kept from an
+        /// earlier attempt.
         bytes: u64,
-        /// Bytes of the whole snapshot.
+        /// The total size of the snapshot in bytes.
         length: u64,
     },
-    /// A snapshot has ended and was not installed. openraft tries again, and goes on where it was, unless the
-    /// receiver knows a higher vote.
+    /// A snapshot transfer ended without the snapshot being installed. Unless the receiver has seen
+    /// a higher vote, openraft retries and the transfer resumes where it stopped.
     SnapshotFailed {
         /// The peer at the other end.
         peer: NodeId,
         /// The group.
         group: GroupId,
-        /// Which end this is.
+        /// Whether this node is the sender or the receiver.
         direction: SnapshotDirection,
-        /// Bytes that were past this end, those that the receiver had kept among them.
+        /// Bytes transferred, including any kept from an earlier attempt.
         bytes: u64,
-        /// Bytes of the whole snapshot.
+        /// The total size of the snapshot in bytes.
         length: u64,
-        /// Why, in words.
+        /// The reason the transfer failed.
         reason: String,
     },
     /// A snapshot was sent and installed. Raised by the sender.
@@ -263,64 +267,65 @@ pub enum Event {
         peer: NodeId,
         /// The group.
         group: GroupId,
-        /// Its bytes.
+        /// The size of the snapshot in bytes.
         bytes: u64,
     },
-    /// A snapshot came in whole and was installed. Raised by the receiver.
+    /// A snapshot was received completely and installed. Raised by the receiver.
     SnapshotReceived {
         /// The peer.
         peer: NodeId,
         /// The group.
         group: GroupId,
-        /// Its bytes.
+        /// The size of the snapshot in bytes.
         bytes: u64,
     },
-    /// A snapshot goes on where a broken transfer of it ended. Raised at both ends.
+    /// A snapshot transfer resumed where an interrupted one stopped. Raised on both sides.
     SnapshotResumed {
         /// The peer at the other end.
         peer: NodeId,
         /// The group.
         group: GroupId,
-        /// Bytes that the receiver has kept and that are not sent again.
+        /// Bytes that the receiver kept from an earlier attempt, which are not sent again.
         offset: u64,
-        /// Bytes of the whole snapshot.
+        /// The total size of the snapshot in bytes.
         length: u64,
     },
-    /// The kernel grants a smaller socket buffer than was asked for. That of the first socket is told
-    /// before anybody can subscribe: `quicraft_events_total` counts it, and the log has it at `warn`.
+    /// The kernel granted a smaller socket buffer than requested. For the first socket, this is
+    /// raised before anyone can subscribe, but it is counted in `quicraft_events_total` and logged
+    /// at `warn`.
     SocketBufferSmall {
-        /// Bytes asked for.
+        /// The requested size in bytes.
         wanted: usize,
-        /// Bytes granted.
+        /// The granted size in bytes.
         granted: usize,
     },
-    /// The lowest release in the cluster is another one:
-    /// [`lowest_release`](crate::TransportHandle::lowest_release) says what may be done once it has risen.
+    /// The lowest application release in the cluster changed. See
+    /// [`lowest_release`](crate::TransportHandle::lowest_release) for what an increase allows.
     LowestReleaseChanged {
-        /// What it was; `None` if it was not known.
+        /// The previous value, or `None` if it was unknown.
         from: Option<u64>,
-        /// What it is; `None` if it is not known any more.
+        /// The new value, or `None` if it is no longer known.
         to: Option<u64>,
     },
-    /// The socket is IPv4 and the peer has only IPv6 addresses.
+    /// The peer cannot be dialled, because it has only IPv6 addresses and the local socket is IPv4.
     FamilyMismatch {
         /// The peer.
         peer: NodeId,
     },
 }
 
-/// Which end of a snapshot a node is.
+/// The direction of a snapshot transfer, from this node's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotDirection {
-    /// It sends.
+    /// This node sends the snapshot.
     Sent,
-    /// It receives.
+    /// This node receives the snapshot.
     Received,
 }
 
 impl SnapshotDirection {
-    /// A short, stable name for metrics and logs.
+    /// Returns a short, stable name for metrics and logs.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Sent => "sent",
@@ -330,7 +335,7 @@ impl SnapshotDirection {
 }
 
 impl Event {
-    /// A short, stable name for metrics and logs.
+    /// Returns a short, stable name for metrics and logs.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::LinkUp { .. } => "link_up",
@@ -384,7 +389,7 @@ impl Event {
         }
     }
 
-    /// For a refusal: which end said no, and why.
+    /// Returns which side refused and why, or `None` if the event is not a refusal.
     const fn refusal(&self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Refused { code, .. } => Some(("us", code.label())),
@@ -394,8 +399,9 @@ impl Event {
         }
     }
 
-    /// Whether it stays so until somebody changes something: small buffers, and most refusals after TLS. One
-    /// that a dial soon mends is no line in a log; that of a certificate is logged by its check, within bounds.
+    /// Returns whether the problem persists until someone intervenes, and so deserves a warning.
+    /// Refusals that an ordinary retry fixes do not. Rejected certificates are logged, with rate
+    /// limiting, by the certificate verifier.
     const fn lasts(&self) -> bool {
         match self {
             Self::Refused { code, .. } | Self::RefusedByPeer { code, .. } => {
@@ -406,7 +412,7 @@ impl Event {
         }
     }
 
-    /// Whether an operator should look at once.
+    /// Returns whether the event needs an operator's immediate attention.
     const fn is_alarm(&self) -> bool {
         matches!(
             self,
@@ -428,7 +434,7 @@ impl Event {
     }
 }
 
-/// Takes events from everywhere and hands them to the log, the metrics and the subscribers.
+/// Dispatches events to the log, to metrics and to subscribers.
 #[derive(Clone, Debug)]
 pub(crate) struct Events {
     node: NodeId,
@@ -445,7 +451,7 @@ impl Events {
         self.sender.subscribe()
     }
 
-    /// We have refused a peer after TLS.
+    /// Reports that this node refused a peer after TLS.
     pub(crate) fn refused(&self, peer: NodeId, address: SocketAddr, refusal: &AdmissionRefusal) {
         if refusal.code == CloseCode::DuplicateNode {
             self.raise(Event::DuplicateNode {
@@ -461,22 +467,23 @@ impl Events {
         });
     }
 
-    /// Raises an event. Never waits.
+    /// Raises an event without blocking.
     pub(crate) fn raise(&self, event: Event) {
         let (node, name) = (self.node.get(), event.name());
+        let text = EventText(&event);
         if event.is_alarm() {
-            tracing::error!(target: "quicraft::link", node, event = name, "{event:?}");
+            tracing::error!(target: "quicraft::link", node, event = name, "{text}");
         } else if event.lasts() {
-            tracing::warn!(target: "quicraft::link", node, event = name, "{event:?}");
+            tracing::warn!(target: "quicraft::link", node, event = name, "{text}");
         } else {
-            tracing::debug!(target: "quicraft::link", node, event = name, "{event:?}");
+            tracing::debug!(target: "quicraft::link", node, event = name, "{text}");
         }
         metrics::counter!("quicraft_events_total", "event" => name).increment(1);
         if let Some((by, reason)) = event.refusal() {
             metrics::counter!("quicraft_refusals_total", "by" => by, "reason" => reason)
                 .increment(1);
         }
-        // Without a subscriber there is nobody to tell.
+        // Sending fails only if there are no subscribers.
         drop(self.sender.send(event));
     }
 }
@@ -485,9 +492,9 @@ impl Events {
 mod tests {
     use super::*;
 
-    /// A7: both ends raise a loud event, and every refusal that lasts is a line in the log.
+    /// A7: a duplicate node is an error on both sides, and every persistent refusal is logged.
     #[test]
-    fn refusals_that_last_are_seen_at_both_ends() {
+    fn persistent_refusals_are_logged_on_both_sides() {
         let peer = NodeId::new(2).unwrap();
         for code in CloseCode::ALL.iter().copied() {
             let ours = Event::Refused {
@@ -509,7 +516,7 @@ mod tests {
         }
     }
 
-    /// The one of the start has no subscriber: without a line in the log nobody learns of it.
+    /// The event raised at startup has no subscribers, so only the log can show it.
     #[test]
     fn small_socket_buffers_are_a_warning() {
         let (wanted, granted) = (4 << 20, 212_992);

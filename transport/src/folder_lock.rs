@@ -1,5 +1,5 @@
-//! The lock on a folder that one user at a time may have: two runs of a node in one would each take the other for a
-//! copy, and two logs would write into each other.
+//! An exclusive lock on a directory. Without it, two processes sharing a data directory would each
+//! take the other for a duplicate, and two log stores would corrupt each other.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,17 +10,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use fs4::{FileExt, TryLockError};
 
-/// What locks the data folder of a node.
+/// The name of the lock file in a node's data directory.
 pub(crate) const INCARNATION: &str = "incarnation.lock";
 
-/// The files that this process has locked, for a refusal that says so: a lock does not tell who has it.
+/// The files that this process has locked. A file lock does not reveal its holder, so error
+/// messages use this set to say whether it is this process.
 static HELD: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 fn held() -> MutexGuard<'static, BTreeSet<PathBuf>> {
     HELD.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The lock on a folder, until it is dropped.
+/// An exclusive lock on a directory, released on drop.
 #[derive(Debug)]
 pub struct FolderLock {
     path: PathBuf,
@@ -28,11 +29,12 @@ pub struct FolderLock {
 }
 
 impl FolderLock {
-    /// Locks an existing folder by the file `name` in it; `None` if somebody holds it.
+    /// Locks an existing directory using the file `name` inside it. Returns `None` if the lock is
+    /// already held.
     ///
     /// # Errors
     ///
-    /// What the system says if it lets nobody lock the file.
+    /// Returns the I/O error if the file cannot be opened or locked for any other reason.
     pub fn take(folder: &Path, name: &str) -> io::Result<Option<Self>> {
         let path = folder.join(name);
         let mut options = OpenOptions::new();
@@ -51,7 +53,7 @@ impl FolderLock {
         Ok(Some(Self { path, _file: file }))
     }
 
-    /// Whether it is this very process that holds the lock.
+    /// Returns whether the current process holds the lock.
     pub fn is_held_here(folder: &Path, name: &str) -> bool {
         let path = folder.join(name).canonicalize();
         path.is_ok_and(|path| held().contains(&path))
@@ -64,7 +66,7 @@ impl Drop for FolderLock {
     }
 }
 
-/// Says who uses the data folder of a node, and what to do.
+/// An error message that says which process is using a data directory and what to do about it.
 pub(crate) struct InUse<'a>(pub(crate) &'a Path);
 
 impl fmt::Display for InUse<'_> {
@@ -77,7 +79,7 @@ impl fmt::Display for InUse<'_> {
         };
         write!(
             f,
-            "{who} uses the data folder {folder}; {remedy}, or give this node its own folder"
+            "{who} uses the data directory {folder}; {remedy}, or give this node its own directory"
         )
     }
 }

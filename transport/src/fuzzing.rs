@@ -1,6 +1,6 @@
-//! Doors for the fuzz targets, and for the guard of instruction counts, to what handles the bytes of
-//! peers and is not public. They are behind the feature `fuzzing` and no part of the public API:
-//! nothing here keeps its shape between versions.
+//! Entry points into the private code that parses input from peers, for the fuzz targets and the
+//! instruction count checks. They require the `fuzzing` feature, are not part of the public API,
+//! and may change in any version.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use crate::frame::{Frame, HANDSHAKE_PREFIX_BYTES, HandshakeError, handshake_leng
 pub use crate::frame::HandshakeMessage;
 pub use crate::openraft_010::fuzzing::{RaftMessage, append_frame, append_request, encoded_again};
 
-/// The fields of a handshake message that is due, as they are read from a stream: `None` while bytes
-/// are missing.
+/// Extracts the fields of the expected handshake message from the start of `stream`. Returns `None`
+/// if more bytes are needed.
 ///
 /// # Errors
 ///
-/// [`HandshakeError`] for a prefix that is none or announces too much.
+/// Returns [`HandshakeError`] if the prefix is invalid or announces too many bytes.
 pub fn handshake_fields(
     message: HandshakeMessage,
     stream: &[u8],
@@ -29,22 +29,23 @@ pub fn handshake_fields(
     Ok(rest.get(..size))
 }
 
-/// The length and the service's part of the body with which a transfer begins.
+/// Splits the first frame body of a transfer into the transfer's length and the service's header.
 pub fn transfer_head(body: Bytes) -> Option<(u64, Bytes)> {
     crate::link::split_head(body)
 }
 
-/// A refusal as a frame brings it.
+/// Decodes a refusal from a frame's code and body.
 pub fn refusal(code: u16, text: &[u8]) -> Refusal {
     Refusal::from_wire(code, text)
 }
 
-/// The wait that the text beside a close code asks for.
+/// Parses the retry delay from the text that accompanies a close code.
 pub fn asked_wait(text: &[u8]) -> Duration {
     crate::link::asked_wait(text)
 }
 
-/// Frames on their way through a lane, up to the chunks that its writer hands to the stream.
+/// Passes `frames` through a lane's send queue and returns the chunks that would be written to the
+/// stream.
 pub async fn leaving(frames: Vec<Frame>) -> Vec<Bytes> {
     crate::link::leaving(frames).await
 }

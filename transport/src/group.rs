@@ -1,22 +1,22 @@
-//! The id of a Raft group, and the trace that a call may carry.
+//! Group IDs, and the trace context that a call can carry.
 
 use std::fmt;
 
-/// One Raft group (or one service of the application) on a node, as it is named on the wire.
+/// The ID of a Raft group or of an application service.
 ///
-/// Any number but the two last: `u64::MAX - 1` takes the heartbeats of all groups of a node whose
-/// Raft is served here, and `u64::MAX` is the manager's. A service under a number that is taken is
-/// refused when it is registered.
+/// The two highest values are reserved: `u64::MAX - 1` carries the batched heartbeats of all
+/// groups, and `u64::MAX` belongs to the manager. Registering a service under an ID that is already
+/// in use fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(u64);
 
 impl GroupId {
-    /// The group with this number.
+    /// Creates a group ID from a number.
     pub const fn new(id: u64) -> Self {
         Self(id)
     }
 
-    /// The number.
+    /// Returns the ID as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -34,18 +34,18 @@ impl From<u64> for GroupId {
     }
 }
 
-/// The trace of a caller, as W3C Trace Context defines its parts.
+/// The caller's trace context, as defined by W3C Trace Context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct TraceContext {
-    /// The whole trace.
+    /// The ID of the trace.
     pub trace_id: [u8; 16],
-    /// The caller's span in it.
+    /// The ID of the caller's span within the trace.
     pub span_id: [u8; 8],
 }
 
 impl TraceContext {
-    /// A trace context of its two ids.
+    /// Creates a trace context from a trace ID and a span ID.
     pub const fn new(trace_id: [u8; 16], span_id: [u8; 8]) -> Self {
         Self { trace_id, span_id }
     }

@@ -1,6 +1,6 @@
-//! The handle on a running transport, and what a host does with it.
+//! The handle through which an application uses a running transport.
 //!
-//! This room hands on; what happens on a link is decided in `connection_state` and `admission`.
+//! Decisions about individual links are made in `connection_state` and `admission`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,26 +19,28 @@ use crate::link::{LinkStatus, LocalNode, Peer, lock};
 use crate::service::Service;
 use crate::{GroupId, IncarnationError, Roster};
 
-/// A group has a service already.
+/// The error returned when registering a service for a group that already has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("group {group} has a service already; drop its registration first")]
+#[error("group {group} already has a service; drop its registration first")]
 #[non_exhaustive]
 pub struct AlreadyRegistered {
-    /// The group.
+    /// The group that already has a service.
     pub group: GroupId,
 }
 
-/// Keeps a service registered. Dropping it takes the service out, and later calls of the group are
-/// refused with `UnknownGroup`; calls that run go on, and so do open sessions, with their later requests.
+/// A guard that keeps a service registered.
+///
+/// Dropping it unregisters the service, and later calls to the group are refused with
+/// `UnknownGroup`. Running calls continue, and open append streams continue to accept requests.
 #[derive(Debug)]
-#[must_use = "dropping the registration takes the service out"]
+#[must_use = "dropping the registration unregisters the service"]
 pub struct Registration {
     local: Arc<LocalNode>,
     group: GroupId,
 }
 
 impl Registration {
-    /// The group that is served.
+    /// Returns the group that the service is registered for.
     pub const fn group(&self) -> GroupId {
         self.group
     }
@@ -50,67 +52,69 @@ impl Drop for Registration {
     }
 }
 
-/// How many QUIC handshakes a node has begun, whatever became of them.
+/// The number of QUIC handshakes that a node has started, whether or not they succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HandshakeStatus {
-    /// As the one that dialled.
+    /// The number of outgoing handshakes.
     pub dialled: u64,
-    /// As the one that was dialled, up to the point where TLS may begin.
+    /// The number of incoming handshakes that were allowed to start TLS.
     pub accepted: u64,
 }
 
-/// A handle on a transport. A cheap clone that does not keep it running.
+/// A handle to a transport. It is cheap to clone and does not keep the transport running.
 #[derive(Clone, Debug)]
 pub struct TransportHandle {
     pub(crate) local: Arc<LocalNode>,
-    /// Those of all groups, which leave together.
+    /// Batches the heartbeats of all groups.
     #[cfg(feature = "openraft-010")]
     pub(crate) heartbeats: Arc<crate::openraft_010::heartbeat::Heartbeats>,
 }
 
 impl TransportHandle {
-    /// This node.
+    /// Returns this node's ID.
     pub fn node_id(&self) -> NodeId {
         self.local.node
     }
 
-    /// The address that the socket is bound to; `None` once this node has stopped.
+    /// Returns the address that the socket is bound to, or `None` if the transport has stopped.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         self.local.local_addr()
     }
 
-    /// The nodes of the cluster. Feed it at any time.
+    /// Returns the roster, which lists the nodes of the cluster. It can be updated at any time.
     pub fn roster(&self) -> &Roster {
         &self.local.roster
     }
 
-    /// The lowest version of the protocol that a node of the cluster speaks, as far as this run or an earlier one
-    /// has met it: what every node is to read must be sayable in it. Reads one number, and takes no lock.
+    /// Returns the lowest protocol version used by any node of the cluster that this node has seen,
+    /// including before a restart. Data that every node must read has to be encodable in this
+    /// version. This method is lock-free.
     pub fn lowest_version(&self) -> u16 {
         self.local.lowest_version.load(Ordering::Acquire)
     }
 
-    /// The settings.
+    /// Returns the transport's configuration.
     pub fn config(&self) -> &TransportConfig {
         &self.local.config
     }
 
-    /// The credentials. Replace them at any time; new handshakes use the new ones.
+    /// Returns the credential store. Credentials can be replaced at any time, and new handshakes
+    /// use the new ones.
     pub fn credentials(&self) -> &Arc<CredentialStore> {
         &self.local.credentials
     }
 
-    /// Reads credentials from files and uses them from now on, live links included. They are checked
-    /// whole before that.
+    /// Loads credentials from files, validates them completely, and uses them from now on,
+    /// including for established links.
     ///
     /// # Errors
     ///
-    /// [`ReloadError`]; the former credentials stay in use.
+    /// Returns [`ReloadError`] on failure. The previous credentials stay in use.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not stop it: the files are read to the end, and used if they can be.
+    /// Dropping the future does not cancel the reload. The files are still read, and used if valid.
     pub async fn reload_credentials(
         &self,
         files: &CredentialFiles,
@@ -119,9 +123,12 @@ impl TransportHandle {
         credential_files::read(&self.local.credentials, files, settings).await
     }
 
-    /// Reads the files now and whenever one of them has changed, until this transport stops. Each
-    /// time is a [`CredentialsRead`](Event::CredentialsRead) event. What is refused is tried again
-    /// until it can be used, which is another event, as is another problem.
+    /// Loads credentials from files now and whenever one of the files changes, until the transport
+    /// stops.
+    ///
+    /// Each reload raises a [`CredentialsRead`](Event::CredentialsRead) event. Rejected files are
+    /// retried until they are valid, and another event is raised when they load or when the error
+    /// changes.
     pub fn follow_credentials(&self, files: CredentialFiles, settings: CredentialSettings) {
         let (store, events) = (
             Arc::clone(&self.local.credentials),
@@ -131,64 +138,66 @@ impl TransportHandle {
         drop(self.local.spawn(following));
     }
 
-    /// The runtime that this transport's tasks run on.
+    /// Returns the runtime that this transport's tasks run on.
     pub fn runtime(&self) -> &tokio::runtime::Handle {
         &self.local.runtime
     }
 
-    /// Random per start of this node.
+    /// Returns the boot ID, a random value chosen each time this node starts.
     pub fn boot(&self) -> u128 {
         self.local.boot
     }
 
-    /// The persisted count of this node's starts.
+    /// Returns the epoch, the persisted number of times this node has started.
     pub fn epoch(&self) -> u64 {
         self.local.epoch
     }
 
-    /// The release of this node's host, as [`TransportBuilder::release`](crate::TransportBuilder::release)
-    /// has set it.
+    /// Returns the application's release number, as set by
+    /// [`TransportBuilder::release`](crate::TransportBuilder::release).
     pub fn release(&self) -> u64 {
         self.local.release
     }
 
-    /// The lowest release of the host in the cluster, this node included: every node of the roster ran this
-    /// release or a later one when it was last heard of. An event tells when it
-    /// [changes](Event::LowestReleaseChanged).
+    /// Returns the lowest application release in the cluster, including this node.
     ///
-    /// A host writes a new kind of command only once this is at least the first release that can read it. A
-    /// node that cannot read an entry of its log stands still.
+    /// Every node in the roster was running this release or a later one when it last connected. An
+    /// event is raised when the value [changes](Event::LowestReleaseChanged).
     ///
-    /// `None` while it is not known:
+    /// Write a new kind of command only once this value has reached the first release that can read
+    /// it. A node that cannot decode a log entry stalls.
     ///
-    /// - A node of the roster has had no link with this process yet, because it is down for example, or is
-    ///   dialled [by need](crate::Dial::ByNeed) only. Start it, or remove it.
-    /// - The roster is open, so that nodes may exist that are not in it, or it is empty. Then ask for
-    ///   [the members of the group](Self::lowest_release_of).
+    /// Returns `None` if the value is unknown, which happens in these cases:
     ///
-    /// A suspended node counts, because it comes back; one that was removed or withdrawn does not, nor does
-    /// one that was not inserted yet: fill the roster before you ask.
+    /// - A node in the roster has not connected to this process yet, for example because it is down
+    ///   or is only dialled [on demand](crate::Dial::ByNeed). Start the node or remove it.
+    /// - The roster is empty, or is open and so may not list every node. Ask about [the members of
+    ///   the group](Self::lowest_release_of) instead.
     ///
-    /// **There is no way back.** A node that is down counts with what it said last. If it is started again as an
-    /// earlier release, or if one of an earlier release is added, this falls at its first link; what was
-    /// written until then it still cannot read. So once a new kind of command was written, no node may run a
-    /// release that cannot read it.
+    /// Suspended nodes count, because they will return. Nodes that were removed, withdrawn or not
+    /// yet inserted do not count, so fill the roster first.
+    ///
+    /// **Do not downgrade after writing a new kind of command.** A node that is down counts with
+    /// the release that it last reported. If it restarts with an older release, or if a node with
+    /// an older release is added, this value drops when that node connects, but the node still
+    /// cannot read what was written in the meantime.
     pub fn lowest_release(&self) -> Option<u64> {
         self.local.lowest_release()
     }
 
-    /// The same of these nodes and of this one, whatever the roster holds: of the voters and learners of a
-    /// group for example. `None` if one of them was not heard of since this process started.
+    /// Returns the lowest application release among `nodes` and this node, regardless of the
+    /// roster. For example, pass the voters and learners of a group. Returns `None` if any of the
+    /// nodes has not connected since this process started.
     pub fn lowest_release_of(&self, nodes: impl IntoIterator<Item = NodeId>) -> Option<u64> {
         self.local.lowest_release_of(nodes)
     }
 
-    /// Serves the calls of a group, until the registration is dropped.
+    /// Registers `service` to handle the calls for `group` until the returned guard is dropped.
     ///
     /// # Errors
     ///
-    /// [`AlreadyRegistered`] if the group has a service. Group 2^64 - 2 has one from the start: the
-    /// node's own, for the heartbeats of all groups.
+    /// Returns [`AlreadyRegistered`] if the group already has a service. Group `u64::MAX - 1` is
+    /// registered from the start, for the heartbeats of all groups.
     pub fn register(
         &self,
         group: GroupId,
@@ -203,26 +212,28 @@ impl TransportHandle {
         })
     }
 
-    /// A handle on a peer. It is never refused here: a peer that the roster does not know is
-    /// `Unreachable` at each call.
+    /// Returns a handle to a peer. This always succeeds, but if the roster does not admit the peer,
+    /// every call fails with `Unreachable`.
     pub fn peer(&self, node: NodeId) -> Peer {
         self.local.peer(node)
     }
 
-    /// Everything that happens from now on, up to [`EVENTS_KEPT_MAX`] events behind.
+    /// Subscribes to future events. A subscriber that falls more than [`EVENTS_KEPT_MAX`] events
+    /// behind loses the oldest ones.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         const { assert!(EVENTS_KEPT_MAX > 0) };
         self.local.events.subscribe()
     }
 
-    /// The status of every peer of the roster and of every peer that was met, by id.
+    /// Returns the status of every peer that is in the roster or has been seen, ordered by node ID.
     pub fn status(&self) -> Vec<LinkStatus> {
         let peers = self.local.peers().into_iter();
         let others = peers.filter(|peer| peer.id() != self.local.node);
         others.map(|peer| peer.status()).collect()
     }
 
-    /// QUIC handshakes since the start, whatever became of them. All 0 once the transport stops.
+    /// Returns the number of QUIC handshakes started so far, whether or not they succeeded. All
+    /// counts are 0 once the transport has stopped.
     pub fn handshakes(&self) -> HandshakeStatus {
         let stats = self.local.endpoint().map(|endpoint| endpoint.stats());
         stats.map_or_else(HandshakeStatus::default, |stats| HandshakeStatus {
@@ -231,41 +242,47 @@ impl TransportHandle {
         })
     }
 
-    /// The uid of the founded cluster that this node keeps; 0 before.
+    /// Returns the cluster's unique ID, or 0 if this node has not stored one yet.
     pub fn cluster_uid(&self) -> u128 {
         self.local.cluster_uid()
     }
 
-    /// Keeps the uid of the founded cluster; handshakes carry it from now on, unless the settings have
-    /// [one of their own](TransportConfig::cluster_uid). As [`Incarnation::set_cluster_uid`], it blocks.
+    /// Stores the cluster's unique ID. Later handshakes send it, unless the configuration [sets its
+    /// own](TransportConfig::cluster_uid). Like [`Incarnation::set_cluster_uid`], this blocks on
+    /// disk I/O.
     ///
     /// # Errors
     ///
-    /// Those of [`Incarnation::set_cluster_uid`].
+    /// Fails in the same cases as [`Incarnation::set_cluster_uid`].
     ///
     /// [`Incarnation::set_cluster_uid`]: crate::Incarnation::set_cluster_uid
     pub fn set_cluster_uid(&self, uid: u128) -> Result<(), IncarnationError> {
         lock(&self.local.incarnation).set_cluster_uid(uid)
     }
 
-    /// Reads a file that was [kept](TransportHandle::keep) in the folder of the incarnation; `None` if there
-    /// is none, or where nothing is persisted. It blocks.
+    /// Reads a file stored by [`keep`](TransportHandle::keep). Returns `None` if the file does not
+    /// exist or the incarnation is not persisted. This blocks on disk I/O.
     ///
     /// # Errors
     ///
-    /// [`IncarnationError::Io`], and `ShutDown` after the end of the transport.
+    /// Returns [`IncarnationError::Io`] if the file cannot be read, or `ShutDown` if the transport
+    /// has been shut down.
     pub fn kept(&self, file: &str) -> Result<Option<String>, IncarnationError> {
         let folder = lock(&self.local.incarnation).folder()?;
         folder.map_or(Ok(None), |folder| incarnation::read(&folder.join(file)))
     }
 
-    /// Keeps a file in the folder of the incarnation, for what has to outlive this run and belongs to no
-    /// group. After a crash it holds the old or the new text, whole. The name may not be one of the
-    /// incarnation's own files. Where nothing is persisted, nothing is kept. It blocks until the disk has it.
+    /// Stores a file in the incarnation's directory, for state that must survive a restart and does
+    /// not belong to a group.
+    ///
+    /// The write is atomic: after a crash, the file holds either the old or the new text. `file`
+    /// must not be the name of one of the incarnation's own files. Does nothing if the incarnation
+    /// is not persisted. This blocks until the data is synced to disk.
     ///
     /// # Errors
     ///
-    /// [`IncarnationError::Io`], and `ShutDown` after the end of the transport.
+    /// Returns [`IncarnationError::Io`] if the file cannot be written, or `ShutDown` if the
+    /// transport has been shut down.
     pub fn keep(&self, file: &str, text: &str) -> Result<(), IncarnationError> {
         let folder = lock(&self.local.incarnation).folder()?;
         folder.map_or(Ok(()), |folder| {
@@ -273,29 +290,29 @@ impl TransportHandle {
         })
     }
 
-    /// Cuts a peer off for a drill, until [`TransportHandle::resume_peer`]. Returns whether the
-    /// roster knows it.
+    /// Disconnects a peer until [`TransportHandle::resume_peer`] is called, for failure testing.
+    /// Returns whether the peer is in the roster.
     #[must_use = "an unknown peer is not suspended"]
     pub fn suspend_peer(&self, node: NodeId) -> bool {
         self.local.roster.suspend(node)
     }
 
-    /// Ends a drill. Returns whether the roster knows the peer.
+    /// Allows a suspended peer to connect again. Returns whether the peer is in the roster.
     #[must_use = "an unknown peer is not resumed"]
     pub fn resume_peer(&self, node: NodeId) -> bool {
         self.local.roster.resume(node)
     }
 
-    /// Dials a parked peer again at once.
+    /// Immediately redials a peer that was parked after a fatal error.
     pub fn unpark(&self, node: NodeId) {
         if let Some(peer) = self.local.known_peer(node) {
             peer.feed(ConnectionEvent::Changed);
         }
     }
 
-    /// Makes a new link to a peer and lets the one before it finish its calls, for [`DRAIN_LIMIT`] at
-    /// most: with credentials that were replaced, or on a path that is better now. Nothing is cut if the
-    /// dial fails.
+    /// Establishes a new link to a peer, for example to use new credentials or a better path. The
+    /// old link gets up to [`DRAIN_LIMIT`] to finish its calls. If the dial fails, the old link is
+    /// unaffected.
     ///
     /// [`DRAIN_LIMIT`]: crate::limits::DRAIN_LIMIT
     pub fn renew_link(&self, node: NodeId) {
@@ -304,15 +321,16 @@ impl TransportHandle {
         }
     }
 
-    /// Forgets the epochs of a peer, so that one restored from a backup may enter. The operator
-    /// takes the responsibility that no newer incarnation of it is alive.
+    /// Forgets the highest epoch seen from a peer, so that the peer can connect after being
+    /// restored from a backup. The operator must ensure that no newer incarnation of the peer is
+    /// running.
     pub fn forget_peer(&self, node: NodeId) {
         if let Some(peer) = self.local.known_peer(node) {
             lock(&peer.state.machine).forget();
         }
     }
 
-    /// Raises an event of a room above the link.
+    /// Raises an event on behalf of a layer above the link.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
     pub(crate) fn raise(&self, event: Event) {
         if let Event::EntryUndecodable {

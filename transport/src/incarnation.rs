@@ -1,6 +1,6 @@
-//! Which run of this node this is: the boot, the epoch, and what must stay the same across runs.
+//! The identity of one start of a node: its boot ID, its epoch, and the state kept across restarts.
 //!
-//! Only files live here; what a boot or an epoch means for admission is decided there.
+//! This module only manages the files. The `admission` module interprets boot IDs and epochs.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -13,44 +13,45 @@ const EPOCH_FILE: &str = "epoch";
 const SECRET_FILE: &str = "reset.key";
 const UID_FILE: &str = "cluster.uid";
 
-/// Why an incarnation cannot be taken from a folder, or keep a uid there.
+/// An error from reading or writing an incarnation's data directory.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IncarnationError {
-    /// The folder is in use, by another process or by this one.
+    /// The directory is in use, by another process or by this one.
     #[error("{}", InUse(.0))]
     Locked(PathBuf),
-    /// The transport has been shut down, and the folder may be another run's.
-    #[error("the transport has been shut down, and keeps nothing in {0} any more")]
+    /// The transport has been shut down, so the directory may now belong to another incarnation.
+    #[error("the transport has been shut down and can no longer use the directory {0}")]
     ShutDown(PathBuf),
-    /// A file does not hold what belongs there.
+    /// A file has unexpected contents.
     #[error("the file {path} holds {found:?} instead of {expected}; restore it from a backup")]
     Malformed {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What it holds, cut short.
+        /// The contents of the file, truncated.
         found: String,
-        /// What belongs there.
+        /// A description of the expected contents.
         expected: &'static str,
     },
-    /// The operating system said no.
+    /// An I/O operation failed.
     #[error("cannot {action} {path}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// One run of a node.
+/// One lifetime of a node, from start to stop. Peers use it to distinguish a restart from a
+/// duplicate or an outdated copy of the node.
 ///
-/// A persisted incarnation holds a lock on its folder, until it is dropped or its transport is
-/// [shut down](crate::Transport::shutdown). A transport that is dropped without that holds it until its last
-/// handle is gone: a [`TransportHandle`](crate::TransportHandle), a [`Peer`](crate::Peer) or a
-/// [`Registration`](crate::Registration).
+/// A persisted incarnation holds a lock on its directory until it is dropped or its transport is
+/// [shut down](crate::Transport::shutdown). If the transport is dropped without a shutdown, the
+/// lock is held until the last [`TransportHandle`](crate::TransportHandle), [`Peer`](crate::Peer)
+/// or [`Registration`](crate::Registration) is dropped.
 #[derive(Debug)]
 pub struct Incarnation {
     boot: u128,
@@ -58,15 +59,15 @@ pub struct Incarnation {
     secret: [u8; 32],
     cluster_uid: u128,
     folder: Option<PathBuf>,
-    /// Held as long as the folder is this run's.
+    /// The directory lock, held for as long as this incarnation owns the directory.
     lock: Option<FolderLock>,
 }
 
 impl Incarnation {
-    /// A run that persists nothing: epoch 0, and keys that the next run will not have.
+    /// Creates an incarnation that persists nothing. It has epoch 0 and fresh random keys.
     ///
-    /// Peers then learn of a crash only by their idle timeout, and cannot tell an old incarnation
-    /// from a new one. For tests and for hosts without a disk.
+    /// Peers then detect a crash only by their idle timeout, and cannot distinguish an old
+    /// incarnation from a new one. Intended for tests and for applications without a disk.
     pub fn unordered() -> Self {
         Self {
             boot: chance::random(),
@@ -78,16 +79,17 @@ impl Incarnation {
         }
     }
 
-    /// The next run of the node that owns `folder`: locks it, adds one to the epoch and syncs that
-    /// to the disk before it returns, and so before any socket is bound.
+    /// Starts the next incarnation of the node that owns `folder`. Locks the directory, increments
+    /// the epoch and syncs it to disk before returning, and therefore before any socket is bound.
     ///
-    /// The folder is made where there is none, and a new one begins at epoch 1. So do not lose it: peers
-    /// that have met a later run refuse this one with `STALE_INCARNATION`, until they restart or are told
-    /// to [forget](crate::TransportHandle::forget_peer) the node.
+    /// The directory is created if necessary, and a new directory starts at epoch 1. Do not lose
+    /// it: peers that have seen a higher epoch refuse the node with `STALE_INCARNATION` until they
+    /// restart or are message to [forget](crate::TransportHandle::forget_peer) it.
     ///
     /// # Errors
     ///
-    /// [`IncarnationError`]; the epoch on disk is unchanged unless the error is of the last sync.
+    /// Returns [`IncarnationError`] on failure. The epoch on disk is unchanged unless the final
+    /// sync failed.
     pub fn persisted(folder: &Path) -> Result<Self, IncarnationError> {
         fs::create_dir_all(folder).map_err(io_error("create", folder))?;
         let taken = FolderLock::take(folder, INCARNATION).map_err(io_error("lock", folder))?;
@@ -116,28 +118,29 @@ impl Incarnation {
         })
     }
 
-    /// Random per run.
+    /// Returns the boot ID, a random value chosen for each incarnation.
     pub const fn boot(&self) -> u128 {
         self.boot
     }
 
-    /// The count of runs; 0 where nothing is persisted.
+    /// Returns the number of times the node has started, or 0 if the incarnation is not persisted.
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The uid that was drawn when the cluster was founded; 0 before.
+    /// Returns the unique ID chosen when the cluster was bootstrapped, or 0 if none is stored yet.
     pub const fn cluster_uid(&self) -> u128 {
         self.cluster_uid
     }
 
-    /// Keeps the uid of the founded cluster, on disk where the incarnation is persisted: it is synced
-    /// before this returns, so this blocks.
+    /// Stores the cluster's unique ID. For a persisted incarnation, this blocks until the ID is
+    /// synced to disk.
     ///
     /// # Errors
     ///
-    /// [`IncarnationError::Malformed`] if another uid is kept on disk already, `Io` if it cannot be
-    /// written, and `ShutDown` after the end of its transport. Where nothing is persisted there is none, and a new uid takes the place of another.
+    /// Returns [`IncarnationError::Malformed`] if a different ID is already stored on disk, `Io` if
+    /// the ID cannot be written, or `ShutDown` if the transport has been shut down. An incarnation
+    /// that is not persisted never fails, and replaces any previous ID.
     pub fn set_cluster_uid(&mut self, uid: u128) -> Result<(), IncarnationError> {
         if self.cluster_uid == uid {
             return Ok(());
@@ -146,7 +149,7 @@ impl Incarnation {
             let path = folder.join(UID_FILE);
             if self.cluster_uid != 0 {
                 let found = format!("{:032x}", self.cluster_uid);
-                let expected = "the uid of the cluster that this node is told to join";
+                let expected = "the uid of the cluster that this node is message to join";
                 return Err(IncarnationError::Malformed {
                     path,
                     found,
@@ -159,7 +162,7 @@ impl Incarnation {
         Ok(())
     }
 
-    /// The folder, where the incarnation is persisted.
+    /// Returns the data directory, or `None` if the incarnation is not persisted.
     pub(crate) fn folder(&self) -> Result<Option<PathBuf>, IncarnationError> {
         match (&self.folder, &self.lock) {
             (Some(folder), None) => Err(IncarnationError::ShutDown(folder.clone())),
@@ -167,12 +170,12 @@ impl Incarnation {
         }
     }
 
-    /// Leaves the folder to the next run.
+    /// Unlocks the directory so that the next incarnation can use it.
     pub(crate) fn release(&mut self) {
         self.lock = None;
     }
 
-    /// A key for one purpose that is the same in every run of this folder.
+    /// Derives a key for `purpose` that is the same for every incarnation using this directory.
     pub(crate) fn key(&self, purpose: &'static str) -> [u8; 32] {
         blake3::derive_key(purpose, &self.secret)
     }
@@ -187,7 +190,7 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Inca
     }
 }
 
-/// What a file of a few bytes holds, or `None` if there is none.
+/// Reads and parses a small file. Returns `None` if the file does not exist.
 fn parse<T>(
     path: &Path,
     expected: &'static str,
@@ -208,7 +211,7 @@ fn parse<T>(
     parsed.map(Some)
 }
 
-/// What was done with a file, or `None` if there is none.
+/// Maps a `NotFound` error to `None`, and adds the action and path to any other error.
 fn found<T>(
     done: io::Result<T>,
     action: &'static str,
@@ -221,17 +224,17 @@ fn found<T>(
     }
 }
 
-/// What a file of the folder holds, or `None` if there is none.
+/// Reads a file to a string. Returns `None` if the file does not exist.
 pub(crate) fn read(path: &Path) -> Result<Option<String>, IncarnationError> {
     found(fs::read_to_string(path), "read", path)
 }
 
-/// Writes a file so that after a crash it holds either the old or the new text, whole.
+/// Replaces a file atomically, so that after a crash it holds either the old or the new text.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<(), IncarnationError> {
     replace_in(path, text, |partial| File::create(partial))
 }
 
-/// The same through a file that `create` makes.
+/// Replaces a file atomically, using `create` to create the temporary file.
 fn replace_in(
     path: &Path,
     text: &str,
@@ -243,7 +246,7 @@ fn replace_in(
     written.map_err(io_error("write", &partial))?;
     file.sync_all().map_err(io_error("sync", &partial))?;
     fs::rename(&partial, path).map_err(io_error("rename", path))?;
-    // Only where a folder can be opened as a file is there a way to sync it.
+    // A directory can be synced only on systems that can open it as a file.
     if let Some(folder) = path.parent().filter(|_| cfg!(unix)) {
         let file = File::open(folder).map_err(io_error("open", folder))?;
         file.sync_all().map_err(io_error("sync", folder))?;
@@ -257,7 +260,7 @@ fn read_or_make_secret(path: &Path) -> Result<[u8; 32], IncarnationError> {
         return Ok(*secret.as_bytes());
     }
     let secret: [u8; 32] = chance::random();
-    // A leftover of a crash may have other permissions than ours will have.
+    // A temporary file left by a crash may have the wrong permissions.
     let partial = path.with_extension("partial");
     found(fs::remove_file(&partial), "remove", &partial)?;
     let text = format!("{}\n", blake3::Hash::from_bytes(secret));
@@ -270,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_run_has_the_next_epoch_another_boot_and_the_same_keys() {
+    fn restart_increments_the_epoch_changes_the_boot_and_keeps_the_keys() {
         let folder = tempfile::tempdir().unwrap();
         let first = Incarnation::persisted(folder.path()).unwrap();
         let (boot, key) = (first.boot(), first.key("a"));
@@ -284,19 +287,19 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_in_use_is_refused_and_unchanged() {
+    fn locked_directory_is_refused_and_left_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let held = Incarnation::persisted(folder.path()).unwrap();
         let error = Incarnation::persisted(folder.path()).unwrap_err();
         assert!(matches!(error, IncarnationError::Locked(_)));
-        let told = error.to_string();
-        assert!(told.starts_with("this process itself uses"), "{told}");
+        let message = error.to_string();
+        assert!(message.starts_with("this process itself uses"), "{message}");
         drop(held);
         assert_eq!(Incarnation::persisted(folder.path()).unwrap().epoch(), 2);
     }
 
     #[test]
-    fn a_broken_epoch_is_named_and_kept() {
+    fn malformed_epoch_file_is_reported_and_left_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join(EPOCH_FILE), "seven").unwrap();
         let error = Incarnation::persisted(folder.path()).unwrap_err();
@@ -308,14 +311,14 @@ mod tests {
     }
 
     #[test]
-    fn the_last_epoch_is_an_error_not_a_wrap() {
+    fn epoch_overflow_is_an_error() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join(EPOCH_FILE), u64::MAX.to_string()).unwrap();
         assert!(Incarnation::persisted(folder.path()).is_err());
     }
 
     #[test]
-    fn the_cluster_uid_is_kept_and_never_changed() {
+    fn cluster_uid_is_persisted_and_cannot_be_changed() {
         let folder = tempfile::tempdir().unwrap();
         let mut run = Incarnation::persisted(folder.path()).unwrap();
         assert_eq!(run.cluster_uid(), 0);
@@ -330,7 +333,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn the_secret_is_for_its_owner_only() {
+    fn secret_is_readable_only_by_its_owner() {
         use std::os::unix::fs::PermissionsExt;
         let folder = tempfile::tempdir().unwrap();
         let run = Incarnation::persisted(folder.path()).unwrap();

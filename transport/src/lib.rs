@@ -1,38 +1,40 @@
-//! Bytes between two proven nodes over one QUIC connection, and the openraft network on top of them.
+//! An authenticated QUIC transport between the nodes of a cluster, and an openraft network built on
+//! it.
 //!
-//! All Raft groups of a process share one link to each peer, and both ends open streams on it.
+//! All Raft groups in a process share one connection to each peer, called the *link*. Both sides
+//! open streams on it. Traffic is divided into four *lanes*, each with its own streams and limits:
 //!
 //! ```text
 //!    node 1                                                        node 2
 //!  +---------+   Control   votes, heartbeats of all groups      +---------+
-//!  | group 1 |   Append    a stream for each busy group         | group 1 |
-//!  | group 2 |== Call      proposals, reads, calls of the host ==| group 2 |
-//!  |   ...   |   Snapshot  a stream for each                    |   ...   |
+//!  | group 1 |   Append    one stream per busy group            | group 1 |
+//!  | group 2 |== Call      proposals, reads, application RPCs ==| group 2 |
+//!  |   ...   |   Snapshot  one stream per snapshot              |   ...   |
 //!  +---------+                                                  +---------+
 //!              one connection, TLS 1.3, a certificate at each end
 //! ```
 //!
-//! A call takes one of two journeys, and the modules stand in their order:
+//! A call passes through these modules:
 //!
 //! ```text
-//!  we ask:      openraft -> openraft_010::network -> (bytes) -> link -> lane -> frame -> quinn
-//!  they answer: quinn -> link -> admission (once) -> frame -> service -> openraft_010::dispatcher -> openraft
+//!  outgoing: openraft -> openraft_010::network -> (bytes) -> link -> lane -> frame -> quinn
+//!  incoming: quinn -> link -> admission (once) -> frame -> service -> openraft_010::dispatcher -> openraft
 //! ```
 //!
-//! # From the outside in
+//! # Where to start
 //!
-//! | | |
+//! | Item | Purpose |
 //! | --- | --- |
-//! | [`Transport::builder`] | who this node is, where it listens, which run of it this is |
-//! | [`Roster`] | which nodes exist, where they are, who may enter |
-//! | [`openraft_010::RaftFactory`], [`openraft_010::serve`] | the two ends of a Raft group |
-//! | [`service::Service`], [`link::Peer::call`] | a host's own calls on the same link |
-//! | [`Transport::status`](TransportHandle::status), [`Event`] | what is up, what happened, and why |
-//! | [`TransportConfig`], [`limits`] | what may be set, and every bound |
+//! | [`Transport::builder`] | Sets this node's credentials, listen address and incarnation |
+//! | [`Roster`] | Lists the nodes that may connect, with their addresses |
+//! | [`openraft_010::RaftFactory`], [`openraft_010::serve`] | Send and handle a Raft group's RPCs |
+//! | [`service::Service`], [`link::Peer::call`] | Handle and send application RPCs on the same link |
+//! | [`Transport::status`](TransportHandle::status), [`Event`] | Report the state of each link and changes to it |
+//! | [`TransportConfig`], [`limits`] | Define the settings and the fixed limits |
 //!
-//! # A call of the host's own
+//! # Application RPCs
 //!
-//! A Raft group is one user of the link; anything that answers bytes with bytes is another.
+//! Links are not limited to Raft. Any service that maps request bytes to reply bytes can use them:
 //!
 //! ```
 //! use std::{sync::Arc, time::Duration};
@@ -46,10 +48,10 @@
 //!
 //! impl Service for Greeter {
 //!     fn call(&self, context: CallContext, name: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-//!         // Admission has proven who asks.
+//!         // The transport has already authenticated the caller.
 //!         let from = context.from.node();
-//!         let answer = format!("hello {}, node {from}", String::from_utf8_lossy(&name));
-//!         Box::pin(async { Ok(answer.into()) })
+//!         let reply = format!("hello {}, node {from}", String::from_utf8_lossy(&name));
+//!         Box::pin(async { Ok(reply.into()) })
 //!     }
 //! }
 //! # use bytes::Bytes;
@@ -65,7 +67,7 @@
 //!     Ok(transport.bind("127.0.0.1:0".parse()?).start()?)
 //! };
 //! let (one, two) = (start(1)?, start(2)?);
-//! // Node 2 first: it knows node 1 then when that dials.
+//! Fill node 2's roster first, so that it knows node 1 when node 1 dials.
 //! for (here, there) in [(&two, &one), (&one, &two)] {
 //!     let address = there.local_addr().ok_or("no address")?;
 //!     here.roster().insert(RosterEntry::new(there.node_id(), vec![address.into()]))?;
@@ -75,39 +77,40 @@
 //! let _serving = two.register(group, Arc::new(Greeter))?;
 //! let request = Request::new(group, 1, Bytes::from("Ada"));
 //! let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
-//! let answer = one.peer(two.node_id()).call(CallLane::Call, request, deadline).await?;
-//! assert_eq!(answer, "hello Ada, node 1");
+//! let reply = one.peer(two.node_id()).call(CallLane::Call, request, deadline).await?;
+//! assert_eq!(reply, "hello Ada, node 1");
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! # What this crate does not do
 //!
-//! It knows no membership and runs no group (that is `quicraft-manager`), it retries no Raft message, and
-//! it stores nothing but the [`Incarnation`], and snapshots that come in where the host wants them in files.
-//! openraft's feature `single-threaded` is not supported.
+//! This crate does not manage membership or run groups; `quicraft-manager` does that. It never
+//! retries a Raft message. It stores only the [`Incarnation`] and, if the application asks for it,
+//! incoming snapshots. openraft's `single-threaded` feature is not supported.
 //!
 //! # Features
 //!
-//! | feature | default | |
+//! | Feature | Default | Description |
 //! | --- | --- | --- |
-//! | `openraft-010` | on | the network for openraft 0.10 in [`openraft_010`]; all types of the host's type config need serde |
-//! | `openraft-09` | | the same for the stable line 0.9 of openraft, in `openraft_09`; both can be on |
-//! | `issuing` | on, and with `openraft-09` | [`certs`] is all of `quicraft-certs`, which issues certificates, too; without it there is no `rcgen` |
-//! | `aws-lc-rs` | | cryptography by aws-lc-rs instead of ring, with the post-quantum key exchange X25519MLKEM768 |
-//! | `dangerous-key-log` | | writes the keys of all sessions to the file that `SSLKEYLOGFILE` names; for laboratories |
-//! | `fuzzing` | | doors for the tests of this project; no part of the public API |
+//! | `openraft-010` | on | The network for openraft 0.10, in [`openraft_010`]. All types in the application's type config must support serde. |
+//! | `openraft-09` | | The network for the stable openraft 0.9, in `openraft_09`. Can be combined with `openraft-010`. |
+//! | `issuing` | on, also enabled by `openraft-09` | Makes [`certs`] a re-export of `quicraft-certs`, which can issue certificates. Disabling it removes the `rcgen` dependency. |
+//! | `aws-lc-rs` | | Uses aws-lc-rs instead of ring, with the post-quantum key exchange X25519MLKEM768. |
+//! | `dangerous-key-log` | | Writes all TLS session keys to the file named by `SSLKEYLOGFILE`. For debugging only. |
+//! | `fuzzing` | | Exposes internals to this project's tests. Not part of the public API. |
 //!
-//! openraft 0.10 is an alpha. A host that runs 0.9 alone leaves it out of its dependency tree:
+//! openraft 0.10 is an alpha release. An application that uses only 0.9 can leave it out of the
+//! dependency tree:
 //!
 //! ```toml
 //! quicraft-transport = { version = "0.1", default-features = false, features = ["openraft-09"] }
 //! ```
 //!
-//! With neither feature there are links, services and calls, and no openraft at all. All nodes of the
-//! cluster are built so then: one that has a codec refuses one that has none (`CODEC_MISMATCH`).
+//! With neither feature, the crate provides links, services and calls without depending on
+//! openraft. All nodes of the cluster must then be built that way, because a node with a Raft codec
+//! refuses a node without one (`CODEC_MISMATCH`).
 
-// In the order of a call's way; what everything shares comes last.
 mod address;
 pub mod admission;
 #[doc(hidden)]
@@ -119,6 +122,7 @@ mod credential_files;
 mod endpoint;
 mod error;
 mod event;
+mod event_text;
 #[doc(hidden)]
 pub mod folder_lock;
 pub mod frame;
@@ -165,12 +169,9 @@ pub use quicraft_identity as certs;
 pub use quicraft_identity::NodeId;
 pub use refusal::{Refusal, RefusalCode};
 #[cfg(feature = "openraft-09")]
-#[expect(deprecated, reason = "as above")]
+#[expect(deprecated, reason = "re-exported under its former name")]
 pub use renamed::raft09;
-#[expect(
-    deprecated,
-    reason = "they are handed on under their former names, too"
-)]
+#[expect(deprecated, reason = "re-exported under their former names")]
 pub use renamed::{ProvenNode, life, raft};
 pub use roster::{Dial, Roster, RosterEntry, RosterError};
 pub use {quinn, rustls};

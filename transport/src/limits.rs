@@ -1,8 +1,9 @@
-//! Every bound of the transport, with its unit, its reason, and what happens at it.
+//! The transport's limits, with their units, their rationale and what happens when they are
+//! reached.
 //!
-//! Settings that a host may change live in `config.rs` and take their defaults from here; what is
-//! not a setting is fixed by the protocol or would only hide a fault. The bounds that depend on
-//! each other are asserted at the end, at compile time.
+//! Configurable limits are in [`TransportConfig`](crate::TransportConfig), which takes its defaults
+//! from here. The others are either fixed by the protocol, or raising them would only hide a fault.
+//! Relationships between limits are checked at compile time.
 
 use std::time::Duration;
 
@@ -11,314 +12,348 @@ const MIB: usize = 1024 * KIB;
 
 // --- Frames -------------------------------------------------------------------------------------
 
-/// Bytes of the body of one frame on Append and Call (8 MiB). It is announced in the handshake and
-/// a peer's smaller limit wins. Past it: `CallError::TooLarge` here, a `TooLarge` refusal there.
+/// Maximum size of a frame body on the Append and Call lanes (8 MiB). It is announced in the
+/// handshake, and the smaller of the two nodes' limits applies. A larger body fails locally with
+/// `CallError::TooLarge`, and a receiver refuses it with `TooLarge`.
 pub const FRAME_BODY_BYTES_MAX: usize = 8 * MIB;
 
-/// Bytes of the body of one frame on Control (64 KiB): one frame must not delay the heartbeats
-/// behind it by more than half a millisecond at 1 Gbit/s. Past it: `CallError::TooLarge` here, and a
-/// peer that sends one loses the link.
+/// Maximum size of a frame body on the Control lane (64 KiB), so that one frame delays later
+/// heartbeats by at most half a millisecond at 1 Gbit/s. A larger body fails locally with
+/// `CallError::TooLarge`, and a receiver closes the link.
 pub const CONTROL_BODY_BYTES_MAX: usize = 64 * KIB;
 
-/// Bytes of the largest encoded log entry that is proposed (4 MiB); half a frame, so that it always fits. A
-/// larger one may stand in a log all the same. It is sent if a frame holds it, and is an `EntryTooLarge` event
-/// if none does.
+/// Maximum encoded size of a proposed log entry (4 MiB). This is half a frame, so an entry always
+/// fits. A log may still contain a larger entry, which is sent if it fits in a frame and otherwise
+/// raises an `EntryTooLarge` event.
 pub const ENTRY_BYTES_MAX: usize = 4 * MIB;
 
-/// Bytes of one handshake message (4 KiB): a cluster name, fixed fields and room for new ones.
-/// Past it the connection is closed with `BAD_HELLO`.
+/// Maximum size of a handshake message (4 KiB), enough for the cluster name, the fixed fields and
+/// future additions. A larger message closes the connection with `BAD_HELLO`.
 pub const HELLO_BYTES_MAX: usize = 4 * KIB;
 
-/// Bytes of the text of a refusal or a close; longer texts are cut.
+/// Maximum size in bytes of the text of a refusal or close. Longer texts are truncated.
 pub const REFUSAL_TEXT_BYTES_MAX: usize = 256;
 
-/// Bytes that a frame reader asks quinn for at once, and so the most that it holds ahead of a
-/// frame that it is still waiting for.
+/// Maximum number of bytes that a frame reader requests from quinn in one read. This also bounds
+/// how far it reads ahead of the current frame.
 pub const READ_CHUNK_BYTES_MAX: usize = 64 * KIB;
 
 // --- Windows and byte budgets -------------------------------------------------------------------
 
-/// Bytes that a peer may have sent on all streams of a link without our having read them (32 MiB):
-/// 1 Gbit/s at a round trip of 200 ms needs 25 MB in flight. Also the send window.
+/// The receive and send window across all streams of a link (32 MiB). 1 Gbit/s at a round-trip time
+/// of 200 ms needs 25 MB in flight.
 pub const LINK_WINDOW_BYTES: usize = 32 * MIB;
 
-/// Bytes that we may have read of frames of a peer that are not whole yet. Past it the link is ended with
-/// `OVERLOADED`. The budgets let a correct peer have a little more than a window on its way, because the
-/// largest bodies count for less than they are; so this is two.
+/// Maximum bytes of incomplete frames buffered for one link. Exceeding it closes the link with
+/// `OVERLOADED`. It is twice the link window, because the largest bodies are charged less than
+/// their full size, so a correct peer can have slightly more than one window in flight.
 pub const UNFINISHED_BYTES_MAX: usize = 2 * LINK_WINDOW_BYTES;
 
-/// The same for one stream (8 MiB): below the link's window, so that one unread stream cannot take
-/// the credit of all others.
+/// The receive window of a single stream (8 MiB). It is smaller than the link window, so that one
+/// unread stream cannot use up the flow control credit of all the others.
 pub const STREAM_WINDOW_BYTES: usize = 8 * MIB;
 
-/// Bytes on all streams before a peer is proven (64 KiB).
+/// The receive window across all streams before the peer is authenticated (64 KiB).
 pub const UNPROVEN_WINDOW_BYTES: usize = 64 * KIB;
 
-/// Bytes of appends in flight on a link; given back by each acknowledgement. Past it the lane stops
-/// polling openraft's stream. 256 KiB more than one session may have, so that a group whose follower
-/// does not answer leaves room for the appends of the others.
+/// Maximum bytes of appends in flight on a link. Each acknowledgement releases its bytes. At the
+/// limit, the lane stops polling openraft's stream. It is 256 KiB more than one append stream may
+/// use, so that a group with an unresponsive follower leaves room for the others.
 pub const APPEND_BUDGET_BYTES: usize = 16 * MIB + 256 * KIB;
 
-/// Bytes of calls in flight on a link. Past it a call waits, to its deadline.
+/// Maximum bytes of calls in flight on a link. At the limit, a call waits until its deadline.
 pub const CALL_BUDGET_BYTES: usize = 7 * MIB + 512 * KIB;
 
-/// Those of calls over [`CALL_SHARED_BYTES_MAX`] (7 MiB). Past it a large call waits, and holds up no small one:
-/// without this, two of the largest entries that were forwarded to a group that hangs would keep the calls of
-/// all groups waiting.
+/// Maximum bytes in flight of calls larger than [`CALL_SHARED_BYTES_MAX`] (7 MiB). At the limit,
+/// large calls wait without delaying small ones. Otherwise, two maximum-size entries forwarded to a
+/// stalled group would block the calls of all groups.
 pub const LARGE_CALLS_BYTES_MAX: usize = 7 * MIB;
 
-/// Bytes of replies over `REPLY_FREE_BYTES_MAX` in flight on a link; given back when the caller has
-/// taken them. Past it a reply waits. A budget of their own, because a call holds its bytes until it is
-/// answered: out of one budget, the calls of both ends would keep each other's replies waiting.
+/// Maximum bytes in flight on a link of replies larger than `REPLY_FREE_BYTES_MAX`. The bytes are
+/// released when the caller confirms receipt. At the limit, a reply waits.
+///
+/// Replies have their own budget because a call holds its bytes until it gets a reply. With a
+/// shared budget, each side's calls could block the replies that the other side is waiting for.
 pub const REPLY_BUDGET_BYTES: usize = 4 * MIB;
 
-/// Bytes of snapshots in flight on a link; given back as the receiver stores them. 4 MiB carry
-/// 160 Mbit/s at a round trip of 200 ms; with 8 MiB the burst of a starting snapshot fills the
-/// queue of a slow path for so long that more than one heartbeat in a hundred is late.
+/// Maximum bytes of snapshots in flight on a link, released as the receiver stores them. 4 MiB
+/// allows 160 Mbit/s at a round-trip time of 200 ms. With 8 MiB, a snapshot's initial burst would
+/// fill the queue of a slow path for long enough to delay more than 1% of heartbeats.
 pub const SNAPSHOT_BUDGET_BYTES: usize = 4 * MIB;
 
-/// Bytes set aside for Control, which has no budget of its own because its queue bounds it.
+/// Bytes of the link window reserved for the Control lane, which is bounded by its queue rather
+/// than by a budget.
 pub const CONTROL_RESERVE_BYTES: usize = 256 * KIB;
 
-/// A reply of at most this many bytes travels without budget: its number is bounded by the calls in
-/// flight. A larger one takes `REPLY_BUDGET_BYTES` until the caller says that it was taken.
+/// Maximum size in bytes of a reply that is sent without using a budget. The limit on calls in
+/// flight bounds the number of such replies. A larger reply counts against `REPLY_BUDGET_BYTES`
+/// until the caller confirms receipt.
 pub const REPLY_FREE_BYTES_MAX: usize = 4 * KIB;
 
 // --- Waits --------------------------------------------------------------------------------------
 
-/// The longest wait that a host can set or ask for (a day). A longer setting is refused, a longer limit of
-/// a call is taken for this: a clock has an end, and to reckon past it would panic.
+/// The longest duration that an application can configure or request (one day). A longer setting is
+/// rejected, and a longer per-call limit is clamped. This prevents panics from clock overflow.
 pub const WAIT_MAX: Duration = Duration::from_secs(86_400);
 
 // --- Control lane -------------------------------------------------------------------------------
 
-/// Frames that wait to be written on Control. Past it a call is `Unreachable { LaneFull }` at once.
-/// 16,384: one heartbeat each for 10,000 groups in one burst, with room for votes.
+/// Maximum number of frames queued for sending on the Control lane. At the limit, a call fails
+/// immediately with `Unreachable { LaneFull }`. 16,384 holds a burst of one heartbeat each for
+/// 10,000 groups, with room for votes.
 pub const CONTROL_QUEUE_FRAMES_MAX: usize = 16_384;
 
-/// Bytes of bodies that wait to be written on Control; same reaction. 4 MiB are sixty-four frames of
-/// the largest size, or 10,000 heartbeats of 400 bytes.
+/// Maximum bytes of bodies queued for sending on the Control lane. At the limit, a call fails
+/// immediately with `LaneFull`. 4 MiB holds 64 maximum-size frames, or 10,000 heartbeats of 400
+/// bytes.
 pub const CONTROL_QUEUE_BYTES_MAX: usize = 4 * MIB;
 
-/// Calls that wait for their answers on Control of one link, and on the shared stream of Call, which
-/// has a lower bound of its own. Past it: `LaneFull` at once. Four calls each of what one burst of
-/// [`CONTROL_QUEUE_FRAMES_MAX`] holds; a power of two, because it is a part of the calls' ids.
+/// Maximum number of calls awaiting a response on a link's Control lane, and on the Call lane's
+/// shared stream (where a lower limit also applies). At the limit, a call fails immediately with
+/// `LaneFull`. It is four times [`CONTROL_QUEUE_FRAMES_MAX`], and must be a power of two because a
+/// call's slot index forms part of its ID.
 pub const CALLS_WAITING_MAX: usize = 65_536;
 
-/// Calls of a peer on Control that may be running here at once. Past it: refused `Busy`.
+/// Maximum number of one peer's Control calls that may run concurrently. Further calls are refused
+/// with `Busy`.
 pub const CONTROL_HANDLERS_MAX: usize = 16_384;
 
-/// Answers that wait for a place in the queue of Control. A peer that goes on asking and does not
-/// read its answers loses the link with `OVERLOADED`.
+/// Maximum number of responses waiting for space in the Control queue. If a peer keeps sending
+/// requests without reading the responses, the link is closed with `OVERLOADED`.
 pub const CONTROL_ANSWERS_MAX: usize = 16_384;
 
-/// Bytes of calls and answers that wait on Control (16 MiB); same reaction.
+/// Maximum bytes of incoming calls and their responses waiting on the Control lane (16 MiB).
+/// Exceeding it closes the link with `OVERLOADED`.
 pub const CONTROL_ANSWER_BYTES_MAX: usize = 16 * MIB;
 
-/// Frames that one write on Control gathers at most: 64 KiB of heartbeats or so.
+/// Maximum number of frames batched into one write on the Control lane, which is about 64 KiB of
+/// heartbeats.
 pub const CONTROL_WRITE_FRAMES_MAX: usize = 256;
 
 // --- Call lane ----------------------------------------------------------------------------------
 
-/// Calls in flight on the Call lane of one link, and so its streams. Past it: `LaneFull` at once. As
-/// many of a peer may be running here; one more is refused `Busy`.
+/// Maximum number of calls in flight, and therefore of streams, on a link's Call lane. At the
+/// limit, an outgoing call fails immediately with `LaneFull`. The same limit applies to incoming
+/// calls, which are refused with `Busy`.
 pub const CALLS_IN_FLIGHT_MAX: usize = 1_024;
 
-/// Those of one group. Past it: `LaneFull` at once, so that a group that does not answer leaves a quarter
-/// of the lane to the others. Groups are counted in 64 places by a hash of their ids; those that share
-/// a place share this bound.
+/// Maximum number of calls in flight for one group on a link's Call lane. At the limit, a call
+/// fails immediately with `LaneFull`, so that an unresponsive group leaves a quarter of the lane to
+/// the others. Groups are hashed into 64 buckets, and groups in the same bucket share this limit.
 pub const GROUP_CALLS_MAX: usize = 768;
 
-/// Bytes of the largest request that shares its stream with other calls (16 KiB). A larger one takes
-/// a stream of its own, because those behind it would wait: 16 KiB are 130 us at 1 Gbit/s, about what
-/// one call costs on a loopback.
+/// Maximum size of a request that shares a stream with other calls (16 KiB). A larger request gets
+/// its own stream so that it does not delay the others. At 1 Gbit/s, 16 KiB takes 130 µs, about the
+/// cost of one call over loopback.
 pub const CALL_SHARED_BYTES_MAX: usize = 16 * KIB;
 
-/// Frames that wait to be written on the shared stream, those of calls that were given up meanwhile
-/// included. Past it: `LaneFull` at once. Twice the calls in flight, so that only a stream that
-/// stands still comes here.
+/// Maximum number of frames queued on the shared Call stream, including those of cancelled calls.
+/// At the limit, a call fails immediately with `LaneFull`. It is twice the limit on calls in
+/// flight, so only a stalled stream reaches it.
 pub const CALL_QUEUE_FRAMES_MAX: usize = 2 * CALLS_IN_FLIGHT_MAX;
 
-/// Bytes of bodies that wait there (16 MiB): all calls in flight with the largest shared body. Same
-/// reaction.
+/// Maximum bytes of bodies queued on the shared Call stream (16 MiB), enough for every call in
+/// flight to have the largest shared body. At the limit, a call fails immediately with `LaneFull`.
 pub const CALL_QUEUE_BYTES_MAX: usize = CALLS_IN_FLIGHT_MAX * CALL_SHARED_BYTES_MAX;
 
-/// Frames that one write on the Call lane gathers at most: 64 KiB of small calls or so.
+/// Maximum number of frames batched into one write on the Call lane, which is about 64 KiB of small
+/// calls.
 pub const CALL_WRITE_FRAMES_MAX: usize = 256;
 
-/// Calls of a peer that were read here and whose answers are not written. Past it no further call of
-/// the peer is read: one that does not take its answers waits for itself. As many as may run, and as
-/// many again whose answers wait.
+/// Maximum number of incoming calls that have been read but whose responses have not been written.
+/// At the limit, no more calls are read, so a peer that does not read its responses stalls only
+/// itself. It allows for the maximum number of running calls plus as many queued responses.
 pub const CALL_ANSWERS_MAX: usize = 2 * CALLS_IN_FLIGHT_MAX;
 
-/// Time for a call that did not bring a deadline (60 s); past it the handler is stopped.
+/// The timeout for a call that specifies no deadline (60 s). When it expires, the handler is
+/// cancelled.
 pub const CALL_DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
 
-/// Time that a caller has to say that it took a large reply (60 s), for as long as which the reply
-/// holds its bytes of the budget. Past it the stream is given up.
+/// How long a caller has to confirm receipt of a large reply (60 s). The reply counts against the
+/// budget until then. On timeout, the stream is aborted.
 pub const REPLY_TAKEN_LIMIT: Duration = Duration::from_secs(60);
 
-/// Idle streams kept for the next call; one more is finished.
+/// Maximum number of idle streams kept for reuse by later calls. Additional streams are closed.
 pub const CALL_STREAMS_IDLE_MAX: usize = 64;
 
 // --- Append lane --------------------------------------------------------------------------------
 
-/// Append sessions of one link that may have a stream at once, in each direction. Past it a session is
-/// `Unreachable { LaneFull }` at once.
+/// Maximum number of open append streams on a link, in each direction. At the limit, opening
+/// another fails immediately with `Unreachable { LaneFull }`.
 pub const APPEND_STREAMS_MAX: usize = 4_096;
 
-/// Requests in flight in one session. 256 cover a round trip of 100 ms at 2,560 requests a second.
-/// Past it the session stops taking requests.
+/// Maximum number of requests in flight on one append stream. 256 sustains 2,560 requests per
+/// second at a round-trip time of 100 ms. At the limit, the stream stops accepting requests.
 pub const SESSION_REQUESTS_MAX: usize = 256;
 
-/// Bytes in flight in one session (16 MiB): two of the largest frames, so that one is on its way while
-/// the other is answered. With less, a backlog of them crosses a round trip of 200 ms at half the speed.
-/// Past it the session stops taking requests.
+/// Maximum bytes in flight on one append stream (16 MiB). This holds two maximum-size frames, so
+/// that one can be sent while the other is being processed. A smaller limit would halve the
+/// throughput of such frames at a round-trip time of 200 ms. At the limit, the stream stops
+/// accepting requests.
 pub const SESSION_BYTES_MAX: usize = 16 * MIB;
 
-/// A session of Raft without a request in flight gives its stream back after this time; one of the host's
-/// own when [`AppendStreamSender::rest`](crate::link::AppendStreamSender::rest) is called.
+/// How long a Raft append stream may have no request in flight before it releases its QUIC stream.
+/// An application's own append stream releases it when
+/// [`AppendStreamSender::rest`](crate::link::AppendStreamSender::rest) is called.
 pub const SESSION_IDLE: Duration = Duration::from_secs(10);
 
-/// What arrives of a request or a snapshot is reported to its sender at most this often. Half a second
-/// is far below any stall limit, and one small frame in half a second is no load.
+/// Minimum interval between progress reports for a partly received request or snapshot. Half a
+/// second is far below any stall limit and adds negligible load.
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 // --- Snapshot lane ------------------------------------------------------------------------------
 
-/// Transfers of one link at once, in each direction. Past it a transfer waits, to its stall limit. One whose
-/// receiver has installed for half of that limit does not count any more.
+/// Maximum number of concurrent snapshot transfers on a link, in each direction. Further transfers
+/// wait for up to their stall limit. A transfer stops counting once its receiver has spent half of
+/// that limit installing it.
 pub const SNAPSHOT_STREAMS_MAX: usize = 4;
 
-/// Bytes of one write of a transfer: what one report of its receiver gives back. quinn holds the lock of
-/// a connection while it sends, and each write waits for it, with its thread. Of 64 KiB, writes and the
-/// reading of answers kept a sixth of two cores idle: 203 instead of 223 MB/s (`quicraft-bench bulk`).
+/// Size of one write of a snapshot transfer, equal to the budget that one progress report releases.
+/// Writes are large because each one blocks its thread on quinn's connection lock, which quinn
+/// holds while sending.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * KIB;
 
-/// The same where a node bounds the rate of its snapshots: they take turns in pieces of this size, so that
-/// a thin line gets no large bursts.
+/// Size of one write when the snapshot rate is limited. Transfers take turns in chunks of this
+/// size, so that a slow path does not receive large bursts.
 pub const SNAPSHOT_TURN_BYTES: usize = 64 * KIB;
 
-/// The receiver of a transfer reports progress after this many bytes.
+/// The number of bytes after which the receiver of a transfer reports progress.
 pub const SNAPSHOT_PROGRESS_BYTES: u64 = 256 * 1024;
 
-/// Snapshots that one node sends at once, over all links, counted alike.
+/// Maximum number of snapshots that a node sends concurrently across all links. They are counted as
+/// for [`SNAPSHOT_STREAMS_MAX`].
 pub const SNAPSHOTS_SENT_MAX: usize = 8;
 
 // --- Admission ----------------------------------------------------------------------------------
 
-/// Time for TLS. A slower peer is dropped; nothing of it is kept.
+/// The TLS timeout. A slower peer is dropped, and no state is kept for it.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(3);
 
-/// Time for each of Hello, Welcome and Confirm after TLS, and for the first header of a stream. Past
-/// it: `HELLO_TIMEOUT`, or the end of the stream.
+/// The timeout for each of `Hello`, `Welcome` and `Confirm`, after which the connection is closed
+/// with `HELLO_TIMEOUT`. A stream whose first frame header takes longer than this is aborted.
 pub const HELLO_LIMIT: Duration = Duration::from_secs(2);
 
-/// Handshakes of unproven peers at once from which on addresses must be validated first (Retry).
+/// The number of concurrent unauthenticated handshakes at which new peers must first validate their
+/// address with a QUIC Retry.
 pub const HANDSHAKES_SOFT_MAX: usize = 32;
 
-/// Handshakes of unproven peers at once; further ones are ignored. The arithmetic is at
-/// [`TransportConfig::handshakes_max`](crate::TransportConfig::handshakes_max).
+/// Maximum number of concurrent unauthenticated handshakes. Further attempts are ignored. See
+/// [`TransportConfig::handshakes_max`](crate::TransportConfig::handshakes_max) for the memory this
+/// can use.
 pub const HANDSHAKES_HARD_MAX: usize = 128;
 
-/// Those of [`HANDSHAKES_HARD_MAX`] that only known peers at validated addresses may have: as many
-/// as a node has dials under way, so that a cluster that comes back meets a flood with room.
+/// The number of [`HANDSHAKES_HARD_MAX`] slots reserved for known peers at validated addresses. It
+/// equals a node's limit on concurrent dials, so that a restarting cluster can reconnect even
+/// during a flood.
 pub const HANDSHAKES_RESERVED: usize = 32;
 
-/// Handshakes of unproven peers at once from one validated source; one more is refused.
+/// Maximum number of concurrent unauthenticated handshakes from one validated source. Further
+/// attempts are refused.
 pub const HANDSHAKES_PER_SOURCE_MAX: usize = 16;
 
-/// Connections whose TLS is done and whose hello is not judged yet. All of them have shown a
-/// certificate of the cluster; past it a newcomer is closed with `OVERLOADED`.
+/// Maximum number of connections that have presented a valid cluster certificate but whose `Hello`
+/// has not been checked yet. Further connections are closed with `OVERLOADED`.
 pub const HELLOS_PENDING_MAX: usize = 256;
 
-/// The same of one node; same reaction. An honest node has one dial under way, and one more for each
-/// that it gave up and that is not judged yet.
+/// Maximum number of pending `Hello`s from one node. Further connections are closed with
+/// `OVERLOADED`. A correct node has one dial in progress, plus any abandoned dials that have not
+/// been checked yet.
 pub const HELLOS_PER_NODE_MAX: usize = 8;
 
-/// Bounds of the time that an incumbent has to answer a probe; within them 8 round trips.
+/// Minimum time that a connected peer has to respond to a liveness probe. The timeout is 8 round
+/// trips, clamped between this and [`PROBE_LIMIT_MAX`].
 pub const PROBE_LIMIT_MIN: Duration = Duration::from_secs(1);
-/// See [`PROBE_LIMIT_MIN`].
+/// Maximum time that a connected peer has to respond to a liveness probe. See [`PROBE_LIMIT_MIN`].
 pub const PROBE_LIMIT_MAX: Duration = Duration::from_secs(3);
 
-/// Probes of one incumbent are at least this far apart, whoever knocks.
+/// Minimum interval between probes of one connected peer, however many other processes claim its
+/// ID.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A replaced connection may finish its calls for this long. What is left then is cut.
+/// How long a replaced connection may take to finish its calls. Any remaining calls are then
+/// aborted.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// Time between two looks at the dates of the certificates of live links: an expired one is gone
-/// within a second.
+/// The interval between expiry checks of the certificates on established links, so that a link is
+/// closed within a second of its certificate expiring.
 pub const CERTIFICATE_SWEEP: Duration = Duration::from_millis(500);
 
-/// Time between two settings of the gauges about certificates.
+/// The interval between updates of the certificate gauges.
 pub const CERTIFICATE_METRICS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time between two looks at the files of the credentials: a list of revoked certificates acts on
-/// live links within a second of its writing.
+/// The polling interval for credential files, so that a new CRL affects established links within a
+/// second of being written.
 pub const CREDENTIAL_FILES_POLL: Duration = Duration::from_millis(500);
 
-/// After new credentials the links are renewed within this time, each at a moment of its own.
+/// The period within which links are renewed after the credentials change. Each link is renewed at
+/// a random time within it.
 pub const RENEWAL_SPREAD: Duration = Duration::from_secs(5);
 
-/// A link on which the peer said `Done` is kept for this long while another one may be on its way:
-/// its last handshake message and the `Done` left together, so this is for lost packets.
+/// How long to keep using a link after the peer sends `Done`, while its replacement may still be
+/// arriving. The peer sends its last handshake message and `Done` together, so this only has to
+/// cover packet loss.
 pub const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
 
-/// Draining connections to one peer. One more closes the oldest.
+/// Maximum number of draining connections to one peer. Exceeding it closes the oldest.
 pub const DRAINING_MAX: usize = 4;
 
-/// Peers in the roster that were not removed. Past it an entry is refused.
+/// Maximum number of nodes in the roster, excluding removed ones. Further entries are rejected.
 pub const PEERS_MAX: usize = 1_024;
 
-/// Addresses of one peer.
+/// Maximum number of addresses for one peer.
 pub const ADDRESSES_MAX: usize = 16;
 
-/// Socket addresses that one dial tries, over all names of the peer.
+/// Maximum number of socket addresses that one dial tries, across all of the peer's names.
 pub const DIAL_TARGETS_MAX: usize = 32;
 
-/// Time for one name to resolve.
+/// The timeout for resolving one name.
 pub const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 
-/// A peer that was parked by a fatal code is tried again after this time.
+/// The delay before redialling a peer that was parked by a fatal close code.
 pub const PARKED_RETRY: Duration = Duration::from_secs(300);
 
-/// The longest wait after a TLS alert or a transport error, which anyone on the path can forge, and after
-/// a code that says "later" with a time of its own.
+/// Maximum retry delay after a TLS alert or a transport error, which anyone on the path can forge.
+/// Also caps the delay that a peer can request with a retry-after code.
 pub const FORGEABLE_RETRY: Duration = Duration::from_secs(30);
 
-/// The wait after a code that says "later" without a time of its own.
+/// The retry delay after a retry-after code that does not specify one.
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Events kept for a subscriber that does not read; older ones are lost to it (it is told how many).
+/// Maximum number of events buffered for a slow subscriber. Older events are dropped, and the
+/// subscriber is told how many.
 pub const EVENTS_KEPT_MAX: usize = 1_024;
 
-/// Time between two stateless resets. quinn's 20 ms would let the last of many peers wait for a
-/// second packet after our restart; a reset is smaller than what provoked it, so nothing is amplified.
+/// Minimum interval between stateless resets. With quinn's default of 20 ms, some of many peers
+/// would have to send a second packet to learn of a restart. A reset is smaller than the packet
+/// that triggered it, so it cannot be used for amplification.
 pub const RESET_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Streams that a proven peer may open: the sum of the lanes.
+/// Maximum number of streams that an authenticated peer may open, which is the sum of the lanes'
+/// limits.
 pub const STREAMS_MAX: usize = APPEND_STREAMS_MAX + CALLS_IN_FLIGHT_MAX + SNAPSHOT_STREAMS_MAX;
 
-/// Those of [`STREAMS_MAX`] that it is granted at first. quinn keeps an entry for each stream that is
-/// granted, opened or not: 512 of them take 58 KiB at each end of each link (measured, of 169 that an
-/// idle end holds), and 5,124 eight times as much. Past half of what is granted, four times as many
-/// are: a peer that opens thousands at once waits for two round trips, once in the life of a link.
+/// The number of streams, out of [`STREAMS_MAX`], that a peer is granted initially.
+///
+/// quinn allocates an entry for every granted stream, even if it is never opened. 512 entries take
+/// 58 KiB on each side of each link, and 5,124 would take eight times as much. The grant is
+/// quadrupled whenever more than half of it is in use, so a peer that opens thousands of streams in
+/// a burst waits two round trips, once per link.
 pub const STREAMS_GRANTED_FIRST: usize = 512;
 
-/// Time that the last packets may take at the end of a shutdown: those that close the links leave at
-/// once, and a peer that does not answer need not hold us. Past it the socket is taken from quinn.
+/// How long a shutdown waits for the final packets, so that an unresponsive peer cannot delay it.
+/// The packets that close the links are sent immediately. On timeout, the socket is taken away from
+/// quinn.
 pub const LAST_PACKETS_LIMIT: Duration = Duration::from_secs(2);
 
-/// Time that tasks have to end once they were stopped, however short the limit of the shutdown is.
-/// Past it `ShutdownReport::tasks_ended` is false.
+/// Minimum time that tasks get to end after being stopped, however short the shutdown limit is. If
+/// they take longer, `ShutdownReport::tasks_ended` is `false`.
 pub const TASKS_END_LIMIT: Duration = Duration::from_secs(2);
 
-/// Bytes of the send and receive buffers asked of the kernel.
+/// The size in bytes requested for the socket's send and receive buffers.
 pub const SOCKET_BUFFER_BYTES: usize = 4 * MIB;
 
-/// The largest UDP payload; datagrams that leave in one system call must fit together, or the send
-/// fails and quinn takes the path for one that drops large packets.
+/// Maximum size of a UDP payload. All datagrams sent in one system call must fit within it
+/// together. Otherwise the send fails, and quinn concludes that the path drops large packets.
 pub const UDP_PAYLOAD_BYTES_MAX: usize = 65_507;
 
 const _: () = {
@@ -329,23 +364,23 @@ const _: () = {
             + SNAPSHOT_BUDGET_BYTES
             + CONTROL_RESERVE_BYTES
             <= LINK_WINDOW_BYTES,
-        "the lanes together may not ask for more than the link's window"
+        "the lane budgets together must fit in the link window"
     );
     assert!(
         2 * FRAME_BODY_BYTES_MAX <= SESSION_BYTES_MAX,
-        "two frames must fit a session"
+        "two frames must fit in one append stream's budget"
     );
     assert!(
         SESSION_BYTES_MAX < APPEND_BUDGET_BYTES,
-        "a session must leave something to the others"
+        "one append stream must not be able to use the whole append budget"
     );
     assert!(
         CALL_SHARED_BYTES_MAX <= CALL_BUDGET_BYTES - LARGE_CALLS_BYTES_MAX,
-        "large calls must leave something to small ones"
+        "large calls must leave room for small ones"
     );
     assert!(
         ENTRY_BYTES_MAX < FRAME_BODY_BYTES_MAX,
-        "an entry must fit a frame"
+        "an entry must fit in a frame"
     );
     assert!(CONTROL_BODY_BYTES_MAX <= CONTROL_RESERVE_BYTES);
     assert!(SNAPSHOT_BUDGET_BYTES <= STREAM_WINDOW_BYTES);
@@ -356,7 +391,7 @@ const _: () = {
     assert!(CALLS_IN_FLIGHT_MAX < CALL_ANSWERS_MAX);
     assert!(
         GROUP_CALLS_MAX < CALLS_IN_FLIGHT_MAX,
-        "a group must leave something to the others"
+        "one group must not be able to fill the Call lane"
     );
     assert!(CALLS_WAITING_MAX.is_power_of_two());
     assert!(STREAMS_GRANTED_FIRST <= STREAMS_MAX);

@@ -1,36 +1,37 @@
-//! A node as the roster lists it, and the order in which the addresses of a peer are tried:
+//! A node's roster entry, and the order in which its addresses are tried:
 //!
-//! 1. what an operator, a discovery service or the cluster's own change of address said last;
-//! 2. what a membership, a stored state or another node remembers, the latest first;
-//! 3. where the peer was when it last proved who it is, if none of these has an answer
-//!    ([`dial`](crate::link)).
+//! 1. The latest explicit addresses, from an operator, a discovery service or an address change in
+//!    the cluster.
+//! 2. Remembered addresses, from a membership, stored state or another node, newest first.
+//! 3. The address at which the peer last authenticated, if none of the above responds (see
+//!    [`dial`](crate::link)).
 //!
-//! All of them are tried in each round of dials, so what is outdated costs time and no link: two nodes of which one
-//! knows where the other can be reached meet within a round.
+//! Every dial round tries all of them, so an outdated address costs time but does not prevent a
+//! link. Two nodes connect within one round as long as either knows a working address of the other.
 
 use crate::limits::ADDRESSES_MAX;
 use crate::{PeerAddress, RosterEntry};
 
-/// Addresses that are kept behind those that were said: each costs a round of dials up to
-/// [`dial_limit`](crate::TransportConfig::dial_limit).
+/// Maximum number of remembered addresses. Each one can add up to
+/// [`dial_limit`](crate::TransportConfig::dial_limit) to a dial round.
 const REMEMBERED_MAX: usize = 4;
 
-/// An entry, with the source of its addresses.
+/// A roster entry, together with where its addresses came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listed {
-    /// Its addresses are in the order above.
+    /// The entry, with its addresses in dial order.
     entry: RosterEntry,
-    /// How many of them were said; those behind are remembered.
-    said: usize,
-    /// Whether it is cut off, for a drill.
+    /// The number of explicit addresses. The addresses after them are remembered ones.
+    explicit: usize,
+    /// Whether the node is suspended for failure testing.
     pub(crate) suspended: bool,
 }
 
 impl Listed {
-    /// An entry as the host says it.
+    /// Creates an entry whose addresses are all explicit.
     pub(crate) const fn new(entry: RosterEntry) -> Self {
         Self {
-            said: entry.addresses.len(),
+            explicit: entry.addresses.len(),
             entry,
             suspended: false,
         }
@@ -40,41 +41,46 @@ impl Listed {
         &self.entry
     }
 
-    /// Whether this is what the host said last.
+    /// Returns whether `entry` matches the current explicit addresses, pin and dial mode.
     pub(crate) fn says(&self, entry: &RosterEntry) -> bool {
         let known = &self.entry;
-        self.entry.addresses[..self.said] == entry.addresses
+        self.entry.addresses[..self.explicit] == entry.addresses
             && (known.pin, known.dial) == (entry.pin, entry.dial)
     }
 
-    /// Takes in what is remembered somewhere. What is known already keeps its place: two groups may remember
-    /// different addresses, and say so in turn.
+    /// Adds remembered addresses. Known addresses keep their position, because two groups may
+    /// remember different addresses and report them alternately.
     pub(crate) fn remember(&mut self, addresses: Vec<PeerAddress>) {
         let known = &mut self.entry.addresses;
-        let mut place = self.said;
+        let mut place = self.explicit;
         for address in &addresses {
             if !known.contains(address) {
                 known.insert(place, address.clone());
                 place += 1;
             }
         }
-        let room = ADDRESSES_MAX.min(self.said + REMEMBERED_MAX);
+        let room = ADDRESSES_MAX.min(self.explicit + REMEMBERED_MAX);
         while known.len() > room {
             let older = known
                 .iter()
                 .rposition(|address| !addresses.contains(address));
-            known.remove(older.filter(|&older| older >= self.said).unwrap_or(room));
+            known.remove(
+                older
+                    .filter(|&older| older >= self.explicit)
+                    .unwrap_or(room),
+            );
         }
     }
 
-    /// The node has moved. Where it was is remembered, because the news may be older than what was known.
+    /// Replaces the explicit addresses. The old ones are kept as remembered addresses, because the
+    /// update may itself be outdated.
     pub(crate) fn learn(&mut self, addresses: Vec<PeerAddress>) {
-        self.said = addresses.len();
+        self.explicit = addresses.len();
         let before = std::mem::replace(&mut self.entry.addresses, addresses);
         self.remember(before);
     }
 
-    /// Changes anything but the addresses. Returns whether it is another entry now.
+    /// Applies `change`, which must not modify the addresses. Returns whether the entry changed.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut RosterEntry)) -> bool {
         let before = self.entry.clone();
         change(&mut self.entry);
@@ -100,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_moved_is_looked_for_where_it_was_at_last() {
+    fn old_addresses_are_tried_last_after_a_move() {
         let mut node = listed(&[1, 2]);
         node.remember(addresses(&[3]));
         node.learn(addresses(&[4, 2]));
@@ -110,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_said_comes_before_what_is_remembered() {
+    fn explicit_addresses_come_before_remembered_ones() {
         let mut node = listed(&[1, 2]);
         node.remember(addresses(&[3, 1]));
         node.remember(addresses(&[4, 5]));
@@ -121,20 +127,20 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever was learnt before, an address that was said is among those that are dialled, and so is one
-        /// that was learnt last, as long as there is room.
+        /// Explicit addresses are always dialled, and so are the most recently remembered ones as
+        /// long as there is room.
         #[test]
-        fn nothing_that_is_known_is_passed_over(
-            said in prop::collection::btree_set(1..40_u16, 0..ADDRESSES_MAX - REMEMBERED_MAX),
+        fn explicit_and_latest_remembered_addresses_are_always_dialled(
+            explicit in prop::collection::btree_set(1..40_u16, 0..ADDRESSES_MAX - REMEMBERED_MAX),
             learnt in prop::collection::vec(prop::collection::vec(1..40_u16, 1..=REMEMBERED_MAX), 0..20),
         ) {
-            let said: Vec<_> = said.into_iter().collect();
-            let mut node = listed(&said);
+            let explicit: Vec<_> = explicit.into_iter().collect();
+            let mut node = listed(&explicit);
             for ports in &learnt {
                 node.remember(addresses(ports));
                 let dialled = &node.entry().addresses;
                 prop_assert!(dialled.len() <= ADDRESSES_MAX);
-                prop_assert!(dialled.starts_with(&addresses(&said)));
+                prop_assert!(dialled.starts_with(&addresses(&explicit)));
                 prop_assert!(addresses(ports).iter().all(|learnt| dialled.contains(learnt)));
             }
         }

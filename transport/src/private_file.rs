@@ -1,12 +1,12 @@
-//! A file that only its owner can read, from the moment it exists.
+//! Creates files that only their owner can read, from the moment they exist.
 //!
-//! One of the few files that ask which operating system this is.
+//! This is one of the few modules with platform-specific code.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
-/// Creates a file that did not exist.
+/// Creates a file with mode 0600. Fails if the file already exists.
 #[cfg(unix)]
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt;
@@ -17,7 +17,8 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Creates a file that did not exist; the folder's own access rules protect it.
+/// Creates a file that is protected by the directory's access rules. Fails if the file already
+/// exists.
 #[cfg(not(unix))]
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).open(path)

@@ -1,57 +1,58 @@
-//! An answer that says no, and why.
+//! Refusals, which are the error responses to calls.
 //!
-//! Codes are part of the wire (PROTOCOL.md, R clauses): a number is never given a second meaning.
+//! The codes are part of the wire format (PROTOCOL.md, R clauses), so a number is never reused.
 
 use std::fmt;
 
 use crate::limits::REFUSAL_TEXT_BYTES_MAX;
 
-/// Why a peer says no to a call.
+/// The reason a peer refused a call.
 ///
-/// It has not run the call, but for these codes, after which it may have: `HandlerPanicked`,
-/// `DeadlinePassed`, `Stopped`, `Internal`, `Application`, and `TooLarge` if it is the reply that is.
+/// The peer may have run the call if the code is `HandlerPanicked`, `DeadlinePassed`, `Stopped`,
+/// `Internal` or `Application`, or if it is `TooLarge` because of the reply. With any other code,
+/// the call did not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RefusalCode {
-    /// No service is registered for the group on that node.
+    /// The peer has no service registered for the group.
     UnknownGroup,
-    /// The service does not serve this method in this shape.
+    /// The service does not support this method for this kind of call.
     UnknownMethod,
-    /// The body does not decode, or is one that no correct node sends.
+    /// The body cannot be decoded, or contains something that no correct node sends.
     Undecodable,
-    /// A frame or an entry is over the limit of that node, or its reply is over that of the caller.
+    /// A frame or entry exceeds the peer's size limit, or the reply exceeds the caller's.
     TooLarge,
-    /// A bound of that node is reached; try again later.
+    /// The peer has reached one of its limits. Try again later.
     Busy,
-    /// The deadline had passed before the call was run to its end.
+    /// The deadline passed before the call completed.
     DeadlinePassed,
-    /// The message names another node than the one that sent it.
+    /// The message names a node other than its sender.
     OriginMismatch,
     /// The handler panicked; the call may have had effects.
     HandlerPanicked,
-    /// The group's service has stopped for good on that node.
+    /// The group's service has stopped permanently on the peer.
     Stopped,
-    /// That node is shutting down.
+    /// The peer is shutting down.
     ShuttingDown,
     /// The bytes of a transfer do not match their announced length or hash.
     Corrupt,
-    /// A failure inside the handler, in words.
+    /// The handler failed. The refusal's text has the details.
     Internal,
-    /// A transfer begins behind bytes that are not kept on that node; begin at 0.
+    /// The peer does not have the earlier bytes needed to resume a transfer. Restart at offset 0.
     NotResumable,
-    /// The group runs on another openraft on that node: all nodes of a group need the same line, 0.9
-    /// or 0.10.
+    /// The peer runs the group on a different openraft version. All nodes of a group must use the
+    /// same one, either 0.9 or 0.10.
     OtherOpenraft,
-    /// A code of the application, outside the transport's own range. It has 15 bits: the highest one does
-    /// not arrive.
+    /// An application-defined code, separate from the transport's own codes. Only the low 15 bits
+    /// are transmitted.
     Application(u16),
 }
 
 impl RefusalCode {
-    /// First number that belongs to applications.
+    /// The lowest wire number used for application codes.
     const APPLICATION_BASE: u16 = 0x8000;
 
-    /// The number on the wire.
+    /// Returns the code's number on the wire.
     pub const fn to_wire(self) -> u16 {
         match self {
             Self::UnknownGroup => 1,
@@ -72,7 +73,7 @@ impl RefusalCode {
         }
     }
 
-    /// The code behind a number. A number that is not known yet reads as [`RefusalCode::Internal`].
+    /// Returns the code with the given number. Unknown numbers map to [`RefusalCode::Internal`].
     pub const fn from_wire(number: u16) -> Self {
         match number {
             1 => Self::UnknownGroup,
@@ -96,18 +97,18 @@ impl RefusalCode {
     }
 }
 
-/// An answer that says no.
+/// An error response to a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Refusal {
-    /// The reason, for machines.
+    /// The machine-readable reason.
     pub code: RefusalCode,
-    /// The reason, for people; at most 256 bytes travel.
+    /// The human-readable reason. At most 256 bytes are sent.
     pub text: String,
 }
 
 impl Refusal {
-    /// A refusal. A longer text is cut at a character boundary.
+    /// Creates a refusal. Text longer than 256 bytes is truncated at a character boundary.
     pub fn new(code: RefusalCode, text: impl Into<String>) -> Self {
         let mut text = text.into();
         if text.len() > REFUSAL_TEXT_BYTES_MAX {
@@ -120,7 +121,7 @@ impl Refusal {
         Self { code, text }
     }
 
-    /// A refusal as a frame brings it: a number, and bytes that may be no text.
+    /// Decodes a refusal from a frame's code and body. The body need not be valid UTF-8.
     pub(crate) fn from_wire(code: u16, text: &[u8]) -> Self {
         let text = String::from_utf8_lossy(text);
         Self::new(RefusalCode::from_wire(code), text)
@@ -140,19 +141,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_survive_the_wire() {
+    fn refusal_codes_round_trip() {
         for number in (1..=14).chain([0x8000, 0x8001, 0xffff]) {
             assert_eq!(RefusalCode::from_wire(number).to_wire(), number);
         }
         for unknown in [0, 15, 0x7fff] {
             assert_eq!(RefusalCode::from_wire(unknown), RefusalCode::Internal);
         }
-        // An application may give the number with its range.
+        // An application code may already have the top bit set.
         assert_eq!(RefusalCode::Application(0x8001).to_wire(), 0x8001);
     }
 
     #[test]
-    fn text_at_the_limit_stays_and_one_past_it_is_cut() {
+    fn text_is_truncated_only_above_the_limit() {
         let at = "x".repeat(REFUSAL_TEXT_BYTES_MAX);
         assert_eq!(Refusal::new(RefusalCode::Internal, at.clone()).text, at);
         let past = "x".repeat(REFUSAL_TEXT_BYTES_MAX + 1);

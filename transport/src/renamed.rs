@@ -1,4 +1,4 @@
-//! What was called otherwise in a release: programs that were written against it go on working.
+//! Deprecated aliases for renamed items, so that existing programs keep compiling.
 
 /// Former name of [`openraft_010`](crate::openraft_010).
 #[deprecated(note = "it is called `openraft_010` now")]

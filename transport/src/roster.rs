@@ -1,7 +1,8 @@
-//! Which nodes exist, where they are, and who may enter. The host feeds it; dialling and admission read it.
+//! The list of known nodes, their addresses, and whether they may connect. The application updates
+//! it, and dialling and admission read it.
 //!
-//! It may hold one address twice for a while: when one node moves to where another was, both entries are right at
-//! some time, and the certificate says who is really there.
+//! Two nodes may temporarily share an address, for example when one moves to where the other used
+//! to be. The certificate determines which node is actually there.
 
 use std::collections::BTreeMap;
 
@@ -13,35 +14,38 @@ use crate::admission::Standing;
 use crate::limits::{ADDRESSES_MAX, PEERS_MAX};
 use crate::listed::Listed;
 
-/// When a node is dialled.
+/// The policy for when to dial a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum Dial {
-    /// At once, and again whenever the link is lost: for nodes that share a group.
+    /// Dial immediately, and again whenever the link is lost. Use this for nodes that share a
+    /// group.
     #[default]
     Eager,
-    /// At the first call, and while a Raft client of it exists. A link that is not used is closed
-    /// after [`idle_link_timeout`](crate::TransportConfig::idle_link_timeout).
+    /// Dial on the first call, and stay connected while a Raft client for the node exists. An
+    /// unused link is closed after
+    /// [`idle_link_timeout`](crate::TransportConfig::idle_link_timeout).
     ByNeed,
 }
 
-/// What the roster holds about one node.
+/// The roster's information about one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use]
 pub struct RosterEntry {
-    /// The node.
+    /// The node's ID.
     pub node: NodeId,
-    /// Where it can be dialled, in the order in which that is tried; empty for a node that only dials.
+    /// The addresses to dial, in order. Empty for a node that only makes outgoing connections.
     pub addresses: Vec<PeerAddress>,
-    /// SHA-256 of the subject public key info that its certificate must have, if it is pinned.
+    /// The pinned key, if any: the SHA-256 hash of the subject public key info that the node's
+    /// certificate must have.
     pub pin: Option<[u8; 32]>,
-    /// When it is dialled; eagerly unless it is set.
+    /// When to dial the node. Defaults to [`Dial::Eager`].
     pub dial: Dial,
 }
 
 impl RosterEntry {
-    /// A node at its addresses, with any key.
+    /// Creates an entry that is dialled eagerly and has no pinned key.
     pub const fn new(node: NodeId, addresses: Vec<PeerAddress>) -> Self {
         Self {
             node,
@@ -51,56 +55,57 @@ impl RosterEntry {
         }
     }
 
-    /// The same node, dialled only when a call needs it.
+    /// Sets the node to be dialled only when a call needs it.
     pub const fn by_need(mut self) -> Self {
         self.dial = Dial::ByNeed;
         self
     }
 
-    /// The same node, but only with this key.
+    /// Pins the node's key, so that no other key is accepted.
     pub const fn pinned(mut self, key_hash: [u8; 32]) -> Self {
         self.pin = Some(key_hash);
         self
     }
 }
 
-/// Why the roster did not take an entry.
+/// An error from adding or updating a roster entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RosterError {
-    /// The bound on peers is reached.
-    #[error("node {node} does not fit: the roster holds its limit of {limit} nodes")]
+    /// The roster already holds the maximum number of nodes.
+    #[error("cannot add node {node}: the roster already holds its limit of {limit} nodes")]
     Full {
         /// The node that was refused.
         node: NodeId,
-        /// The bound.
+        /// The maximum number of nodes.
         limit: usize,
     },
-    /// Too many addresses.
+    /// The entry has too many addresses.
     #[error("node {node} has {count} addresses, the limit is {limit}")]
     TooManyAddresses {
         /// The node that was refused.
         node: NodeId,
-        /// Addresses given.
+        /// The number of addresses given.
         count: usize,
-        /// The bound.
+        /// The maximum number of addresses.
         limit: usize,
     },
-    /// The node was removed; ids are not reused.
+    /// The node was removed, and its ID cannot be reused.
     #[error("node {0} was removed from the roster; give the new node an id that was never used")]
     Removed(NodeId),
 }
 
-/// Every node that was ever inserted; `None` for one that was removed for good.
+/// Every node that has been inserted. A permanently removed node maps to `None`.
 type Nodes = BTreeMap<NodeId, Option<Listed>>;
 
-/// The nodes of the cluster. A cheap clone; all clones are one roster.
+/// The nodes of the cluster, with their addresses. Clones are cheap and share the same state.
 ///
-/// This node itself may stand in it, so that one list serves all nodes; it is never dialled.
+/// The roster may include the local node, so that all nodes can use the same list. The local node
+/// is never dialled.
 #[derive(Clone, Debug)]
 pub struct Roster {
     nodes: watch::Sender<Nodes>,
-    /// Whether a proven node of the cluster may enter though the roster does not know it.
+    /// Whether to admit authenticated nodes that are not listed.
     open: bool,
 }
 
@@ -111,14 +116,14 @@ impl Default for Roster {
 }
 
 impl Roster {
-    /// An empty roster that refuses who is not in it.
+    /// Creates an empty roster that admits only listed nodes.
     pub fn closed() -> Self {
         Self::with_policy(false)
     }
 
-    /// An empty roster that lets in every node with a valid certificate of the cluster, unless it was
-    /// removed or is suspended. For hosts that keep addresses in openraft's `Node` and revoke by
-    /// certificate.
+    /// Creates an empty roster that admits every node with a valid cluster certificate, unless the
+    /// node was removed or is suspended. Use this if the application keeps addresses in openraft's
+    /// `Node` and excludes nodes by revoking their certificates.
     pub fn open() -> Self {
         Self::with_policy(true)
     }
@@ -128,15 +133,17 @@ impl Roster {
         Self { nodes, open }
     }
 
-    /// Adds a node, or replaces what is known of it, a pin too. A new address takes effect at the next
-    /// dial; a pin at once: a live link with another key ends. A suspended node stays suspended.
+    /// Adds a node or replaces its entry, including its pin.
     ///
-    /// Two nodes may have the same address for a while, as they do when one moves to where the
-    /// other was: the certificate says who is really there.
+    /// A new address takes effect at the next dial. A new pin takes effect immediately and closes
+    /// any link that uses another key. A suspended node stays suspended.
+    ///
+    /// Two nodes may temporarily share an address, for example when one moves to where the other
+    /// used to be. The certificate determines which node is actually there.
     ///
     /// # Errors
     ///
-    /// [`RosterError`]; the roster is unchanged then.
+    /// Returns [`RosterError`] and leaves the roster unchanged if the entry is rejected.
     pub fn insert(&self, entry: RosterEntry) -> Result<(), RosterError> {
         let (node, count) = (entry.node, entry.addresses.len());
         self.put(node, count, |known| match known {
@@ -145,23 +152,23 @@ impl Roster {
         })
     }
 
-    /// Learns where a node is now: it is dialled there first. What else is known of it stays, and where it was is
-    /// tried at last.
+    /// Records a node's current addresses, which are dialled first from now on. Its previous
+    /// addresses are tried last, and the rest of its entry is unchanged.
     ///
     /// # Errors
     ///
-    /// [`RosterError`]; the roster is unchanged then.
+    /// Returns [`RosterError`] and leaves the roster unchanged if the update is rejected.
     pub fn learn(&self, node: NodeId, addresses: Vec<PeerAddress>) -> Result<(), RosterError> {
         self.update(node, addresses, Listed::learn)
     }
 
-    /// Takes note of where a membership, a stored state or another node remembers a node to be. That may be
-    /// outdated, so it is tried after what [`insert`](Roster::insert) and [`learn`](Roster::learn) have said. What
-    /// else is known of the node stays.
+    /// Records possibly outdated addresses for a node, such as those from a membership, stored
+    /// state or another node. They are tried after the addresses from [`insert`](Roster::insert)
+    /// and [`learn`](Roster::learn). The rest of the node's entry is unchanged.
     ///
     /// # Errors
     ///
-    /// [`RosterError`]; the roster is unchanged then.
+    /// Returns [`RosterError`] and leaves the roster unchanged if the update is rejected.
     pub fn remember(&self, node: NodeId, addresses: Vec<PeerAddress>) -> Result<(), RosterError> {
         self.update(node, addresses, Listed::remember)
     }
@@ -180,15 +187,14 @@ impl Roster {
         })
     }
 
-    /// Pins the key of a node of the roster, whatever it was pinned to before. Returns whether the roster knows
-    /// the node.
+    /// Pins a node's key, replacing any previous pin. Returns whether the node is in the roster.
     #[must_use = "an unknown node is not pinned"]
     pub fn pin(&self, node: NodeId, key_hash: [u8; 32]) -> bool {
         self.change(node, |entry| entry.pin = Some(key_hash))
     }
 
-    /// Puts what `make` makes of the present entry in its place, in one step: what else changes it,
-    /// a pin for example, comes before or after. `count`: how many addresses it is given.
+    /// Atomically replaces a node's entry with the result of `make`, so that a concurrent change
+    /// such as a new pin is not lost. `count` is the number of addresses being set.
     fn put(
         &self,
         node: NodeId,
@@ -204,13 +210,13 @@ impl Roster {
                 let limit = ADDRESSES_MAX;
                 return Err(RosterError::TooManyAddresses { node, count, limit });
             }
-            // The removed ones are remembered for ever and take no place.
+            // Removed nodes are remembered forever and do not count towards the limit.
             if known.is_none() && nodes.values().flatten().count() >= PEERS_MAX {
                 let limit = PEERS_MAX;
                 return Err(RosterError::Full { node, limit });
             }
             let mut listed = make(known);
-            // A drill goes on.
+            // A suspended node stays suspended.
             listed.suspended = known.is_some_and(|known| known.suspended);
             let changed = known != Some(&listed);
             nodes.insert(node, Some(listed));
@@ -224,7 +230,7 @@ impl Roster {
         result.map(drop)
     }
 
-    /// Pins the key of a node that has no pin yet. Returns whether it was pinned now.
+    /// Pins a node's key unless the node already has a pin. Returns whether this call set the pin.
     pub(crate) fn pin_first(&self, node: NodeId, key_hash: [u8; 32]) -> bool {
         let mut first = false;
         self.change(node, |entry| {
@@ -233,12 +239,14 @@ impl Roster {
         }) && first
     }
 
-    /// Changes what is known of a node, but for its addresses. Returns whether there is one.
+    /// Applies `change`, which must not modify the addresses, to a node's entry. Returns whether
+    /// the node is in the roster.
     fn change(&self, node: NodeId, change: impl FnOnce(&mut RosterEntry)) -> bool {
         self.with_listed(node, |listed| listed.change(change))
     }
 
-    /// Lets `change` say whether it has changed a node. Returns whether there is one.
+    /// Applies `change` to a node and notifies watchers if it returns `true`. Returns whether the
+    /// node is in the roster.
     fn with_listed(&self, node: NodeId, change: impl FnOnce(&mut Listed) -> bool) -> bool {
         let mut known = false;
         self.nodes.send_if_modified(|nodes| {
@@ -249,15 +257,17 @@ impl Roster {
         known
     }
 
-    /// Removes a node for good: its links end within a second, it is told so at each handshake, and its id
-    /// is not taken again. A roster is in memory, so a host removes the node again after a restart.
+    /// Removes a node permanently. Its links are closed within a second, its handshakes are refused
+    /// with `REMOVED`, and its ID cannot be inserted again. The roster is not persisted, so the
+    /// application must remove the node again after a restart.
     pub fn remove(&self, node: NodeId) {
         self.nodes
             .send_modify(|nodes| drop(nodes.insert(node, None)));
     }
 
-    /// Forgets a node. It may not enter a closed roster until it is inserted again, and its links end; an
-    /// open one still lets it in. Who was removed stays removed.
+    /// Deletes a node's entry without banning its ID. A closed roster closes the node's links and
+    /// refuses it until it is inserted again, while an open roster still admits it. A removed node
+    /// stays removed.
     pub fn withdraw(&self, node: NodeId) {
         self.nodes.send_if_modified(|nodes| {
             let listed = nodes.get(&node).is_some_and(Option::is_some);
@@ -265,7 +275,8 @@ impl Roster {
         });
     }
 
-    /// Cuts a node off until it is resumed, for a drill. Returns whether the roster knows it.
+    /// Disconnects a node until it is resumed, for failure testing. Returns whether the node is in
+    /// the roster.
     #[must_use = "an unknown node is not suspended"]
     pub fn suspend(&self, node: NodeId) -> bool {
         self.with_listed(node, |listed| {
@@ -273,26 +284,26 @@ impl Roster {
         })
     }
 
-    /// Ends a suspension. Returns whether the roster knows the node.
+    /// Allows a suspended node to connect again. Returns whether the node is in the roster.
     #[must_use = "an unknown node is not resumed"]
     pub fn resume(&self, node: NodeId) -> bool {
         self.with_listed(node, |listed| std::mem::take(&mut listed.suspended))
     }
 
-    /// What is known of a node that may enter.
+    /// Returns a node's entry, or `None` if the node is unlisted, suspended or removed.
     pub fn get(&self, node: NodeId) -> Option<RosterEntry> {
         member(&self.nodes.borrow(), node).cloned()
     }
 
-    /// The nodes that may enter, in the order of their ids.
+    /// Returns the listed nodes that may connect, ordered by ID.
     pub fn members(&self) -> Vec<NodeId> {
         let nodes = self.nodes.borrow();
         let members = nodes.keys().filter(|node| member(&nodes, **node).is_some());
         members.copied().collect()
     }
 
-    /// The nodes that there are, those that are suspended too; `None` if the roster does not say, because it
-    /// is open, or because nobody has filled it yet.
+    /// Returns all nodes of the cluster, including suspended ones. Returns `None` if the roster is
+    /// open or empty, and so does not define the set of nodes.
     pub(crate) fn nodes(&self) -> Option<Vec<NodeId>> {
         let nodes = self.nodes.borrow();
         let there = nodes.iter().filter(|(_, listed)| listed.is_some());
@@ -300,7 +311,7 @@ impl Roster {
         (!self.open && !there.is_empty()).then_some(there)
     }
 
-    /// What admission is told about a node.
+    /// Returns a node's membership state, which admission uses to decide whether it may connect.
     pub fn standing(&self, node: NodeId) -> Standing {
         match self.nodes.borrow().get(&node) {
             Some(None) => Standing::Removed,
@@ -313,24 +324,24 @@ impl Roster {
         }
     }
 
-    /// Wakes on every change.
+    /// Returns a receiver that is notified of every change.
     pub(crate) fn changes(&self) -> watch::Receiver<Nodes> {
         self.nodes.subscribe()
     }
 
-    /// Waits until a node is no longer dialled at `first` before all other addresses. Cancel safe.
+    /// Waits until the node's first address is no longer `first`. Cancel safe.
     pub(crate) async fn moved(&self, node: NodeId, first: Option<&PeerAddress>) {
         let mut changes = self.changes();
         let moved = |nodes: &Nodes| {
             let entry = member(nodes, node);
             entry.and_then(|entry| entry.addresses.first()) != first
         };
-        // It fails only without a roster.
+        // This fails only if the roster has been dropped.
         drop(changes.wait_for(moved).await);
     }
 }
 
-/// What is known of a node that may enter.
+/// Returns a node's entry, or `None` if the node is unlisted, suspended or removed.
 fn member(nodes: &Nodes, node: NodeId) -> Option<&RosterEntry> {
     let listed = nodes.get(&node)?.as_ref()?;
     (!listed.suspended).then(|| listed.entry())
@@ -349,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_roster_knows_whom_it_holds_and_an_open_one_lets_all_in() {
+    fn only_an_open_roster_admits_unlisted_nodes() {
         let closed = Roster::closed();
         assert_eq!(closed.standing(id(1)), Standing::Unknown);
         closed.insert(entry(1, "a:1").pinned([1; 32])).unwrap();
@@ -391,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_entry_again_is_no_change() {
+    fn inserting_the_same_entry_does_not_notify() {
         let roster = Roster::closed();
         roster.insert(entry(1, "a:1")).unwrap();
         let mut changes = roster.changes();
@@ -401,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_at_the_limit_and_one_past_it() {
+    fn node_and_address_limits_are_enforced() {
         let roster = Roster::closed();
         for node in 1..=PEERS_MAX as u64 {
             roster
@@ -428,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_learnt_of_a_suspended_node_ends_neither_the_drill_nor_its_pin() {
+    fn updating_a_suspended_node_keeps_its_suspension_and_pin() {
         let roster = Roster::closed();
         roster.insert(entry(1, "a:1").pinned([1; 32])).unwrap();
         assert!(roster.suspend(id(1)));
@@ -445,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_closed_roster_that_was_filled_says_which_nodes_there_are() {
+    fn nodes_are_known_only_for_a_closed_non_empty_roster() {
         let (closed, open) = (Roster::closed(), Roster::open());
         assert_eq!(closed.nodes(), None);
         for roster in [&closed, &open] {

@@ -1,7 +1,7 @@
-//! The seam between bytes and whoever answers them: a call in bytes comes in, a reply in bytes goes out.
+//! The [`Service`] trait, which handles incoming calls and returns their replies.
 //!
-//! This room knows groups, methods and deadlines. It must not know Raft, codecs or quinn: the
-//! openraft network and an application's own RPC are two users of the same trait.
+//! Requests and replies are opaque bytes, addressed by group and method. The openraft network and
+//! an application's own RPCs implement the same trait.
 
 use std::fmt;
 
@@ -14,58 +14,59 @@ use crate::admission::AuthenticatedNode;
 use crate::link::SnapshotStreamBody;
 use crate::{GroupId, Refusal, RefusalCode, TraceContext};
 
-/// What a service is told about a call besides its body.
+/// The metadata of an incoming call.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct CallContext {
-    /// The node that sent it, as admission proved it; a service never has to trust a body for that.
+    /// The authenticated sender. A service never needs to trust the body for the sender's identity.
     pub from: AuthenticatedNode,
-    /// The group it is for.
+    /// The group that the call is addressed to.
     pub group: GroupId,
-    /// Which of the service's methods; its meaning is the service's own.
+    /// The method number, whose meaning is defined by the service.
     pub method: u16,
-    /// When the caller stops waiting; 60 s from here if it did not say. A session or a transfer that has
-    /// come so far has no deadline: it lasts as long as it moves.
+    /// The time at which the caller stops waiting, or 60 s after arrival if the caller set no
+    /// deadline. It no longer applies to an append stream or snapshot transfer that has reached the
+    /// service, which lasts as long as it makes progress.
     pub deadline: Instant,
-    /// The caller's trace, if it sent one.
+    /// The caller's trace context, if it sent one.
     pub trace: Option<TraceContext>,
-    /// The version of the protocol that is spoken on the connection on which it came.
+    /// The protocol version of the connection that the call arrived on.
     pub version: u16,
 }
 
-/// The requests of a session, in the order in which the peer sent them.
+/// The requests of an append stream, in the order that the peer sent them.
 ///
-/// Ends when the peer finished its side, reset the stream or was lost.
+/// The stream ends when the peer finishes or resets its side, or when the link is lost.
 pub type AppendStreamRequests = BoxStream<'static, Bytes>;
 
 /// Former name of [`AppendStreamRequests`].
 #[deprecated(note = "it is called `AppendStreamRequests` now")]
 pub type SessionRequests = AppendStreamRequests;
 
-/// The replies of a session: one for each request, in the same order.
+/// The replies of an append stream, one for each request and in the same order.
 ///
-/// A refusal ends the session. So does the end of this stream.
+/// Yielding a refusal or ending this stream closes the append stream.
 pub type AppendStreamReplies = BoxStream<'static, Result<Bytes, Refusal>>;
 
 /// Former name of [`AppendStreamReplies`].
 #[deprecated(note = "it is called `AppendStreamReplies` now")]
 pub type SessionReplies = AppendStreamReplies;
 
-/// Answers the calls of one group.
+/// Handles the incoming calls for one group.
 ///
-/// Every method has a default that refuses with [`RefusalCode::UnknownMethod`], so a service
-/// implements only the shapes that it serves. Handlers may panic: the call is then refused with
-/// [`RefusalCode::HandlerPanicked`] and the link lives on.
+/// Every method has a default implementation that refuses with [`RefusalCode::UnknownMethod`], so a
+/// service only implements the kinds of call that it supports. If a handler panics, the call is
+/// refused with [`RefusalCode::HandlerPanicked`] and the link stays up.
 ///
 /// # Cancel safety
 ///
-/// A returned future or stream is dropped when the caller gave up (it cancelled the call, reset its
-/// stream, or its deadline passed) and when the link is lost.
+/// A returned future or stream is dropped when the caller cancels the call or resets its stream,
+/// when the deadline passes, and when the link is lost.
 pub trait Service: Send + Sync + 'static {
-    /// Answers one call of the Control or Call lane.
+    /// Handles one call on the Control or Call lane.
     ///
-    /// The future is polled once in the task that read the call; only if it is not ready at once
-    /// does it move to a task of its own. So it must not block.
+    /// The future must not block. It is first polled on the task that reads calls from the stream,
+    /// and is moved to its own task only if it is not immediately ready.
     fn call(
         &self,
         context: CallContext,
@@ -76,20 +77,23 @@ pub trait Service: Send + Sync + 'static {
         Box::pin(async move { Err(Refusal::unknown_method(method)) })
     }
 
-    /// Answers an ordered stream of requests of the Append lane.
+    /// Handles an ordered stream of requests on the Append lane.
     ///
-    /// Keep the replies small: no budget holds them back, and a caller that has received 64 MiB of
-    /// replies in part, over all sessions, ends the link.
+    /// Keep the replies small. They are not subject to a byte budget, and a caller that has
+    /// buffered 64 MiB of incomplete replies across all its streams closes the link.
     ///
     /// # Errors
     ///
-    /// A refusal ends the session before its first reply.
+    /// Returning a refusal closes the stream before its first reply.
     fn append_stream(
         &self,
         context: CallContext,
         requests: AppendStreamRequests,
     ) -> Result<AppendStreamReplies, Refusal> {
-        #[expect(deprecated, reason = "services of a former release have it")]
+        #[expect(
+            deprecated,
+            reason = "existing services implement the deprecated method"
+        )]
         self.session(context, requests)
     }
 
@@ -97,7 +101,7 @@ pub trait Service: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Service::append_stream`].
     #[deprecated(note = "it is called `append_stream` now")]
     fn session(
         &self,
@@ -108,17 +112,20 @@ pub trait Service: Send + Sync + 'static {
         Err(Refusal::unknown_method(context.method))
     }
 
-    /// Takes a raw byte stream of the Snapshot lane, and answers when all of it was taken.
+    /// Handles a raw byte stream on the Snapshot lane, and replies once it has been consumed.
     ///
-    /// `head` is what the sender wrote before the bytes. Reading from `body` gives the sender its
-    /// byte budget back, so a handler reads no faster than it can store.
+    /// `head` is the request body that the sender wrote before the raw bytes. Reading from `body`
+    /// releases the sender's byte budget, so read no faster than the data can be stored.
     fn snapshot_stream(
         &self,
         context: CallContext,
         head: Bytes,
         body: SnapshotStreamBody,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        #[expect(deprecated, reason = "services of a former release have it")]
+        #[expect(
+            deprecated,
+            reason = "existing services implement the deprecated method"
+        )]
         self.transfer(context, head, body)
     }
 

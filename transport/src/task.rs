@@ -1,17 +1,17 @@
-//! Yielding, so that what is about to be sent can join a batch. Public for the manager alone.
+//! Yielding, so that outgoing messages can be batched. Public only for use by the manager.
 
 use std::future::poll_fn;
 use std::task::Poll;
 
-/// Lets those run that are ready, each of them once.
+/// Yields so that every task that is currently ready runs once.
 ///
-/// tokio's `yield_now` lets more than them run: it waits until a worker has nothing left to run, or has
-/// polled 61 tasks. The tasks of a bulk transfer are ready again as soon as they were polled: beside
-/// one a heartbeat waited 1.1 ms in the mean and its answer 1.4, 0.2 each with this.
+/// tokio's `yield_now` waits longer: until the worker has nothing left to run or has polled 61
+/// tasks. The tasks of a bulk transfer are always ready, so that would delay a heartbeat and its
+/// response by about a millisecond each.
 ///
 /// # Cancel safety
 ///
-/// Cancel safe: it holds nothing.
+/// This function is cancel safe.
 pub async fn yield_once() {
     let mut over = false;
     poll_fn(|context| {
@@ -19,7 +19,7 @@ pub async fn yield_once() {
             return Poll::Ready(());
         }
         over = true;
-        // Whoever is woken while it runs goes behind those that are ready.
+        // A task that is woken while it is running goes to the back of the run queue.
         context.waker().wake_by_ref();
         Poll::Pending
     })
