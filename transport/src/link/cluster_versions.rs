@@ -1,4 +1,4 @@
-//! What the nodes of the cluster speak and run: the lowest version of the protocol, and the lowest release of the host.
+//! Tracks the lowest protocol version and the lowest application release in the cluster.
 
 use std::mem;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 
 impl LocalNode {
-    /// The lowest release of the nodes of the roster; `None` where it does not say which nodes there are.
+    /// Returns the lowest release among the nodes in the roster, or `None` if it is unknown.
     pub(crate) fn lowest_release(self: &Arc<Self>) -> Option<u64> {
         self.lowest_release_of(self.roster.nodes()?)
     }
 
-    /// The lowest release of these nodes and of this one.
+    /// Returns the lowest release among `nodes` and this node.
     pub(crate) fn lowest_release_of(
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -27,18 +27,19 @@ impl LocalNode {
         lowest_release(self.release, heard)
     }
 
-    /// Raises an event if the lowest release is another one than at the last call.
-    pub(crate) fn tell_lowest_release(self: &Arc<Self>) {
-        // It is looked up under the lock: an older answer is never told behind a newer one.
-        let mut told = lock(&self.told_release);
+    /// Raises an event if the lowest release has changed since the last call.
+    pub(crate) fn report_lowest_release(self: &Arc<Self>) {
+        // Compute the value under the lock, so that a stale value is never reported after a newer
+        // one.
+        let mut reported = lock(&self.reported_release);
         let to = self.lowest_release();
-        let from = mem::replace(&mut *told, to);
+        let from = mem::replace(&mut *reported, to);
         if from != to {
             self.events.raise(Event::LowestReleaseChanged { from, to });
         }
     }
 
-    /// A peer has come with this version.
+    /// Records the protocol version that a peer connected with.
     pub(crate) fn meet_version(self: &Arc<Self>, peer: NodeId, version: u16) {
         if self.met_versions.meet(peer, version) {
             self.keep_versions();
@@ -51,7 +52,8 @@ impl LocalNode {
         drop(self.runtime.spawn_blocking(move || versions.write()));
     }
 
-    /// Looks for the lowest version again: a peer has come with another one, or the roster has changed.
+    /// Recomputes the lowest protocol version, after a peer has connected or the roster has
+    /// changed.
     pub(crate) fn note_versions(self: &Arc<Self>) {
         let may_return = |node: &NodeId| {
             let standing = self.roster.standing(*node);

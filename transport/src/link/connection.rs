@@ -1,5 +1,7 @@
-//! One admitted connection: the link while it is the newest, draining when a newer one took its
-//! place. What it becomes is decided by the peer's [`ConnectionStateMachine`](crate::connection_state::ConnectionStateMachine).
+//! An admitted connection. It is the link while it is the newest connection to its peer, and drains
+//! once it has been replaced. The peer's
+//! [`ConnectionStateMachine`](crate::connection_state::ConnectionStateMachine) decides these
+//! transitions.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -34,7 +36,7 @@ use crate::link::peer_state::Peer;
 use crate::link::quic::ending::{close_code, describe};
 use crate::link::stats::Counters;
 
-/// One admitted connection.
+/// A connection that has passed admission.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) quic: quinn::Connection,
@@ -45,48 +47,48 @@ pub(crate) struct Connection {
     pub(crate) append_budget: Budget,
     pub(crate) append_streams: Arc<Semaphore>,
     pub(crate) call_budget: Budget,
-    /// Of large replies to the peer. They wait for no call of this end, which may itself wait for one
-    /// of the peer.
+    /// The budget for large replies to the peer. It is separate so that replies never wait for this
+    /// node's own calls, which may in turn be waiting for the peer.
     pub(crate) reply_budget: Budget,
     pub(crate) snapshot_budget: Budget,
     pub(crate) snapshot_streams: Arc<Semaphore>,
-    /// What has arrived of frames that are not whole yet.
+    /// The number of bytes buffered for incomplete frames.
     pub(crate) partial_frames: Arc<PartialFrames>,
     in_flight: AtomicUsize,
-    /// Streams of the peer that are open; those of idle calls among them, which it keeps for later.
+    /// The number of streams that the peer has open, including idle Call streams kept for reuse.
     pub(crate) peer_streams: AtomicUsize,
-    /// Those of them that carry appends.
+    /// The peer's open append streams.
     pub(crate) peer_sessions: TaskTracker,
-    /// Calls of the peer that run here.
+    /// The peer's calls that are running on this node.
     pub(crate) serving: TaskTracker,
     idle: Notify,
-    /// Whether new calls start here: while it is the link.
+    /// Whether this connection is the link, and so accepts new calls.
     live: AtomicBool,
     going_away: AtomicBool,
     closed_with: OnceLock<CloseCode>,
-    /// The frames of the peer when its use was looked at, and the last time that they had grown.
+    /// The peer's frame count at the last idle check, and the last time that activity was seen.
     use_mark: Mutex<(u64, Instant)>,
 }
 
-/// What the handshake has settled about a connection.
+/// The parameters of a connection, as determined by its handshake.
 #[derive(Debug)]
 pub(crate) struct HandshakeResult {
     pub(crate) proven: AuthenticatedNode,
-    /// The version of the protocol that both ends speak.
+    /// The negotiated protocol version.
     pub(crate) version: u16,
-    /// The release of the peer's host.
+    /// The release number of the peer's application.
     pub(crate) release: u64,
     pub(crate) candidate: Candidate,
     pub(crate) dialled: bool,
     pub(crate) frame_bytes_max: usize,
     pub(crate) entry_bytes_max: usize,
     pub(crate) certificate: PeerCertificate,
-    /// From the first packet here to admission.
+    /// The time from the first packet until admission.
     pub(crate) took: Duration,
     pub(crate) established_in: Duration,
-    /// The same number at both ends.
+    /// An identifier for the link that is the same on both sides.
     pub(crate) link_id: u128,
-    /// The hash of our certificate that the peer was shown.
+    /// The hash of the certificate that this node presented to the peer.
     pub(crate) own_certificate: [u8; 32],
 }
 
@@ -130,23 +132,24 @@ impl Connection {
         &self.peer.state.counters
     }
 
-    /// Bytes that may be on their way. quinn's statistics show what the controller tells it, which on a
-    /// short way says only that there is room.
+    /// Returns the congestion window in bytes. quinn's statistics cannot be used for this, because
+    /// on a short path the controller only signals to quinn that there is room.
     pub(crate) fn congestion_window(&self) -> u64 {
         self.quic.congestion_state().metrics().congestion_window
     }
 
     // --- Streams ----------------------------------------------------------------------------------
 
-    /// Reads the frames of a stream.
+    /// Creates a frame reader for `stream`.
     pub(crate) fn reader(&self, stream: RecvStream) -> FrameReader {
         let body_bytes_max = self.peer.local.config.frame_bytes_max;
         FrameReader::new(&self.partial_frames, stream, body_bytes_max)
     }
 
-    /// Writes the frames of one lane, and counts them.
+    /// Writes frames for one lane and updates the counters.
     ///
-    /// Not cancel safe: a dropped write may have written half a frame, so reset the stream then.
+    /// Not cancel safe: a dropped write may have written part of a frame, so the stream must be
+    /// reset.
     pub(crate) async fn write(
         &self,
         stream: &mut SendStream,
@@ -160,7 +163,7 @@ impl Connection {
 
     // --- Calls ------------------------------------------------------------------------------------
 
-    /// Says that a bound of a lane is reached: to the caller, and to who listens.
+    /// Raises a `LaneFull` event and returns the matching failure for the caller.
     pub(crate) fn lane_full(&self, lane: Lane, limit: usize, unit: &'static str) -> Failure {
         let peer = self.peer.id();
         let events = &self.peer.local.events;
@@ -169,39 +172,40 @@ impl Connection {
         Failure::Unreachable(UnreachableReason::LaneFull { lane, limit, unit })
     }
 
-    /// Whether new calls may start here.
+    /// Returns whether new calls may start on this connection.
     pub(crate) fn takes_calls(&self) -> bool {
         self.seems_open() && self.quic.close_reason().is_none()
     }
 
-    /// The same without the lock of quinn, under which packets are made. One that has just been lost
-    /// seems open until `watch_end` has heard of it; it fails the calls of that moment as it fails
-    /// those that are under way.
+    /// Like `takes_calls`, but avoids quinn's lock, which is held while packets are built. A
+    /// connection that was just lost appears open until `watch_end` notices. Calls started in that
+    /// window fail like any other call in flight.
     pub(crate) fn seems_open(&self) -> bool {
         self.live.load(Ordering::Acquire) && !self.going_away.load(Ordering::Acquire)
     }
 
-    /// Whether it finishes its calls: adopted, not closed, and not the link.
+    /// Returns whether the connection is draining: it is still open but is not the link.
     pub(crate) fn drains(&self) -> bool {
         !self.live.load(Ordering::Acquire) && self.quic.close_reason().is_none()
     }
 
-    /// Calls, sessions with requests in flight, and transfers that this end has under way.
+    /// Returns the number of outgoing calls, append requests and snapshot transfers in flight.
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Acquire)
     }
 
-    /// Counts one of them, until the guard is dropped. `None` when the connection takes no new
-    /// calls: a call that began after this end has said `Done` would be cut by the peer.
+    /// Counts a call as in flight until the guard is dropped. Returns `None` if the connection
+    /// accepts no new calls, because the peer would abort a call started after this node has sent
+    /// `Done`.
     pub(crate) fn begin(self: Arc<Self>) -> Option<InFlight> {
-        // Counting and looking on this side, leaving and looking on the other, in one order for
-        // both: one of the two sees the other.
+        // This side increments and then checks `live`, while draining clears `live` and then checks
+        // the count. `SeqCst` guarantees that at least one of the two sees the other's write.
         self.in_flight.fetch_add(1, Ordering::SeqCst);
         let guard = InFlight(self);
         guard.0.live.load(Ordering::SeqCst).then_some(guard)
     }
 
-    /// Waits until none of them is under way.
+    /// Waits until no outgoing call is in flight.
     pub(crate) async fn wait_idle(&self) {
         loop {
             let idle = self.idle.notified();
@@ -212,7 +216,7 @@ impl Connection {
         }
     }
 
-    /// When a call was last seen here, as far as looks at it tell.
+    /// Returns the last time that this method observed activity on the connection.
     pub(crate) fn used_last(&self) -> Instant {
         let frames = self.counters().frames();
         let busy = self.in_flight() > 0 || !self.serving.is_empty();
@@ -223,9 +227,9 @@ impl Connection {
         mark.1
     }
 
-    // --- Its end ----------------------------------------------------------------------------------
+    // --- Closing ---------------------------------------------------------------------------------
 
-    /// The peer shuts down: no new calls, from now on.
+    /// Handles the peer's shutdown notice. No new calls start on this connection afterwards.
     pub(crate) fn peer_goes_away(&self) {
         if !self.going_away.swap(true, Ordering::AcqRel) {
             self.peer.feed(ConnectionEvent::Leaving(self.id()));
@@ -234,7 +238,7 @@ impl Connection {
         }
     }
 
-    /// Tells everybody that the peer may not be here any more. The connection is closed then.
+    /// Raises an `Evicted` event. The caller then closes the connection.
     pub(crate) fn tell_eviction(&self, code: CloseCode, detail: String) {
         self.peer.local.events.raise(Event::Evicted {
             peer: self.peer.id(),
@@ -244,21 +248,21 @@ impl Connection {
         });
     }
 
-    /// Becomes the live link of its peer.
+    /// Marks this connection as the peer's live link.
     pub(crate) fn enter_live(&self) {
         if !self.live.swap(true, Ordering::SeqCst) {
             self.counters().linked();
         }
     }
 
-    /// Stops being a live link.
+    /// Marks this connection as no longer live.
     pub(crate) fn leave_live(&self) {
         if self.live.swap(false, Ordering::SeqCst) {
             self.counters().live.fetch_sub(1, Ordering::AcqRel);
         }
     }
 
-    /// Starts no new call; says so to the peer's state machine when no call is in flight any more.
+    /// Stops new calls, and notifies the peer's state machine once no call is in flight.
     pub(crate) fn drain(self: &Arc<Self>) {
         self.leave_live();
         let (peer, local) = (self.peer.id(), &self.peer.local);
@@ -272,15 +276,15 @@ impl Connection {
         }));
     }
 
-    /// Ends the connection with a code that the peer will see.
+    /// Closes the connection and sends `code` to the peer.
     pub(crate) fn close(&self, code: CloseCode) {
         self.leave_live();
-        // The first one counts, as it does for the peer.
+        // Keep only the first code, because that is the one the peer receives.
         self.closed_with.get_or_init(|| code);
         self.quic.close(code.varint(), b"");
     }
 
-    /// How the connection ended, and the same in words.
+    /// Classifies how the connection ended, and returns a description as well.
     pub(crate) fn ending(&self, error: &ConnectionError) -> (Ending, String) {
         match (close_code(error), self.closed_with.get()) {
             (Some(code), _) => (Ending::ByPeer(code), describe(error)),
@@ -291,20 +295,21 @@ impl Connection {
         }
     }
 
-    /// A failure of a call whose stream broke: the link's end, or only the stream's.
+    /// Returns the failure for a call whose stream broke, depending on whether the whole link or
+    /// only the stream ended.
     pub(crate) fn cut(&self, stream: &dyn fmt::Display) -> Failure {
         let Some(error) = self.quic.close_reason() else {
             let (end, reason) = (LinkEnd::StreamOnly, stream.to_string());
             return Failure::Cut { end, reason };
         };
-        // Whatever it ended with, a link that goes on makes it a replaced one. Its code says so too,
-        // where the end is heard of before the adoption.
+        // If another link is usable, this connection was replaced, however it ended. The close code
+        // covers the case where the close arrives before the new connection is adopted.
         let another = self.peer.state.usable();
         let another = another.is_some_and(|link| link.id() != self.id());
         let (ending, reason) = self.ending(&error);
-        let in_order = [CloseCode::Retired, CloseCode::Superseded, CloseCode::Idle];
-        let in_order = ending.code().is_some_and(|code| in_order.contains(&code));
-        let end = match another || in_order {
+        let graceful = [CloseCode::Retired, CloseCode::Superseded, CloseCode::Idle];
+        let graceful = ending.code().is_some_and(|code| graceful.contains(&code));
+        let end = match another || graceful {
             true => LinkEnd::Replaced,
             false => LinkEnd::Lost,
         };

@@ -1,4 +1,4 @@
-//! What a lane could not do, and the error that its caller gets.
+//! Failures inside a lane, and their conversion to the error that a caller receives.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use quicraft_identity::NodeId;
 use crate::error::{CallError, LinkEnd};
 use crate::{GroupId, Refusal, RefusalCode, UnreachableReason};
 
-/// What a lane could not do, without saying whom it was for.
+/// A failed call, without the peer, group and address that [`CallError`] adds.
 #[derive(Debug)]
 pub(crate) enum Failure {
     Unreachable(UnreachableReason),
@@ -20,7 +20,8 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// The same for a call to `peer`, which was met last at `address`, and had `limit`.
+    /// Converts this into the error for a call to `peer`, which was last seen at `address`. `limit`
+    /// is the call's timeout.
     pub(crate) fn into_error(
         self,
         peer: NodeId,
@@ -42,7 +43,7 @@ impl Failure {
                 end,
                 reason,
             },
-            // Whose clock saw the deadline first makes no difference to the caller.
+            // A missed deadline is a timeout for the caller, whichever side noticed it first.
             Self::Refused(refusal) if refusal.code != RefusalCode::DeadlinePassed => {
                 CallError::Refused {
                     peer,

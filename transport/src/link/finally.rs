@@ -1,6 +1,6 @@
-//! What has to happen at the end of something, however it ends: also when its future is dropped.
+//! A drop guard for cleanup that must run even if a future is cancelled.
 
-/// Calls its function when it is dropped.
+/// A guard that calls a function when dropped.
 pub(crate) struct Finally<F: FnMut()>(pub(crate) F);
 
 impl<F: FnMut()> Drop for Finally<F> {

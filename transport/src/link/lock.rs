@@ -1,11 +1,11 @@
-//! The locks of the link: short, and never held across an await.
+//! Mutex locking for the link code. Locks are held briefly and never across an await.
 //!
-//! Where two are nested, that of the peer's state machine is taken first: adopting a connection looks at the roster
-//! and at the list of connections under it.
+//! When locks are nested, lock the peer's state machine first. Adopting a connection accesses the
+//! roster and the connection list while holding that lock.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks a mutex whose holders never panic half way.
+/// Locks a mutex and ignores poisoning, since no holder panics in the middle of an update.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

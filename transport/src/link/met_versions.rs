@@ -1,5 +1,5 @@
-//! Which versions of the protocol the peers speak, and spoke when an earlier run met them. What every node of the
-//! cluster is to read must be sayable in the lowest, also while some of them are down.
+//! Persists the protocol version last seen from each peer. Data that every node must read has to be
+//! encodable in the lowest of these versions, even while some peers are down.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,32 +12,33 @@ use crate::frame::Versions;
 use crate::incarnation;
 use crate::link::lock::lock;
 
-/// The file in the folder of the incarnation.
+/// The name of the file in the incarnation's directory.
 const FILE: &str = "versions";
 
-/// The versions of the peers that were met, in this run or an earlier one.
+/// The protocol versions of the peers seen by this or an earlier incarnation.
 #[derive(Debug)]
 pub(crate) struct MetVersions {
     path: Option<PathBuf>,
     epoch: u64,
     known: Mutex<Known>,
-    /// One write at a time. Nobody who only looks waits for the disk.
+    /// Serializes writes. It is a separate lock so that readers never wait for the disk.
     writes: Mutex<()>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Known {
-    /// What a peer is taken to speak that no run has met.
+    /// The version assumed for a peer that has never been seen.
     unmet: u16,
     met: BTreeMap<NodeId, u16>,
 }
 
 impl MetVersions {
-    /// What the earlier runs have left. The release before this one leaves nothing, so behind one of its runs a
-    /// peer may be of that release as well.
+    /// Loads the versions stored by the previous incarnation. Release `25a1ee9` does not store
+    /// them, so if the previous incarnation stored none, peers are assumed to use the lowest
+    /// supported version.
     pub(crate) fn open(incarnation: &Incarnation, spoken: Versions) -> Self {
-        let folder = incarnation.folder().ok().flatten();
-        let path = folder.map(|folder| folder.join(FILE));
+        let directory = incarnation.folder().ok().flatten();
+        let path = directory.map(|directory| directory.join(FILE));
         let epoch = incarnation.epoch();
         let text = path.as_ref().and_then(|path| incarnation::read(path).ok()?);
         let before = text.and_then(|text| parse(&text));
@@ -57,19 +58,19 @@ impl MetVersions {
         versions
     }
 
-    /// The lowest that any peer may speak, before it is known which of them are left.
+    /// Returns the lowest version that any peer may use, for use until the set of peers is known.
     pub(crate) fn lowest(&self) -> u16 {
         let known = lock(&self.known);
         known.met.values().copied().fold(known.unmet, u16::min)
     }
 
-    /// Returns whether that is news.
+    /// Records a peer's version. Returns whether it changed.
     pub(crate) fn meet(&self, node: NodeId, version: u16) -> bool {
         lock(&self.known).met.insert(node, version) != Some(version)
     }
 
-    /// The lowest of these peers and `own`, and whether there is something to write: when all were met, whoever
-    /// comes later is new.
+    /// Returns the lowest version among `peers` and `own`, and whether the file needs to be
+    /// rewritten. Once all peers have been seen, any peer that joins later is assumed to use `own`.
     pub(crate) fn lowest_of(&self, peers: &[NodeId], own: u16) -> (u16, bool) {
         let mut known = lock(&self.known);
         let met: Vec<_> = peers
@@ -79,14 +80,14 @@ impl MetVersions {
         let lowest = met.iter().map(|met| met.unwrap_or(known.unmet));
         let lowest = lowest.fold(own, u16::min);
         let all_met = !met.is_empty() && met.iter().all(Option::is_some);
-        let news = all_met && known.unmet != own;
-        if news {
+        let changed = all_met && known.unmet != own;
+        if changed {
             known.unmet = own;
         }
-        (lowest, news)
+        (lowest, changed)
     }
 
-    /// A line for the run, and one for each peer.
+    /// Formats the file: one line with the epoch and default version, then one line per peer.
     fn text(&self) -> String {
         let known = lock(&self.known);
         let mut lines = vec![format!("{} {}", self.epoch, known.unmet)];
@@ -95,22 +96,23 @@ impl MetVersions {
         lines.join("\n")
     }
 
-    /// Blocks until the disk has them.
+    /// Writes the file, blocking until it is synced to disk.
     pub(crate) fn write(&self) {
         let Some(path) = &self.path else {
             return;
         };
-        // The text is made in its turn: an older one never comes behind a newer one.
+        // Format under the write lock, so that stale contents never overwrite newer ones.
         let _turn = lock(&self.writes);
         let text = self.text();
         if let Err(error) = incarnation::replace(path, &text) {
-            // The next run takes its peers for older ones until it has met them.
-            tracing::warn!(target: "quicraft::link", %error, "the versions of the peers are not kept");
+            // The next incarnation will assume that peers use the lowest version until it sees
+            // them.
+            tracing::warn!(target: "quicraft::link", %error, "cannot store the peers' versions");
         }
     }
 }
 
-/// The epoch of the run that wrote it, and what it knew.
+/// Parses the file into the epoch that wrote it and the stored versions.
 fn parse(text: &str) -> Option<(u64, Known)> {
     let numbers = |line: &str| {
         let (first, second) = line.split_once(' ')?;
@@ -132,41 +134,42 @@ mod tests {
 
     use super::*;
 
-    fn run(folder: &TempDir) -> MetVersions {
-        let incarnation = Incarnation::persisted(folder.path()).unwrap();
+    fn run(directory: &TempDir) -> MetVersions {
+        let incarnation = Incarnation::persisted(directory.path()).unwrap();
         MetVersions::open(&incarnation, Versions::SPOKEN)
     }
 
     #[test]
-    fn a_later_run_knows_whom_an_earlier_one_has_met() {
-        let (folder, node) = (TempDir::new().unwrap(), NodeId::new(2).unwrap());
+    fn peer_versions_survive_a_restart() {
+        let (directory, node) = (TempDir::new().unwrap(), NodeId::new(2).unwrap());
         let (min, max) = (Versions::SPOKEN.min(), Versions::SPOKEN.max());
-        let first = run(&folder);
+        let first = run(&directory);
         assert_eq!(first.lowest(), max);
         assert!(first.meet(node, min) && !first.meet(node, min));
         first.write();
-        assert_eq!(run(&folder).lowest(), min);
-        let third = run(&folder);
+        assert_eq!(run(&directory).lowest(), min);
+        let third = run(&directory);
         assert!(third.meet(node, max));
         third.write();
-        assert_eq!(run(&folder).lowest(), max);
+        assert_eq!(run(&directory).lowest(), max);
     }
 
-    /// The release before keeps no such file, and its peers may be of that release, until all were met.
+    /// Release `25a1ee9` writes no versions file. After an upgrade from it, peers are assumed to be
+    /// equally old until all have been seen.
     #[test]
-    fn behind_a_run_that_noted_nothing_peers_are_taken_for_older_ones() {
-        let folder = TempDir::new().unwrap();
+    fn peers_are_assumed_older_if_no_versions_were_stored() {
+        let directory = TempDir::new().unwrap();
         let peers = [2, 3].map(|id| NodeId::new(id).unwrap());
         let (min, max) = (Versions::SPOKEN.min(), Versions::SPOKEN.max());
-        drop(Incarnation::persisted(folder.path()).unwrap());
-        assert_eq!(run(&folder).lowest(), min);
-        let third = run(&folder);
+        drop(Incarnation::persisted(directory.path()).unwrap());
+        assert_eq!(run(&directory).lowest(), min);
+        let third = run(&directory);
         assert_eq!(third.lowest_of(&peers, max), (min, false));
         assert!(third.meet(peers[0], max));
         assert_eq!(third.lowest_of(&peers, max), (min, false));
         assert!(third.meet(peers[1], max));
         assert_eq!(third.lowest_of(&peers, max), (max, true));
         third.write();
-        assert_eq!(run(&folder).lowest(), max);
+        assert_eq!(run(&directory).lowest(), max);
     }
 }

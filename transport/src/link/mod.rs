@@ -1,11 +1,12 @@
-//! The one connection to a peer: how it is made, what travels on it, and what ends it.
+//! The link, which is the single connection to a peer: establishing it, making calls on it and
+//! closing it.
 //!
-//! Beside the endpoint this is the only folder that names quinn. It moves opaque bodies for groups and must not know
-//! what they mean: no Raft, no codec.
+//! This module carries opaque bodies addressed to groups, independently of Raft and of any codec.
 //!
-//! There is one connection for each pair of nodes, not one for each group or purpose: the loss of a peer is seen
-//! once, for all groups; heartbeats of all groups leave in one packet; congestion control works on the whole path.
-//! The price is a window that all share, so each lane has a budget of bytes (`io::budget`).
+//! Each pair of nodes shares one connection rather than using one per group or purpose. The loss of
+//! a peer is then detected once for all groups, the heartbeats of all groups share packets, and
+//! congestion control sees all traffic on the path. The cost is a shared flow control window, so
+//! each lane has a byte budget (`io::budget`).
 
 mod cluster_versions;
 mod connection;

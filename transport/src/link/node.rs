@@ -1,7 +1,8 @@
-//! What all links of this node share: who it is, what it serves, and what stops it.
+//! The state that all of a node's links share: its identity, its services and its shutdown signal.
 //!
-//! A connection holds its node as the node holds it, so stopping lets go of peers and endpoint by hand: a transport
-//! that was dropped keeps no memory, no socket and no lock on its folder.
+//! Connections and the node hold references to each other. Stopping therefore releases the
+//! connections and the endpoint explicitly, so that a dropped transport leaks no memory, socket or
+//! directory lock.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -35,10 +36,10 @@ use crate::{GroupId, Incarnation, Resolver, Roster, TransportConfig};
 
 type Services = HashMap<GroupId, Arc<dyn Service>>;
 
-/// Dials a peer once.
+/// A function that dials a peer once.
 pub(crate) type DialPeer = fn(Peer) -> BoxFuture<'static, ()>;
 
-/// What a node is started with, and what stays so.
+/// The parts of a node that are fixed at startup.
 pub(crate) struct NodeSetup {
     pub(crate) credentials: Arc<CredentialStore>,
     pub(crate) config: TransportConfig,
@@ -48,43 +49,45 @@ pub(crate) struct NodeSetup {
     pub(crate) quic: QuicSetup,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) tasks: TaskTracker,
-    /// Writes of appends and of their answers so far: those that come together share packets.
+    /// Counts writes of appends and their responses, so that writes close together can share
+    /// packets.
     pub(crate) appended: Arc<AtomicU64>,
-    /// The versions of the protocol that this node speaks.
+    /// The protocol versions that this node supports.
     pub(crate) versions: Versions,
-    /// The release of this node's host.
+    /// The release number of this node's application.
     pub(crate) release: u64,
     pub(crate) codec: u8,
     pub(crate) dial: DialPeer,
 }
 
-/// This node, as its links see it.
+/// The local node's state, shared by all its links.
 pub(crate) struct LocalNode {
     setup: NodeSetup,
     pub(crate) node: NodeId,
     pub(crate) incarnation: Mutex<Incarnation>,
     pub(crate) boot: u128,
     pub(crate) epoch: u64,
-    /// Until this node stops: a handle on it would keep the socket bound and its driver running.
+    /// The QUIC endpoint. It is cleared on stop, because it would keep the socket bound and its
+    /// driver running.
     endpoint: Mutex<Option<quinn::Endpoint>>,
     pub(crate) events: Events,
     pub(crate) started: Instant,
-    /// Ends every task of this node.
+    /// Cancelled to stop all of this node's tasks.
     pub(crate) stop: CancellationToken,
-    /// Set at the start of a shutdown: no new calls from here on.
+    /// Set when a shutdown starts, after which new calls are refused.
     closing: AtomicBool,
-    /// Turns of dials under way.
+    /// Limits the number of concurrent dials.
     pub(crate) dials: Semaphore,
     pub(crate) snapshot_slots: Arc<Semaphore>,
     pub(crate) snapshot_rate: SendRate,
-    /// The lowest release of the cluster that the last event has told.
-    pub(crate) told_release: Mutex<Option<u64>>,
+    /// The lowest release in the cluster, as reported by the last event.
+    pub(crate) reported_release: Mutex<Option<u64>>,
     /// See [`TransportHandle::lowest_version`](crate::TransportHandle::lowest_version).
     pub(crate) lowest_version: AtomicU16,
     pub(crate) met_versions: Arc<MetVersions>,
     services: ArcSwap<Services>,
     peers: Mutex<HashMap<NodeId, Arc<PeerState>>>,
-    /// Where peers are, for the reserve of handshakes.
+    /// The addresses of known peers, which may use the reserved handshake slots.
     known: Mutex<KnownAddresses>,
     next_connection: AtomicU64,
 }
@@ -118,7 +121,7 @@ impl LocalNode {
             dials: Semaphore::new(setup.config.dials_max),
             snapshot_slots: Arc::new(Semaphore::new(setup.config.snapshots_sent_max)),
             snapshot_rate: SendRate::new(setup.config.snapshot_bytes_per_second),
-            told_release: Mutex::default(),
+            reported_release: Mutex::default(),
             lowest_version: AtomicU16::new(met_versions.lowest()),
             met_versions: Arc::new(met_versions),
             services: ArcSwap::default(),
@@ -129,7 +132,8 @@ impl LocalNode {
         })
     }
 
-    /// What admission compares with a peer that has named its codec and its Raft wire of `version`.
+    /// Returns the local values that admission compares with those of a peer whose codec and Raft
+    /// message version refer to protocol `version`.
     pub(crate) fn facts(&self, version: u16) -> LocalFacts {
         LocalFacts {
             node: self.node,
@@ -148,7 +152,7 @@ impl LocalNode {
         }
     }
 
-    /// The hash of the certificate that the next handshake shows.
+    /// Returns the hash of the certificate that the next handshake will present.
     pub(crate) fn own_certificate(&self) -> [u8; 32] {
         let current = self.credentials.current();
         let der = current.chain().first();
@@ -167,7 +171,7 @@ impl LocalNode {
         self.closing.store(true, Ordering::Release);
     }
 
-    /// Runs a task that ends when this node stops.
+    /// Spawns a task that ends when this node stops.
     pub(crate) fn spawn(
         &self,
         task: impl Future<Output = ()> + Send + 'static,
@@ -182,7 +186,7 @@ impl LocalNode {
         self.services.load().get(&group).map(Arc::clone)
     }
 
-    /// Adds a service; `false` if the group has one.
+    /// Adds a service. Returns `false` if the group already has one.
     pub(crate) fn add_service(&self, group: GroupId, service: &Arc<dyn Service>) -> bool {
         let mut added = false;
         self.services.rcu(|services| {
@@ -204,7 +208,7 @@ impl LocalNode {
 
     // --- peers ----------------------------------------------------------------------------------
 
-    /// A peer; what is kept of it is made at the first question.
+    /// Returns a handle to a peer, creating its state on first use.
     pub(crate) fn peer(self: &Arc<Self>, node: NodeId) -> Peer {
         if let Some(peer) = self.known_peer(node) {
             return peer;
@@ -220,7 +224,8 @@ impl LocalNode {
         if is_new && node != self.node {
             drop(self.spawn(peer.clone().keep_time()));
         }
-        // Behind the insertion, so that the roster's follower finds it if the roster changes now.
+        // Do this after the insertion, so that `roster_loop` finds the peer if the roster changes
+        // now.
         peer.update_standing();
         peer
     }
@@ -230,9 +235,9 @@ impl LocalNode {
         Peer { local, state }
     }
 
-    /// Takes note of where the roster lists a node.
+    /// Updates the known addresses of a node from its roster entry.
     pub(crate) fn update_listed(&self, node: NodeId) {
-        // The roster is asked under the lock: an older answer never comes behind a newer one.
+        // Read the roster under the lock, so that stale data never overwrites newer data.
         let mut known = lock(&self.known);
         if !self.is_member(node) {
             return known.forget(node);
@@ -245,12 +250,12 @@ impl LocalNode {
         known.learn(node, Learned::Listed, numbers);
     }
 
-    /// Whether the roster lets a node in.
+    /// Returns whether the roster admits a node.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
         self.roster.standing(node).bars().is_none()
     }
 
-    /// All peers that were ever asked for or met, in the order of their ids.
+    /// Returns all peers that have been requested or seen, ordered by ID.
     pub(crate) fn peers(self: &Arc<Self>) -> Vec<Peer> {
         let mut peers: Vec<_> = lock(&self.peers).values().map(Arc::clone).collect();
         peers.sort_by_key(|peer| peer.node);
@@ -258,13 +263,13 @@ impl LocalNode {
         peers.collect()
     }
 
-    /// A peer that was met, if it was.
+    /// Returns a handle to a peer, or `None` if it has no state yet.
     pub(crate) fn known_peer(self: &Arc<Self>, node: NodeId) -> Option<Peer> {
         let state = lock(&self.peers).get(&node).map(Arc::clone);
         state.map(|state| self.with_state(state))
     }
 
-    /// Takes note of where a peer was found, unless it may not enter any more.
+    /// Records addresses at which a peer was found, unless the roster no longer admits the peer.
     pub(crate) fn found(
         &self,
         node: NodeId,
@@ -278,7 +283,7 @@ impl LocalNode {
         }
     }
 
-    /// Whether a peer is known to be at an address.
+    /// Returns whether `address` belongs to a known peer.
     pub(crate) fn knows(&self, address: IpAddr) -> bool {
         lock(&self.known).contains(address)
     }
@@ -287,13 +292,13 @@ impl LocalNode {
         self.endpoint()?.local_addr().ok()
     }
 
-    /// The socket's endpoint, until this node stops.
+    /// Returns the QUIC endpoint, or `None` if this node has stopped.
     pub(crate) fn endpoint(&self) -> Option<quinn::Endpoint> {
         lock(&self.endpoint).clone()
     }
 
-    /// Stops every task, closes every connection, and lets go of them: they hold this node as it
-    /// holds them, so that handles of the host would keep all of it alive for ever.
+    /// Stops all tasks, then closes and releases all connections. Connections hold a reference to
+    /// this node, so the cycle would otherwise never be freed.
     pub(crate) fn stop(self: &Arc<Self>) {
         self.start_closing();
         self.stop.cancel();

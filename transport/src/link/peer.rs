@@ -1,4 +1,4 @@
-//! What a host can ask of a peer: calls on each lane, and its status.
+//! The public methods of a peer: calls on each lane, and link status.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,32 +27,35 @@ use crate::link::peer_state::Peer;
 use crate::link::request::Request;
 use crate::link::stats::LinkStatus;
 
-/// The lane of a call.
+/// The lane on which to send a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CallLane {
-    /// Small and urgent: at most 64 KiB, all groups on one stream. A call that is dropped is not
-    /// cancelled at the peer, which forgets it at its deadline.
+    /// For small, urgent calls of at most 64 KiB. All groups share one stream. Dropping a call does
+    /// not cancel it on the peer, which abandons it at its deadline.
     Control,
-    /// Everything else. Calls with a body of at most
-    /// [`CALL_SHARED_BYTES_MAX`](crate::limits::CALL_SHARED_BYTES_MAX) share one stream, on which a
-    /// large reply delays those behind it; a larger one has a stream of its own while it lasts. A call
-    /// that is dropped is cancelled, and the peer stops at once.
+    /// For all other calls. Dropping a call cancels it on the peer immediately.
+    ///
+    /// Calls with a body of at most [`CALL_SHARED_BYTES_MAX`](crate::limits::CALL_SHARED_BYTES_MAX)
+    /// share one stream, where a large reply delays the replies after it. Each larger call uses a
+    /// stream of its own.
     Call,
 }
 
 impl Peer {
-    /// One call and its reply. The body of a call on Control is at most 64 KiB, on Call at most
-    /// [`Peer::frame_bytes_max`].
+    /// Sends a request and waits for its reply.
+    ///
+    /// The body may be at most 64 KiB on the Control lane, and at most [`Peer::frame_bytes_max`] on
+    /// the Call lane.
     ///
     /// # Errors
     ///
-    /// [`CallError`], sorted by what to do next.
+    /// Returns a [`CallError`], whose variant indicates whether and when to retry.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future gives the call up; the peer may still have run it. On the Call lane the
-    /// peer stops at once, on Control it forgets the call at its deadline.
+    /// Dropping the future abandons the call, but the peer may still have run it. On the Call lane,
+    /// the peer cancels its handler immediately. On the Control lane, it does so at the deadline.
     pub async fn call(
         &self,
         lane: CallLane,
@@ -61,9 +64,10 @@ impl Peer {
     ) -> Result<Bytes, CallError> {
         let group = request.group;
         let started = Instant::now();
-        let in_flight = match self.begin_at_once() {
+        let in_flight = match self.try_begin() {
             Some(in_flight) => in_flight,
-            // Boxed, because every call would have its size, and is moved by each caller that wraps it.
+            // Boxed so that this rare path does not enlarge the future, which every wrapping caller
+            // moves.
             None => Box::pin(self.begin(group, deadline)).await?,
         };
         let link = &in_flight.0;
@@ -74,12 +78,13 @@ impl Peer {
         answer.map_err(|failure| self.error(group, failure, deadline - started))
     }
 
-    /// An ordered stream of requests on the Append lane.
+    /// Creates an ordered stream of requests on the Append lane.
     ///
-    /// No stream is opened before the first request, and an idle one can be given back with
-    /// [`AppendStreamSender::release_idle`]; the answers show neither. `stall_limit` is the longest time in which
-    /// nothing moves while a request is in flight: neither an answer comes, nor a byte that the peer has
-    /// taken; at most a day.
+    /// The QUIC stream is opened by the first request, and [`AppendStreamSender::release_idle`]
+    /// releases it while idle. Neither is visible to the receiver of the responses.
+    ///
+    /// The stream fails if a request is in flight and there is no progress for `stall_limit` (at
+    /// most one day). Progress means that a response arrives or the peer consumes more bytes.
     pub fn append_stream(
         &self,
         group: GroupId,
@@ -89,17 +94,19 @@ impl Peer {
         append::sender::append_stream(self.clone(), group, method, stall_limit.min(WAIT_MAX))
     }
 
-    /// Sends exactly `length` bytes of `source` on the Snapshot lane behind `request`, and waits
-    /// for the answer. `stall_limit` is the longest time in which nothing moves, the wait for one
-    /// of the bounded transfer slots included; at most a day.
+    /// Sends `request` followed by exactly `length` bytes of `source` on the Snapshot lane, and
+    /// waits for the reply.
+    ///
+    /// The transfer fails if there is no progress for `stall_limit` (at most one day), including
+    /// while it waits for a free transfer slot.
     ///
     /// # Errors
     ///
-    /// [`CallError`]; `Source` if the source fails or ends early.
+    /// Returns [`CallError`] on failure. The variant is `Source` if `source` fails or ends early.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future resets the stream, and the receiver stops at once.
+    /// Dropping the future resets the stream, and the receiver stops immediately.
     pub async fn snapshot_stream<R>(
         &self,
         request: Request,
@@ -115,16 +122,19 @@ impl Peer {
             .await
     }
 
-    /// The same with bytes that are in memory already. They are not copied: the memory of a chunk is held until the
-    /// peer has acknowledged it. Chunks of 256 KiB cost least.
+    /// Sends a snapshot from chunks that are already in memory. Otherwise like
+    /// [`Peer::snapshot_stream`].
+    ///
+    /// The chunks are not copied, so each is held until the peer has acknowledged it. Chunks of 256
+    /// KiB are the most efficient.
     ///
     /// # Errors
     ///
-    /// As [`Peer::snapshot_stream`].
+    /// See [`Peer::snapshot_stream`].
     ///
     /// # Cancel safety
     ///
-    /// As [`Peer::snapshot_stream`].
+    /// See [`Peer::snapshot_stream`].
     pub async fn snapshot_chunks<S>(
         &self,
         request: Request,
@@ -158,7 +168,7 @@ impl Peer {
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Peer::snapshot_stream`].
     #[deprecated(note = "it is called `snapshot_stream` now")]
     pub async fn transfer<R>(
         &self,
@@ -180,47 +190,51 @@ impl Peer {
         self.wait_connected(deadline).await
     }
 
-    /// The version of the protocol that is spoken on the link, or that was on the last one while there is
-    /// none; `None` before the first. Reads one number, and takes no lock.
+    /// Returns the protocol version of the current link or, if there is none, of the last link.
+    /// Returns `None` if there has never been a link. This method is lock-free.
     ///
-    /// A peer speaks another version only after it was restarted as another release.
+    /// A peer's version changes only when it restarts with a different release.
     pub fn version(&self) -> Option<u16> {
         let version = self.state.version.load(Ordering::Acquire);
         (version != 0).then_some(version)
     }
 
-    /// Whether there is a link now. Costs less than [`Self::rtt`], which asks the connection.
+    /// Returns whether there is currently a link. Cheaper than [`Self::rtt`], which queries the
+    /// connection.
     pub fn is_linked(&self) -> bool {
         self.state.usable().is_some()
     }
 
-    /// The smoothed round trip of the link, if there is one.
+    /// Returns the link's smoothed round-trip time, or `None` if there is no link.
     pub fn rtt(&self) -> Option<Duration> {
         self.state.usable().map(|link| link.quic.rtt())
     }
 
-    /// The shortest round trip that the link has had on its path, if there is one: the distance, whatever the load.
+    /// Returns the lowest round-trip time seen on the link's current path, or `None` if there is no
+    /// link. This reflects the distance to the peer regardless of load.
     pub fn min_rtt(&self) -> Option<Duration> {
         self.state.usable().map(|link| link.quic.min_rtt())
     }
 
-    /// Bytes of the largest body that both ends take in one frame. Without a link: that this end takes.
+    /// Returns the largest frame body in bytes that both nodes accept. Without a link, returns this
+    /// node's own limit.
     pub fn frame_bytes_max(&self) -> usize {
         let own = self.local.config.frame_bytes_max;
         let link = self.state.usable();
         link.map_or(own, |link| link.handshake.frame_bytes_max)
     }
 
-    /// Bytes of the largest log entry that both ends let into a log. Without a link: that this end does.
+    /// Returns the largest log entry in bytes that both nodes accept. Without a link, returns this
+    /// node's own limit.
     pub fn entry_bytes_max(&self) -> usize {
         let own = self.local.config.entry_bytes_max;
         let link = self.state.usable();
         link.map_or(own, |link| link.handshake.entry_bytes_max)
     }
 
-    /// Keeps a link to this peer also while no call needs it, until the guard is dropped: for a peer
-    /// that the roster has as [`Dial::ByNeed`](crate::Dial::ByNeed).
-    #[must_use = "dropping the guard gives the need up"]
+    /// Keeps a link to this peer open, even without calls, until the guard is dropped. This is
+    /// useful for peers that the roster lists as [`Dial::ByNeed`](crate::Dial::ByNeed).
+    #[must_use = "the link is kept open only until the guard is dropped"]
     pub fn keep_link(&self) -> LinkNeed {
         if self.state.needs.fetch_add(1, Ordering::AcqRel) == 0 {
             self.update_need();
@@ -228,7 +242,7 @@ impl Peer {
         LinkNeed { peer: self.clone() }
     }
 
-    /// What status shows of this peer.
+    /// Returns the current status of the link to this peer.
     pub fn status(&self) -> LinkStatus {
         let state = &self.state;
         let phase = state.phase.borrow().clone();
@@ -284,14 +298,15 @@ impl Peer {
         }
     }
 
-    /// A call counted on the link, where there is one and nothing to wait for. No look at quinn: every
-    /// call passes here.
-    fn begin_at_once(&self) -> Option<InFlight> {
+    /// Starts a call on the current link, or returns `None` if there is no open link. Every call
+    /// passes through here, so this avoids quinn's lock.
+    fn try_begin(&self) -> Option<InFlight> {
         let open = |link: &Arc<Connection>| link.seems_open() && !self.local.is_closing();
         self.state.link.load_full().filter(open)?.begin()
     }
 
-    /// The link, and a call counted on it. A link that began to drain in between is passed over.
+    /// Waits for a link and counts a call as in flight on it. Retries if the link starts draining
+    /// in between.
     pub(crate) async fn begin(
         &self,
         group: GroupId,
@@ -302,7 +317,7 @@ impl Peer {
             if let Some(in_flight) = link.begin() {
                 return Ok(in_flight);
             }
-            // It stopped being the link, and `usable` does not yield it again.
+            // The connection is no longer the link, so `usable` will not return it again.
         }
     }
 
@@ -311,13 +326,13 @@ impl Peer {
         found.map_err(|reason| self.unreachable(group, reason))
     }
 
-    /// Why a call would fail at once, if it would: without waiting, and without the network.
+    /// Returns the error that a call would fail with immediately, if any. Does not wait.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
     pub(crate) fn fails_at_once(&self, group: GroupId, deadline: Instant) -> Option<CallError> {
         self.link(group, deadline).now_or_never()?.err()
     }
 
-    /// The address of the link, or of the last dial.
+    /// Returns the remote address of the link or, without a link, the address last dialled.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         let link = self.state.usable();
         link.map(|link| link.quic.remote_address())
@@ -329,7 +344,7 @@ impl Peer {
     }
 }
 
-/// Keeps a link to a peer, until it is dropped.
+/// A guard that keeps the link to a peer open until it is dropped.
 #[derive(Debug)]
 pub struct LinkNeed {
     peer: Peer,

@@ -1,5 +1,6 @@
-//! A peer: what is kept of it, and the shell around its state machine, which feeds the machine, does what
-//! the machine says, and shows its state to callers. It decides nothing.
+//! Per-peer state and the driver of its state machine. The driver feeds events to the machine,
+//! performs the resulting actions and publishes the state to callers. All decisions are made by the
+//! machine.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -30,82 +31,82 @@ use crate::link::node::LocalNode;
 use crate::link::stats::{Counters, LastClose, LastRefusal, LinkState, UndecodableEntry};
 use crate::{Dial, GroupId, UnreachableReason};
 
-/// A remote node, as this node sees it. A cheap handle that keeps nothing alive.
+/// A handle to a remote node. It is cheap to clone and does not keep the transport running.
 ///
-/// No method dials: that is the work of a task of its own, which the first call to a peer that is
-/// dialled by need sets off. While the peer is down every call is
-/// [`CallError::Unreachable`] at once; a call waits only for the first dial
-/// after a link was there.
+/// Dialling happens in a background task. For a peer that is dialled on demand, the first call
+/// starts that task. A call waits only for the first dial attempt after a link is lost or first
+/// needed. If that attempt fails, calls fail immediately with [`CallError::Unreachable`] until the
+/// peer is reconnected.
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) state: Arc<PeerState>,
 }
 
-/// How this node stands to a peer, as callers wait for it.
+/// The link state, as published to waiting callers.
 #[derive(Clone, Debug)]
 pub(crate) struct Phase {
     pub(crate) state: LinkState,
     pub(crate) since: Instant,
-    /// Which connection is the link. Another one is news to whoever found the last one closed.
+    /// The connection that is the link. A change wakes callers that found the previous link closed.
     link: Option<ConnectionId>,
 }
 
-/// Everything about one peer.
+/// All state kept for one peer.
 pub(crate) struct PeerState {
     pub(crate) node: NodeId,
     pub(crate) machine: Mutex<ConnectionStateMachine>,
-    /// The link. Readers take no lock.
+    /// The current link, readable without a lock.
     pub(crate) link: ArcSwapOption<Connection>,
-    /// The version of the protocol of the link, or of the last one; 0 before the first.
+    /// The protocol version of the current or last link, or 0 if there has never been one.
     pub(crate) version: AtomicU16,
-    /// All adopted connections that are not closed yet: the link and those that drain.
+    /// All adopted connections that are still open: the link and any draining connections.
     pub(crate) connections: Mutex<Vec<Arc<Connection>>>,
     pub(crate) phase: watch::Sender<Phase>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) history: Mutex<History>,
-    /// Calls that wait for a dial.
+    /// The calls that are waiting for a dial.
     pub(crate) waiting: TaskTracker,
-    /// Who needs a link beside the roster: Raft clients of this peer.
+    /// The number of `LinkNeed` guards, such as those held by Raft clients of this peer.
     pub(crate) needs: AtomicUsize,
-    /// Wakes the keeper, because the next due time has changed.
+    /// Wakes `keep_time` when the state machine's next deadline may have changed.
     timer: Notify,
 }
 
-/// What happened to a peer last.
+/// Recent facts about a peer, for dialling and status reports.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// Where it was dialled, or is linked.
+    /// The address of the link or of the last dial.
     pub(crate) address: Option<SocketAddr>,
-    /// Where it was when it last proved who it is.
+    /// The address at which the peer last authenticated.
     pub(crate) proven: Option<SocketAddr>,
-    /// The release of its host, as it was told with the last link.
+    /// The release of the peer's application, as reported on the last link.
     pub(crate) release: Option<u64>,
-    /// Why there is no link.
+    /// The reason the last link ended or the last dial failed.
     pub(crate) problem: Option<String>,
     pub(crate) close: Option<LastClose>,
     pub(crate) refusal: Option<LastRefusal>,
     pub(crate) undecodable: Option<UndecodableEntry>,
-    /// When the last link was lost.
+    /// The time at which the last link was lost.
     pub(crate) lost_at: Option<Instant>,
-    /// When the link is renewed, because it shows a certificate that was replaced.
+    /// The time at which to renew the link, if it uses a local certificate that has been replaced.
     pub(crate) renewal_at: Option<Instant>,
 }
 
 impl Peer {
-    /// The peer's id.
+    /// Returns the peer's node ID.
     pub fn id(&self) -> NodeId {
         self.state.node
     }
 
-    // --- The machine ------------------------------------------------------------------------------
+    // --- State machine ---------------------------------------------------------------------------
 
-    /// Tells the peer's state machine what happened, and does what follows from it.
+    /// Feeds an event to the peer's state machine and performs the resulting actions.
     pub(crate) fn feed(&self, event: ConnectionEvent) {
         self.step(|machine, now| machine.handle(event, now, random()));
     }
 
-    /// Takes one step of the peer's state machine under its lock, and does what follows from it.
+    /// Runs `step` on the peer's state machine under its lock, then performs the resulting actions.
     pub(crate) fn step(
         &self,
         step: impl FnOnce(&mut ConnectionStateMachine, Instant) -> Vec<ConnectionAction>,
@@ -119,7 +120,7 @@ impl Peer {
         self.act(actions);
     }
 
-    /// Does what the machine said, in its order. Never waits.
+    /// Performs the state machine's actions in order, without blocking.
     pub(crate) fn act(&self, actions: Vec<ConnectionAction>) {
         for action in actions {
             let link = action.connection().and_then(|id| self.state.connection(id));
@@ -137,14 +138,14 @@ impl Peer {
                     let since = link.used_last();
                     self.feed(ConnectionEvent::Quiet { connection, since });
                 }
-                // It has ended meanwhile.
+                // The connection has ended in the meantime.
                 (_, None) => {}
             }
         }
         self.state.timer.notify_one();
     }
 
-    /// Tells the machine when its times have come, until this node stops.
+    /// Delivers timer events to the state machine until this node stops.
     pub(crate) async fn keep_time(self) {
         loop {
             let due = lock(&self.state.machine).next_due();
@@ -155,7 +156,7 @@ impl Peer {
         }
     }
 
-    /// Tells the machine what the roster says of the peer.
+    /// Updates the state machine with the peer's membership state from the roster.
     pub(crate) fn update_standing(&self) {
         if self.id() == self.local.node {
             return;
@@ -163,7 +164,7 @@ impl Peer {
         self.update_need();
         self.local.update_listed(self.id());
         self.step(|machine, now| {
-            // Read under the lock of the state machine: an older answer never comes behind a newer one.
+            // Read under the state machine's lock, so that a stale value never follows a newer one.
             let event = match self.local.roster.standing(self.id()).bars() {
                 None => ConnectionEvent::Admitted,
                 Some(code) => ConnectionEvent::Barred(code),
@@ -172,11 +173,11 @@ impl Peer {
         });
     }
 
-    /// Tells the machine whether a link is kept without calls.
+    /// Tells the state machine whether to keep a link open even without calls.
     pub(crate) fn update_need(&self) {
         self.step(|machine, now| {
-            // Read under the lock of the state machine, as the standing is: a need that ends while another
-            // begins must not be told of last.
+            // Read under the state machine's lock. Otherwise, if one guard is dropped while another
+            // is created, the drop could be reported last.
             let listed = self.local.roster.get(self.id());
             let eager = listed.is_some_and(|entry| entry.dial == Dial::Eager);
             let needed = self.state.needs.load(Ordering::Acquire) > 0;
@@ -186,7 +187,7 @@ impl Peer {
 
     // --- Refusals ---------------------------------------------------------------------------------
 
-    /// This end has refused the peer, and tells everybody.
+    /// Records that this node refused the peer, and raises the event.
     pub(crate) fn was_refused(&self, address: SocketAddr, refusal: &AdmissionRefusal) {
         if refusal.code != CloseCode::Superseded {
             let reason = refusal.code.label();
@@ -195,7 +196,7 @@ impl Peer {
         self.local.events.refused(self.id(), address, refusal);
     }
 
-    /// The peer has refused this end, which tells everybody.
+    /// Records that the peer refused this node, and raises the event.
     pub(crate) fn refused_us(&self, code: CloseCode) {
         if code != CloseCode::Superseded {
             self.state.note_refusal(true, code.label(), "");
@@ -207,17 +208,17 @@ impl Peer {
 
     // --- For callers ------------------------------------------------------------------------------
 
-    /// What a call of a group gets that a lane could not carry.
+    /// Converts a lane failure into the error for a call to `group`.
     pub(crate) fn error(&self, group: GroupId, failure: Failure, limit: Duration) -> CallError {
         let address = lock(&self.state.history).address;
         failure.into_error(self.id(), group, address, limit)
     }
 
-    /// The link, once there is one. Waits for a first dial in progress, never for a later one.
+    /// Returns the link. Waits if a first dial attempt is in progress, but never waits for a retry.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe; the dial goes on.
+    /// This method is cancel safe. The dial continues in the background.
     pub(crate) async fn wait_link(
         &self,
         deadline: Instant,
@@ -231,7 +232,7 @@ impl Peer {
         if let Some(link) = self.state.usable() {
             return Ok(link);
         }
-        // Whoever follows the roster may be a moment behind a host that inserts a peer and calls it.
+        // `roster_loop` may lag behind an application that inserts a peer and calls it immediately.
         let barred = *lock(&self.state.machine).state() == ConnectionState::Barred;
         if barred && self.local.is_member(self.id()) {
             self.update_standing();
@@ -245,7 +246,7 @@ impl Peer {
                     if let Some(link) = self.state.usable() {
                         return Ok(link);
                     }
-                    // It has just ended, which the machine is about to hear.
+                    // The link has just ended, and the state machine is about to be notified.
                 }
                 LinkState::Down(reason) | LinkState::Parked(reason) => {
                     return Err(UnreachableReason::Down(reason));
@@ -261,16 +262,17 @@ impl Peer {
         }
     }
 
-    /// Waits until there is a link that takes calls, through any number of dials. Returns whether
-    /// there is one; `false` at the deadline. A peer that is dialled by need is dialled for it.
+    /// Waits until there is a link that accepts calls, however many dials that takes. Returns
+    /// `false` if the deadline passes first. If the peer is dialled on demand, this triggers a
+    /// dial.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe; a dial in progress goes on.
+    /// This method is cancel safe. A dial in progress continues in the background.
     pub async fn wait_connected(&self, deadline: Instant) -> bool {
         let mut phase = self.state.phase.subscribe();
         loop {
-            // The phase first: an adoption between the two looks is not missed.
+            // Read the phase first, so that an adoption between the two checks is not missed.
             let idle = phase.borrow_and_update().state == LinkState::Idle;
             if self.state.usable().is_some() {
                 return true;
@@ -287,7 +289,7 @@ impl Peer {
 
 impl PeerState {
     pub(crate) fn new(node: NodeId, settings: ConnectionSettings) -> Self {
-        let state = LinkState::Down("the roster does not know it".to_owned());
+        let state = LinkState::Down("the peer is not in the roster".to_owned());
         let phase = Phase {
             state,
             since: Instant::now(),
@@ -308,7 +310,7 @@ impl PeerState {
         }
     }
 
-    /// Shows the machine's state to callers; an unchanged one keeps its time.
+    /// Publishes the state machine's state to callers. An unchanged state keeps its timestamp.
     pub(crate) fn show(&self, machine: &ConnectionStateMachine) {
         let (state, link) = (self.shown(machine.state()), machine.record().link());
         self.phase.send_if_modified(|phase| {
@@ -328,7 +330,7 @@ impl PeerState {
             ConnectionState::Idle => LinkState::Idle,
             ConnectionState::Grace { .. } | ConnectionState::Dialling => LinkState::Dialling,
             ConnectionState::Up { .. } => LinkState::Up,
-            ConnectionState::Leaving => down("the peer shuts down"),
+            ConnectionState::Leaving => down("the peer is shutting down"),
             ConnectionState::Redialling | ConnectionState::Down { .. } => down(
                 lock(&self.history)
                     .problem
@@ -338,13 +340,15 @@ impl PeerState {
             ConnectionState::Parked { code, .. } => {
                 LinkState::Parked(format!("refused by the peer: {code}"))
             }
-            ConnectionState::Barred => down("the roster does not know it, or bars it"),
-            ConnectionState::Stopped => down("this node stops"),
+            ConnectionState::Barred => {
+                down("the peer is not in the roster, or is suspended or removed")
+            }
+            ConnectionState::Stopped => down("this node is shutting down"),
         }
     }
 
-    /// Remembers a refusal of a handshake with this peer. One that another connection overtook is
-    /// none: dials cross on good days.
+    /// Records a refused handshake with this peer. Callers skip `SUPERSEDED`, because simultaneous
+    /// dials are normal.
     pub(crate) fn note_refusal(&self, by_peer: bool, reason: &'static str, detail: &str) {
         lock(&self.history).refusal = Some(LastRefusal {
             by_peer,
@@ -354,26 +358,28 @@ impl PeerState {
         });
     }
 
-    /// All adopted connections that are not closed yet, for whoever holds them against what has changed.
+    /// Returns all adopted connections that are still open, for rechecking after the roster or
+    /// credentials change.
     pub(crate) fn adopted(&self) -> Vec<Arc<Connection>> {
-        // Adoptions take place under this lock: one that still knew what was before is among them.
+        // Adoption happens under this lock, so the result includes any connection admitted under
+        // the old state.
         let _machine = lock(&self.machine);
         lock(&self.connections).clone()
     }
 
-    /// An adopted connection that is not closed yet.
+    /// Returns the adopted connection with this ID, if it is still open.
     pub(crate) fn connection(&self, id: ConnectionId) -> Option<Arc<Connection>> {
         let connections = lock(&self.connections);
         let found = connections.iter().find(|connection| connection.id() == id);
         found.map(Arc::clone)
     }
 
-    /// The link, if new calls may go to it.
+    /// Returns the link, if it accepts new calls.
     pub(crate) fn usable(&self) -> Option<Arc<Connection>> {
         self.link.load_full().filter(|link| link.takes_calls())
     }
 
-    /// Takes new calls away from a connection. Returns whether it was the link.
+    /// Stops routing new calls to a connection. Returns whether it was the link.
     pub(crate) fn unlink(&self, connection: &Connection) -> bool {
         let same = |link: &Arc<Connection>| link.id() == connection.id();
         let before = self.link.rcu(|current| match current {
@@ -383,13 +389,13 @@ impl PeerState {
         before.is_some_and(|link| same(&link))
     }
 
-    /// Forgets a connection that has ended. Returns whether it was the link.
+    /// Removes a connection that has ended. Returns whether it was the link.
     pub(crate) fn forget(&self, connection: &Connection) -> bool {
         lock(&self.connections).retain(|known| known.id() != connection.id());
         self.unlink(connection)
     }
 
-    /// Lets go of all connections, because this node stops. No other is adopted from then on.
+    /// Releases all connections because this node is stopping. No connection is adopted afterwards.
     pub(crate) fn release(&self) {
         let mut machine = lock(&self.machine);
         drop(machine.handle(ConnectionEvent::Stop, Instant::now(), 0.0));
@@ -403,7 +409,7 @@ impl PeerState {
 
 impl fmt::Debug for PeerState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Its connections hold it in turn.
+        // Omit the connections, which refer back to this state.
         let mut state = f.debug_struct("PeerState");
         state.field("node", &self.node).finish_non_exhaustive()
     }

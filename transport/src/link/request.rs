@@ -1,27 +1,27 @@
-//! One call, as its caller makes it.
+//! The request that a caller sends to a peer.
 
 use bytes::Bytes;
 
 use crate::frame::{Frame, FrameKind, Lane};
 use crate::{GroupId, TraceContext};
 
-/// One call in bytes.
+/// An outgoing request with an opaque body.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 #[must_use]
 pub struct Request {
-    /// The group that it is for.
+    /// The group that the request is addressed to.
     pub group: GroupId,
-    /// The method of the group's service.
+    /// The method number, whose meaning is defined by the group's service.
     pub method: u16,
-    /// The body.
+    /// The request body.
     pub body: Bytes,
-    /// The caller's trace, if there is one.
+    /// The caller's trace context, if any.
     pub trace: Option<TraceContext>,
 }
 
 impl Request {
-    /// A request without a trace.
+    /// Creates a request without a trace context.
     pub const fn new(group: GroupId, method: u16, body: Bytes) -> Self {
         Self {
             group,
@@ -31,13 +31,13 @@ impl Request {
         }
     }
 
-    /// The same request as a part of a trace.
+    /// Attaches a trace context to the request.
     pub const fn traced(mut self, trace: TraceContext) -> Self {
         self.trace = Some(trace);
         self
     }
 
-    /// The frame that carries it on a lane.
+    /// Converts the request into a frame for `lane`.
     #[inline]
     pub(crate) fn into_frame(self, lane: Lane, id: u64) -> Frame {
         let frame = Frame::new(FrameKind::Call, lane, self.method, id, self.body);

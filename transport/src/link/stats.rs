@@ -1,4 +1,4 @@
-//! What is counted of a link, and what status shows of it.
+//! Link counters and the status types that report them.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use crate::GroupId;
 use crate::close::CloseCode;
 use crate::frame::{Frame, Lane};
 
-/// Counters of one lane to one peer, over all its connections.
+/// Counters for one lane to one peer, across all connections.
 #[derive(Debug, Default)]
 pub(crate) struct LaneCounters {
     sent_frames: AtomicU64,
@@ -22,19 +22,19 @@ pub(crate) struct LaneCounters {
     served: AtomicU64,
 }
 
-/// What is counted of one peer, over all its connections.
+/// Counters for one peer, across all connections.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     lanes: [LaneCounters; 4],
-    /// How often the peer asked whether this node is there.
+    /// The number of liveness probes received from the peer.
     pub(crate) probes: AtomicU64,
-    /// Live links.
+    /// The current number of live links.
     pub(crate) live: AtomicU32,
     pub(crate) live_max: AtomicU32,
     pub(crate) links_total: AtomicU64,
-    /// Handshakes whose Hello was sent or judged here.
+    /// The number of handshakes that this node dialled or whose `Hello` it checked.
     pub(crate) handshakes: AtomicU64,
-    /// Dials that failed since there was a link.
+    /// The number of failed dials since the last link was established.
     pub(crate) dials_failed: AtomicU32,
 }
 
@@ -55,12 +55,12 @@ impl Counters {
         lane.received_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// One frame.
+    /// Counts one received frame.
     pub(crate) fn received_frame(&self, frame: &Frame) {
         self.received(frame.header.lane, 1, frame.encoded_bytes());
     }
 
-    /// Frames that came together.
+    /// Counts a batch of received frames.
     pub(crate) fn received_all<'a>(&self, lane: Lane, frames: impl Iterator<Item = &'a Frame>) {
         let (mut count, mut bytes) = (0, 0);
         for frame in frames {
@@ -70,17 +70,17 @@ impl Counters {
         self.received(lane, count, bytes);
     }
 
-    /// A call, a request of a session, or a transfer of ours begins.
+    /// Counts an outgoing call, append request or snapshot transfer.
     pub(crate) fn called(&self, lane: Lane) {
         self.lane(lane).calls.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A call, a request or a transfer of the peer was handed to its service.
+    /// Counts an incoming call, append request or snapshot transfer that was passed to its service.
     pub(crate) fn served(&self, lane: Lane) {
         self.lane(lane).served.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A connection is a live link now. Raised where admission adopts.
+    /// Counts a connection that was adopted as the live link.
     pub(crate) fn linked(&self) {
         let live = self.live.fetch_add(1, Ordering::AcqRel) + 1;
         self.live_max.fetch_max(live, Ordering::AcqRel);
@@ -88,7 +88,7 @@ impl Counters {
         self.dials_failed.store(0, Ordering::Relaxed);
     }
 
-    /// All frames in both directions.
+    /// Returns the total number of frames sent and received.
     pub(crate) fn frames(&self) -> u64 {
         let frames = |lane: &LaneCounters| {
             lane.sent_frames.load(Ordering::Relaxed) + lane.received_frames.load(Ordering::Relaxed)
@@ -113,7 +113,7 @@ impl Counters {
     }
 }
 
-/// What a lane has carried since this transport started, over all links to the peer.
+/// The traffic on one lane since the transport started, across all links to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LaneStatus {
@@ -121,107 +121,110 @@ pub struct LaneStatus {
     pub lane: Lane,
     /// Frames sent.
     pub sent_frames: u64,
-    /// Bytes of them, headers included, and on Snapshot the raw bytes behind them.
+    /// Bytes sent, including frame headers and the raw bytes of snapshots.
     pub sent_bytes: u64,
     /// Frames received.
     pub received_frames: u64,
-    /// Bytes of them, counted alike.
+    /// Bytes received, including frame headers and the raw bytes of snapshots.
     pub received_bytes: u64,
-    /// Calls, requests and transfers that this node began.
+    /// Calls, append requests and snapshot transfers that this node started.
     pub calls: u64,
-    /// Calls, requests and transfers of the peer that were handed to a service here.
+    /// Calls, append requests and snapshot transfers from the peer that were passed to a local
+    /// service.
     pub served: u64,
 }
 
-/// How the last connection to a peer ended.
+/// The details of how the last connection to a peer ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LastClose {
-    /// The code, where one of the two ends gave one.
+    /// The close code, if either side sent one.
     pub code: Option<CloseCode>,
-    /// Who ended it and why, in words.
+    /// A description of which side ended the connection and why.
     pub reason: String,
-    /// When.
+    /// The time at which the connection ended.
     pub at: Instant,
 }
 
-/// A handshake that one of its two ends refused.
+/// The details of a handshake that one side refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LastRefusal {
-    /// Whether the peer refused us; if not, this node refused whoever showed the peer's identity,
-    /// or answered at its address.
+    /// `true` if the peer refused this node. `false` if this node refused a process that presented
+    /// the peer's identity or responded at the peer's address.
     pub by_peer: bool,
-    /// The name of the close code, or of what is wrong with the certificate.
+    /// The name of the close code, or of the problem with the certificate.
     pub reason: &'static str,
-    /// What only the refusing end knows; empty if that was the peer.
+    /// Details known only to the refusing side. Empty if the peer refused.
     pub detail: String,
-    /// When.
+    /// The time of the refusal.
     pub at: Instant,
 }
 
-/// A log entry that one end of a link has and the application of the other cannot read.
+/// A log entry that one node sent and the other node's application cannot decode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UndecodableEntry {
-    /// The group, which stands still at that end.
+    /// The group, which is stalled on the node that cannot decode the entry.
     pub group: GroupId,
     /// The entry's log index.
     pub index: u64,
-    /// Whether it is the peer that cannot read it; if not, it is this node.
+    /// `true` if the peer cannot decode the entry, or `false` if this node cannot.
     pub sent: bool,
-    /// What the decoder says.
+    /// The decoder's error message.
     pub reason: String,
 }
 
-/// How this node stands to a peer.
+/// The state of the link to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LinkState {
-    /// No link, and nobody needs one: the first call dials, and waits for it.
+    /// There is no link and none is needed. The next call triggers a dial and waits for it.
     Idle,
-    /// There is a link.
+    /// The link is established.
     Up,
-    /// A dial of this node or of the peer is on its way, the first since there was a link.
+    /// The first dial attempt since the link was lost or needed is in progress, from either side.
     Dialling,
-    /// No link; calls are `Unreachable` at once until a dial succeeds.
+    /// There is no link, for the given reason. Calls fail immediately with `Unreachable` until a
+    /// dial succeeds.
     Down(String),
-    /// The peer refused for good; only an operator's change or a rare retry ends it.
+    /// The peer refused this node with a fatal code. It is dialled again only rarely, or after an
+    /// operator changes something.
     Parked(String),
 }
 
-/// Status of one peer.
+/// The status of the link to one peer.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LinkStatus {
-    /// The peer.
+    /// The peer's node ID.
     pub peer: NodeId,
-    /// How this node stands to it.
+    /// The state of the link.
     pub state: LinkState,
-    /// How long it has been so.
+    /// The time spent in the current state.
     pub since: Duration,
-    /// The same number at both ends of one link, derived from the keys of its connection.
+    /// An identifier for the link, derived from the connection's keys and the same on both sides.
     pub link_id: Option<u128>,
-    /// The address of the link, or of the last dial.
+    /// The remote address of the link or, without a link, the address last dialled.
     pub address: Option<SocketAddr>,
     /// Whether this node dialled the link.
     pub dialled: bool,
-    /// The boot of the peer.
+    /// The peer's boot ID, which is random for each start.
     pub boot: Option<u128>,
-    /// The epoch of the peer.
+    /// The peer's epoch, which is the number of times it has started.
     pub epoch: Option<u64>,
-    /// The version of the protocol that both ends speak on the link: the highest that both have.
+    /// The link's protocol version, which is the highest that both sides support.
     pub version: Option<u16>,
-    /// The release of the peer's host, as it was told with the link, or with the last one while there is none.
-    /// 0 of a host that says none.
+    /// The release of the peer's application, as reported on the current or last link. 0 if the
+    /// application sets none.
     pub release: Option<u64>,
-    /// The smoothed round trip.
+    /// The smoothed round-trip time.
     pub rtt: Option<Duration>,
-    /// The congestion window, bytes.
+    /// The congestion window in bytes.
     pub congestion_window: Option<u64>,
-    /// Bytes of the largest datagram that the path is known to carry; it grows as larger ones arrive,
-    /// up to [`TransportConfig::datagram_bytes_max`](crate::TransportConfig::datagram_bytes_max) of both
-    /// ends.
+    /// The largest datagram in bytes that the path is known to carry. Path MTU discovery raises it
+    /// up to the smaller of the two nodes'
+    /// [`TransportConfig::datagram_bytes_max`](crate::TransportConfig::datagram_bytes_max).
     pub datagram_bytes: Option<u16>,
     /// Packets lost on this link.
     pub lost_packets: u64,
@@ -233,51 +236,53 @@ pub struct LinkStatus {
     pub sent_datagrams: u64,
     /// UDP datagrams received on this link.
     pub received_datagrams: u64,
-    /// What each lane carried.
+    /// The traffic on each lane.
     pub lanes: Vec<LaneStatus>,
-    /// Calls, requests and transfers of ours in flight, on the link and on what drains.
+    /// Outgoing calls, append requests and snapshot transfers in flight, on the link and on
+    /// draining connections.
     pub in_flight: usize,
-    /// Streams of the peer that are open on the link, each with a task here: sessions, transfers and
-    /// calls. Those of calls stay open between two of them: the one that small calls share, and at most
-    /// [`CALL_STREAMS_IDLE_MAX`](crate::limits::CALL_STREAMS_IDLE_MAX) of large ones.
+    /// The number of streams that the peer has open on the link, each served by a local task. Call
+    /// streams stay open between calls: the one shared by small calls, and up to
+    /// [`CALL_STREAMS_IDLE_MAX`](crate::limits::CALL_STREAMS_IDLE_MAX) for large calls.
     pub peer_streams: usize,
-    /// Those of them that carry appends: one for each group that the peer leads here and that was
-    /// written to lately.
+    /// The number of append streams among `peer_streams`. There is one for each recently written
+    /// group in which the peer replicates to this node.
     pub peer_sessions: usize,
-    /// Frames that wait to be written on Control.
+    /// The number of frames queued for sending on the Control lane.
     pub queued_frames: usize,
-    /// Calls that wait for a dial.
+    /// The number of calls waiting for a dial.
     pub waiting: usize,
-    /// Live links to this identity right now; draining connections are not counted.
+    /// The current number of live links to this peer, excluding draining connections.
     pub links: u32,
-    /// Connections that finish their calls because a newer one is the link.
+    /// The number of replaced connections that are finishing their calls.
     pub draining: usize,
-    /// The most live links that there ever were at once to this identity.
+    /// The highest number of simultaneous live links to this peer so far.
     pub links_max: u32,
     /// Links established since this transport started.
     pub links_total: u64,
-    /// Handshakes with this peer since this transport started, whatever became of them: those that
-    /// it dialled, and those whose Hello it judged.
+    /// The number of handshakes with this peer since the transport started, successful or not.
+    /// Counts those that this node dialled and those whose `Hello` it checked.
     pub handshakes: u64,
-    /// How often the peer has probed this node, because another process came to it under this
-    /// node's name: at most once a second.
+    /// The number of liveness probes received from the peer. The peer sends one, at most once per
+    /// second, when another process connects to it with this node's ID.
     pub probes: u64,
-    /// How long the handshake of the current link took, from its first packet here to admission.
+    /// The duration of the current link's handshake, from its first packet until admission.
     pub handshake: Option<Duration>,
-    /// Time from the start of this transport, or from the loss of the last link, to the link.
+    /// The time it took to establish the link, since the transport started or the previous link was
+    /// lost.
     pub established_in: Option<Duration>,
-    /// When the peer's certificate ends, seconds since 1970.
+    /// The expiry time of the peer's certificate, in seconds since the Unix epoch.
     pub certificate_ends: Option<u64>,
-    /// The certificate that the peer has shown on this link: when a rotation is through, every link
-    /// shows new ones, and an old CA can go when none is of it.
+    /// The certificate that the peer presented on this link. A rotation is complete when every link
+    /// shows a new certificate, and an old CA can be removed once no link uses it.
     pub certificate: Option<PeerCertificate>,
-    /// Why the last link ended or the last dial failed.
+    /// The reason the last link ended or the last dial failed.
     pub last_problem: Option<String>,
-    /// How the last connection ended, drained ones included.
+    /// The details of how the last connection ended, including a drained one.
     pub last_close: Option<LastClose>,
-    /// The last handshake with this peer that one of the two ends refused.
+    /// The last handshake with this peer that either side refused.
     pub last_refusal: Option<LastRefusal>,
-    /// The last log entry that one of the two ends could not read, since they have this link: that end is
-    /// of an older release of the application, and needs an upgrade.
+    /// The last log entry that either node could not decode since this link was established. That
+    /// node runs an older release of the application and needs an upgrade.
     pub undecodable: Option<UndecodableEntry>,
 }

@@ -1,4 +1,4 @@
-//! The task that takes connections in, and what an unproven peer may cost.
+//! Accepts incoming connections and limits the resources that unauthenticated peers can use.
 
 use std::sync::{Arc, Mutex};
 
@@ -51,10 +51,11 @@ pub(crate) async fn accept_loop(local: Arc<LocalNode>) {
                 let hellos = Arc::clone(&hellos);
                 drop(local.spawn(admit(Arc::clone(&local), incoming, place, hellos)));
             }
-            // It fails for an address that is validated, and that is not asked to come again.
+            // `retry` fails only for a validated address, which never reaches this arm.
             (Reception::Retry, _) => drop(incoming.retry()),
             (Reception::Refuse, _) => incoming.refuse(),
-            // Not even an answer: it would cost us more than it cost the stranger.
+            // Send nothing, because a response would cost this node more than the packet cost its
+            // sender.
             (Reception::Ignore | Reception::Accept, _) => incoming.ignore(),
         }
     }
@@ -68,7 +69,7 @@ async fn admit(
 ) {
     let address = incoming.remote_address();
     let reason = match shake_hands(&local, incoming, &place, &hellos).await {
-        // A refusal has raised an event of its own.
+        // A refusal has already raised its own event.
         Ok(()) | Err(HandshakeFailure::Refused(_)) => return,
         Err(failure) => failure.to_string(),
     };
@@ -76,7 +77,8 @@ async fn admit(
     local.events.raise(event);
 }
 
-/// The whole handshake. A failure without a refusal is told in its words alone.
+/// Runs the acceptor's side of the handshake, including TLS. Failures other than refusals carry
+/// only a message.
 async fn shake_hands(
     local: &Arc<LocalNode>,
     incoming: Incoming,
@@ -102,15 +104,15 @@ async fn shake_hands(
         }
         failure
     })?;
-    // The peer has shown a certificate of the cluster.
+    // The peer has presented a valid cluster certificate.
     place.give_back();
     let unproven = Unproven::new(quic, begun)?;
     let node = unproven.certificate.identity().node();
     if !lock(hellos).take(node) {
         unproven.quic.close(CloseCode::Overloaded.varint(), b"");
-        let text = format!("too many hellos are pending, or of node {node}");
+        let text = format!("too many hellos are pending, in total or from node {node}");
         return Err(HandshakeFailure::lost(text));
     }
-    let _judged = Finally(|| lock(hellos).give_back(node));
+    let _pending_hello = Finally(|| lock(hellos).give_back(node));
     accept_side(local, unproven).await
 }

@@ -1,4 +1,4 @@
-//! The step that makes a judged connection the link, and the one that ends it.
+//! Adopts an admitted connection as the link, and cleans up when the connection ends.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,19 +26,20 @@ use crate::link::peer_state::{Peer, PeerState};
 use crate::link::quic::config::{link_id, open_windows};
 use crate::link::stats::LastClose;
 
-/// A connection that was adopted, as the link or to drain, and whose tasks do not run yet.
+/// A connection that was adopted, either as the link or for draining, but whose tasks have not
+/// started yet.
 pub(crate) struct Adopted {
     pub(crate) link: Arc<Connection>,
     is_link: bool,
 }
 
-/// Makes a judged connection the link, under the lock of the peer's state machine.
+/// Adopts an admitted connection, under the lock of the peer's state machine.
 pub(crate) fn adopt(
     peer: &Peer,
     unproven: Unproven,
     screened: Screened,
     candidate: Candidate,
-    said: &Introduction,
+    introduction: &Introduction,
     dialled: bool,
 ) -> Result<Adopted, AdmissionRefusal> {
     let now = Instant::now();
@@ -53,11 +54,15 @@ pub(crate) fn adopt(
     let handshake = HandshakeResult {
         proven: screened.proven,
         version: screened.version,
-        release: said.release,
+        release: introduction.release,
         candidate,
         dialled,
-        frame_bytes_max: config.frame_bytes_max.min(said.frame_bytes_max as usize),
-        entry_bytes_max: config.entry_bytes_max.min(said.entry_bytes_max as usize),
+        frame_bytes_max: config
+            .frame_bytes_max
+            .min(introduction.frame_bytes_max as usize),
+        entry_bytes_max: config
+            .entry_bytes_max
+            .min(introduction.entry_bytes_max as usize),
         certificate,
         took: now - begun.at,
         established_in: now - absent_since,
@@ -80,13 +85,13 @@ pub(crate) fn adopt(
         state.show(&machine);
         (is_link, actions)
     };
-    // At its end, and when the node stops, even before the task has run at all.
+    // Fail pending calls when the connection ends or the node stops, even if the task never ran.
     let ended = Arc::clone(&link);
     let end_calls = Finally(move || {
         ended.control.pending.end(LINK_ENDED);
         ended.calls.shared.pending.end(LINK_ENDED);
     });
-    // From here on somebody counts it off again, whatever becomes of the handshake.
+    // From here on, `watch_end` cleans up the connection even if the handshake fails.
     drop(local.spawn(watch_end(Arc::clone(&link), end_calls)));
     open_windows(&link.quic, dialled);
     local.meet_version(peer.id(), screened.version);
@@ -95,31 +100,31 @@ pub(crate) fn adopt(
     if config.pin_first_key && local.roster.pin_first(peer, key_hash) {
         local.events.raise(Event::KeyPinned { peer, key_hash });
     }
-    local.tell_lowest_release();
+    local.report_lowest_release();
     Ok(Adopted { link, is_link })
 }
 
-/// Whether the connection may (still) be adopted: what was true at Hello may not be any more, and TLS may
-/// have let the peer in by an earlier trust. Whoever holds links against new trust finds only those that
-/// were adopted.
+/// Checks that the connection may still be adopted. The roster may have changed since the `Hello`,
+/// and TLS may have used older trust roots. The eviction tasks cannot catch this, because they only
+/// see adopted connections.
 fn check(link: &Connection, trust: TrustMark) -> Result<(), AdmissionRefusal> {
     let local = &link.peer.local;
     if local.stop.is_cancelled() {
-        let detail = "this node stops";
+        let detail = "this node is shutting down";
         return Err(AdmissionRefusal::new(CloseCode::Shutdown, detail));
     }
     let standing = local.roster.standing(link.peer.id());
     if let Some(code) = standing.refuses(link.handshake.certificate.key_hash()) {
         return Err(AdmissionRefusal::new(code, "the roster has changed"));
     }
-    // A9: what let a peer in has to last.
+    // A9: the certificate that admitted the peer must still be valid.
     match trust_mark(local) == trust {
         true => Ok(()),
         false => recheck(link),
     }
 }
 
-/// New calls go to `link` from now on, and no other connection is live.
+/// Makes `link` the only live connection, so that new calls use it.
 fn replace(peer: &PeerState, link: &Arc<Connection>, actions: &[ConnectionAction]) {
     for action in actions {
         if let ConnectionAction::Drain(previous) = action
@@ -129,7 +134,7 @@ fn replace(peer: &PeerState, link: &Arc<Connection>, actions: &[ConnectionAction
         }
     }
     link.enter_live();
-    // Before the link: what is made for a link that is seen is made for its version.
+    // Store the version first, so that a caller that sees the new link also sees its version.
     peer.version
         .store(link.handshake.version, Ordering::Release);
     peer.link.store(Some(Arc::clone(link)));
@@ -137,16 +142,16 @@ fn replace(peer: &PeerState, link: &Arc<Connection>, actions: &[ConnectionAction
     let mut history = lock(&peer.history);
     (history.address, history.proven) = (address, address);
     history.release = Some(link.handshake.release);
-    // Whoever could not read an entry may be upgraded now.
+    // The node that could not decode an entry may have been upgraded.
     history.undecodable = None;
 }
 
-/// Starts the tasks of an adopted connection; each ends with it.
+/// Starts the tasks of an adopted connection. They end when the connection does.
 pub(crate) fn start(adopted: Adopted, send: SendStream, recv: RecvStream) {
     let Adopted { link, is_link } = adopted;
     let local = Arc::clone(&link.peer.local);
     if is_link {
-        // Whoever waits for this event finds the state that it tells of.
+        // The state is already published, so subscribers to this event will see the link as up.
         local.events.raise(Event::LinkUp {
             peer: link.peer.id(),
             address: link.quic.remote_address(),
@@ -161,8 +166,9 @@ pub(crate) fn start(adopted: Adopted, send: SendStream, recv: RecvStream) {
     drop(local.spawn(accept_streams(link)));
 }
 
-/// Waits for the end of a connection and tells everybody who has to know; until then the calls on it
-/// end at their deadlines, and a peer that leaves too much unfinished is sent away.
+/// Waits for a connection to end, then updates the peer's state and raises events. Until then, it
+/// times out calls at their deadlines and closes the connection if the peer sends too many bytes of
+/// incomplete frames.
 async fn watch_end(link: Arc<Connection>, end_calls: Finally<impl FnMut() + Send>) {
     let overload = async {
         link.partial_frames.too_much().await;
@@ -193,7 +199,7 @@ async fn watch_end(link: Arc<Connection>, end_calls: Finally<impl FnMut() + Send
     peer.feed(ConnectionEvent::Lost { connection, ending });
     let state = *lock(&peer.state.machine).state();
     if let (ConnectionState::Parked { code, .. }, Ending::ByPeer(_)) = (state, ending) {
-        // As loud as at a dial: it is the only word that this node gets.
+        // Report this like a refused dial, because it is the only notice that this node gets.
         let peer = peer.id();
         events.raise(Event::Parked { peer, code });
     }

@@ -1,7 +1,9 @@
-//! One dial of one peer: all its addresses, one after the other, and the last where it was met.
+//! One dial round: tries each of a peer's addresses in turn, then the address where it last
+//! authenticated.
 //!
-//! It is a task of its own that outlives the call which set it off. Whether and when to dial again
-//! is decided by the peer's [`ConnectionStateMachine`](crate::connection_state::ConnectionStateMachine), which is told how it ended.
+//! A dial runs in its own task and outlives the call that triggered it. It reports its outcome to
+//! the peer's [`ConnectionStateMachine`](crate::connection_state::ConnectionStateMachine), which
+//! decides whether and when to dial again.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -24,25 +26,25 @@ use crate::link::establish::unproven::{Begun, Unproven};
 use crate::link::lock::lock;
 use crate::link::peer_state::Peer;
 
-/// Dials `peer` and tells its state machine how that ended.
+/// Dials `peer` and reports the outcome to its state machine.
 pub(crate) async fn dial(peer: Peer) {
     let Err(failure) = dial_targets(&peer).await else {
         return peer.feed(ConnectionEvent::DialEnded(DialEnd::Linked));
     };
     let reason = failure.to_string();
     lock(&peer.state.history).problem = Some(reason.clone());
-    tell_refusal(&peer, &failure);
+    report_refusal(&peer, &failure);
     let end = DialEnd::Failed(failure.dial_error());
     peer.feed(ConnectionEvent::DialEnded(end));
-    tell(&peer, reason);
+    report_failure(&peer, reason);
 }
 
-/// A refusal, by either end, is an event of its own.
-fn tell_refusal(peer: &Peer, failure: &HandshakeFailure) {
+/// Raises an event if the dial failed because either side refused the other.
+fn report_refusal(peer: &Peer, failure: &HandshakeFailure) {
     let address = lock(&peer.state.history).address;
     match (failure, address) {
         (HandshakeFailure::ByPeer { code, .. }, _) => peer.refused_us(*code),
-        // Dials that cross are nothing to look at; the acceptor says which of them it was.
+        // Simultaneous dials are normal, and the acceptor already reports which one lost.
         (HandshakeFailure::Refused(refusal), _) if refusal.code == CloseCode::Superseded => {}
         (HandshakeFailure::Refused(refusal), Some(address)) => peer.was_refused(address, refusal),
         (HandshakeFailure::Certificate(refusal), Some(address)) => {
@@ -55,15 +57,15 @@ fn tell_refusal(peer: &Peer, failure: &HandshakeFailure) {
     }
 }
 
-/// Whether the log says at `warn` that this many dials in a row have failed. With the default times that
-/// is after ten seconds, a minute and a half, eleven minutes, and so on: a restart leaves no line, a
-/// firewall does.
+/// Returns whether to log a warning after `failed` consecutive failed dials. With the default
+/// timings, this happens after about ten seconds, a minute and a half, eleven minutes, and so on. A
+/// peer's restart is therefore not logged, but a blocking firewall is.
 const fn is_logged(failed: u32) -> bool {
     failed > 1 && failed.is_power_of_two() && failed.ilog2().is_multiple_of(3)
 }
 
-/// Raises the event that fits what follows from a failed dial.
-fn tell(peer: &Peer, reason: String) {
+/// Raises the event that matches the peer's state after a failed dial.
+fn report_failure(peer: &Peer, reason: String) {
     let state = *lock(&peer.state.machine).state();
     let address = lock(&peer.state.history).address;
     let event = match state {
@@ -89,13 +91,13 @@ fn tell(peer: &Peer, reason: String) {
                 retry_in: due.saturating_duration_since(Instant::now()),
             }
         }
-        // It came in by itself, it is dialled again at once, or nobody wants it any more.
+        // The peer has connected by itself, is being redialled immediately, or is no longer needed.
         _ => return,
     };
     peer.local.events.raise(event);
 }
 
-/// One round over all addresses of the peer. It ends early when the peer came in by itself.
+/// Tries each of the peer's addresses once. Stops early if the peer connects by itself.
 async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
     let link = || peer.state.usable().map(|link| link.id());
     let before = link();
@@ -120,7 +122,7 @@ async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
         lock(&peer.state.history).address = Some(target);
         match dial_one(peer, target, listed.first()).await {
             Ok(()) => return Ok(()),
-            // What is wrong with the addresses that are known says more.
+            // Keep the error from the listed addresses, which is more informative.
             Err(_) if is_last_resort => {}
             Err(HandshakeFailure::Outdated) => return Err(HandshakeFailure::Outdated),
             Err(error) => failure = error,
@@ -129,7 +131,7 @@ async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
     Err(failure)
 }
 
-/// Dials one address, as long as the roster has the same one to begin with.
+/// Dials one address. Aborts the TLS handshake if the peer's first address in the roster changes.
 async fn dial_one(
     peer: &Peer,
     target: SocketAddr,
@@ -137,9 +139,10 @@ async fn dial_one(
 ) -> Result<(), HandshakeFailure> {
     let local = &peer.local;
     let no_dial = |error: &dyn std::fmt::Display| HandshakeFailure::NoAddress(error.to_string());
-    let stops = || no_dial(&"this node stops");
-    // After a power cut everybody dials everybody; the turns keep that to what a node accepts.
-    let _turn = local.dials.acquire().await.map_err(|_| stops())?;
+    let stops = || no_dial(&"this node is shutting down");
+    // After a power cut, every node dials every other. The permits keep this within what a node
+    // accepts.
+    let _permit = local.dials.acquire().await.map_err(|_| stops())?;
     let begun = Begun::now(local);
     let handshakes = &peer.state.counters.handshakes;
     handshakes.fetch_add(1, Ordering::Relaxed);
@@ -164,7 +167,7 @@ async fn dial_one(
         let unproven = Unproven::new(quic.clone(), begun)?;
         dial_side(peer, unproven, generation).await
     };
-    // Its messages have limits of their own; this one bounds their sum.
+    // Each message has its own timeout. This one bounds the total.
     let limit = local.config.message_limit() * 3 + PROBE_LIMIT_MAX * 2;
     let done = timeout(limit, handshake).await;
     done.unwrap_or_else(|_| {
@@ -173,20 +176,21 @@ async fn dial_one(
     })
 }
 
-/// All socket addresses of the peer, as they are now, or why there is none.
+/// Resolves `addresses` to socket addresses in dial order, or returns the reason there are none.
 async fn resolve(peer: &Peer, addresses: &[PeerAddress]) -> Result<Vec<SocketAddr>, String> {
     let (peer, local) = (peer.id(), &peer.local);
     let mut found = Vec::new();
     let mut problem = "the roster has none".to_owned();
     for address in addresses.iter().cloned() {
         let text = address.to_string();
-        // The resolver is the host's. Its panic must not end the task without an end of the dial.
+        // The application supplies the resolver. If it panics, the dial must still report an
+        // outcome.
         let resolving = async { local.resolver.resolve(address).await };
         let resolving = AssertUnwindSafe(resolving).catch_unwind();
         match timeout(RESOLVE_LIMIT, resolving).await {
             Ok(Ok(Ok(resolved))) => found.extend(resolved),
             Ok(Ok(Err(error))) => problem = format!("{text} does not resolve: {error}"),
-            Ok(Err(_)) => problem = format!("the resolver panicked over {text}"),
+            Ok(Err(_)) => problem = format!("the resolver panicked while resolving {text}"),
             Err(_) => problem = format!("{text} did not resolve within {RESOLVE_LIMIT:?}"),
         }
     }
@@ -210,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_stays_away_is_logged_ever_more_rarely() {
+    fn failed_dials_are_logged_at_growing_intervals() {
         let logged = (0..5_000).filter(|failed| is_logged(*failed));
         assert_eq!(logged.collect::<Vec<u32>>(), [8, 64, 512, 4_096]);
     }

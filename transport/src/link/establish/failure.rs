@@ -1,6 +1,7 @@
-//! How a dial or a handshake fails, and what the dialer makes of it.
+//! Dial and handshake failures, and how the dialer classifies them.
 //!
-//! Only a code that the peer closed with can park it; what anyone on the path can forge cannot.
+//! Only an authenticated close code can park a peer. Errors that anyone on the path can forge
+//! cannot.
 
 use std::time::Duration;
 
@@ -14,51 +15,52 @@ use crate::frame::HandshakeError;
 use crate::limits::{FORGEABLE_RETRY, RETRY_AFTER};
 use crate::link::quic::ending::{close_code, describe};
 
-/// What the text of a close says before the milliseconds that the dialer is to wait.
+/// The prefix of a close reason that requests a retry delay in milliseconds.
 const RETRY_AFTER_TEXT: &str = "retry_after_ms=";
 
-/// The alert to a dialer without a certificate, `certificate_required` (RFC 8446, 6.2).
+/// The TLS alert `certificate_required`, sent to a dialer without a certificate (RFC 8446, 6.2).
 const CERTIFICATE_REQUIRED: u8 = 116;
 
-/// How a handshake failed.
+/// The reason a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeFailure {
-    /// We refuse the peer.
+    /// This node refused the peer.
     #[error("refused: {0}")]
     Refused(#[from] AdmissionRefusal),
-    /// We refuse the certificate of the other end, inside TLS. It has proven nothing, so this says
-    /// nothing about a node.
+    /// This node rejected the remote certificate during TLS. The remote side is unauthenticated, so
+    /// this says nothing about any node.
     #[error("refused: {0}")]
     Certificate(CertificateRefusal),
-    /// The peer refused us with a code.
+    /// The peer refused this node with a close code.
     #[error("the peer refused us: {code}")]
     ByPeer {
-        /// Its code.
+        /// The close code that the peer sent.
         code: CloseCode,
-        /// The wait that it asked for, within bounds.
+        /// The retry delay that the peer requested, capped at `FORGEABLE_RETRY`.
         retry_after: Duration,
     },
-    /// The connection ended without a code of ours; anyone on the path may have forged that.
+    /// The connection ended without one of this protocol's close codes. Anyone on the path could
+    /// have forged this.
     #[error("{text}")]
     Lost {
-        /// In words.
+        /// A description of the error.
         text: String,
-        /// Whether TLS or the transport was refused, rather than lost.
+        /// Whether TLS or QUIC rejected the connection, as opposed to it being lost.
         refused: bool,
     },
-    /// Nothing was dialled.
+    /// There was no address to dial, or the dial could not be started.
     #[error("no address: {0}")]
     NoAddress(String),
     #[error(
-        "no answer; the node is down or elsewhere, or the path drops its packets: it has to carry UDP with \
-         1,200 bytes of payload"
+        "no answer; the node is down or at another address, or its packets are being dropped: the \
+         path must carry UDP with 1,200 bytes of payload"
     )]
     NoAnswer,
-    #[error("the roster has other addresses now")]
+    #[error("the peer's addresses in the roster have changed")]
     Outdated,
 }
 
-/// A message that does not decode.
+/// A handshake message that cannot be decoded is refused with `BAD_HELLO`.
 impl From<HandshakeError> for HandshakeFailure {
     fn from(error: HandshakeError) -> Self {
         refusal(CloseCode::BadHello, error.to_string())
@@ -66,7 +68,7 @@ impl From<HandshakeError> for HandshakeFailure {
 }
 
 impl HandshakeFailure {
-    /// What it means for the next dial.
+    /// Classifies the failure for the purpose of scheduling the next dial.
     pub(crate) fn dial_error(&self) -> DialError {
         let (code, retry_after) = match self {
             Self::Refused(refusal) => (refusal.code, refusal.retry_after),
@@ -78,23 +80,24 @@ impl HandshakeFailure {
             _ if code == CloseCode::Superseded => DialError::Superseded,
             CloseClass::Retry => DialError::Retry,
             CloseClass::Fatal if matches!(self, Self::ByPeer { .. }) => DialError::Fatal(code),
-            // Our own verdict about who answered at an address: it may be another node tomorrow.
+            // A local refusal is never fatal, because another node may use this address later.
             CloseClass::Fatal | CloseClass::RetryAfter => DialError::RetryAfter(retry_after),
         }
     }
 
-    /// Whether nobody was there.
+    /// Returns whether nothing responded to the dial.
     pub(crate) const fn is_silence(&self) -> bool {
         matches!(self, Self::NoAddress(_) | Self::NoAnswer)
     }
 
-    /// What the dialer makes of an end after TLS.
+    /// Downgrades a fatal close code if it could have been forged.
     pub(crate) fn unless_forged(self, quic: &quinn::Connection) -> Self {
         self.unless_forged_before(quic.stats().frame_rx.handshake_done > 0)
     }
 
-    /// Until the acceptor has confirmed TLS (RFC 9001, 4.1.2), a close may still have come in one of
-    /// the first packets, whose keys are public. The next dial tells which it was.
+    /// Downgrades a fatal close code unless the acceptor has confirmed TLS (RFC 9001, 4.1.2).
+    /// Before that, the close may have arrived in an Initial packet, whose keys are public. The
+    /// next dial shows whether it was genuine.
     fn unless_forged_before(self, confirmed: bool) -> Self {
         match self {
             Self::ByPeer { code, .. } if code.class() == CloseClass::Fatal && !confirmed => {
@@ -106,7 +109,7 @@ impl HandshakeFailure {
         }
     }
 
-    /// It ended for a reason of which only the words matter.
+    /// Creates a failure that carries only a description.
     pub(crate) const fn lost(text: String) -> Self {
         let refused = false;
         Self::Lost { text, refused }
@@ -117,8 +120,8 @@ impl HandshakeFailure {
         Self::Lost { text, refused }
     }
 
-    /// The stream of the handshake broke: with its connection, or the peer has ended it alone, and
-    /// is told that no such message can be read.
+    /// Creates the failure for a broken handshake stream. If the connection is still open, the peer
+    /// ended only the stream and is refused with `BAD_HELLO`.
     pub(crate) fn broken(connection: &quinn::Connection, stream: &dyn std::fmt::Display) -> Self {
         match connection.close_reason() {
             Some(error) => Self::ended(&error),
@@ -126,16 +129,18 @@ impl HandshakeFailure {
         }
     }
 
-    /// How a handshake ended inside TLS, with what this end has noted of it.
+    /// Creates the failure for a connection that ended during TLS. `note` holds this node's reason
+    /// for rejecting the certificate, if it did.
     pub(crate) fn in_tls(error: &ConnectionError, note: &RefusalNote) -> Self {
         if let Some(refusal) = note.refusal() {
             return Self::Certificate(refusal.clone());
         }
         let required = TransportErrorCode::crypto(CERTIFICATE_REQUIRED);
         match error {
-            // C3: the keys of the first packets are public, and a close code may travel in them.
+            // C3: Initial packets can carry a close code, and their keys are public.
             ConnectionError::ApplicationClosed(_) => Self::forged(describe(error)),
-            // TLS itself refuses a dialer that shows none; nobody is asked then.
+            // TLS rejects a dialer without a certificate before calling the verifier, so there is
+            // no note.
             ConnectionError::TransportError(refused) if refused.code == required => {
                 Self::Certificate(CertificateRefusal::NoCertificate)
             }
@@ -150,8 +155,9 @@ impl HandshakeFailure {
             return Self::ByPeer { code, retry_after };
         }
         let refused = match error {
-            // So refuses a node that has no room, and so closes one that stops in the middle of TLS, where no
-            // code of ours may be sent (RFC 9000, 10.2.3). Both are worth an ordinary retry.
+            // A node at its handshake limit sends the first of these codes. A node that stops
+            // during TLS sends the second, because application codes are not allowed yet (RFC 9000,
+            // 10.2.3). Both warrant an ordinary retry.
             ConnectionError::ConnectionClosed(close) => !matches!(
                 close.error_code,
                 TransportErrorCode::CONNECTION_REFUSED | TransportErrorCode::APPLICATION_ERROR
@@ -166,12 +172,13 @@ impl HandshakeFailure {
     }
 }
 
-/// The text of a close that asks the dialer to wait.
+/// Formats a close reason that asks the dialer to wait before retrying.
 pub(crate) fn wait_text(wait: Duration) -> String {
     format!("{RETRY_AFTER_TEXT}{}", wait.as_millis())
 }
 
-/// The wait that the text of a close asks for; without one, and above what is sensible, ours.
+/// Parses the retry delay from a close reason. Defaults to `RETRY_AFTER` and is capped at
+/// `FORGEABLE_RETRY`.
 pub(crate) fn asked_wait(text: &[u8]) -> Duration {
     let asked = std::str::from_utf8(text)
         .ok()
@@ -211,8 +218,7 @@ mod tests {
         HandshakeFailure::ended(&closed(code, text)).dial_error()
     }
 
-    /// What anyone on the path can forge never parks a peer.
-    /// C3: it can be forged.
+    /// C3: errors that anyone on the path can forge never park a peer.
     #[test]
     fn transport_errors_are_at_most_forgeable() {
         let refused = refused_by_transport(TransportErrorCode::CONNECTION_REFUSED);
@@ -230,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_of_the_peer_keeps_its_class_and_our_own_verdict_parks_nobody() {
+    fn peer_codes_keep_their_class_and_local_refusals_are_never_fatal() {
         let removed = refused_by_peer(CloseCode::Removed, "");
         assert_eq!(removed, DialError::Fatal(CloseCode::Removed));
         let superseded = refused_by_peer(CloseCode::Superseded, "");
@@ -240,9 +246,9 @@ mod tests {
         assert_eq!(ours(CloseCode::Superseded), DialError::Superseded);
     }
 
-    /// C3: only a close that nobody else can have sent parks a peer.
+    /// C3: only an authenticated close can park a peer.
     #[test]
-    fn a_code_counts_once_tls_is_confirmed() {
+    fn fatal_code_is_trusted_only_after_tls_is_confirmed() {
         let after = |code, confirmed| {
             let ended = HandshakeFailure::ended(&closed(code, ""));
             ended.unless_forged_before(confirmed).dial_error()
@@ -254,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn inside_tls_nothing_that_the_peer_says_parks_it() {
+    fn failures_during_tls_never_park_the_peer() {
         let in_tls = |error| HandshakeFailure::in_tls(&error, &RefusalNote::new());
         let code = in_tls(closed(CloseCode::Removed, ""));
         assert_eq!(code.dial_error(), DialError::Forgeable);
@@ -272,9 +278,9 @@ mod tests {
         assert_eq!(reset.dial_error(), DialError::Retry);
     }
 
-    /// C2, C4: the wait is in the text, and no peer can keep us away for long.
+    /// C2, C4: the close reason carries the retry delay, and the delay is capped.
     #[test]
-    fn a_peer_says_how_long_to_wait_within_bounds() {
+    fn requested_retry_delay_is_parsed_and_capped() {
         let wait = |text| refused_by_peer(CloseCode::Busy, text);
         let ms = |ms| DialError::RetryAfter(Duration::from_millis(ms));
         assert_eq!(wait("retry_after_ms=250"), ms(250));
@@ -283,7 +289,7 @@ mod tests {
         for text in ["", "retry_after_ms=", "retry_after_ms=-1", "250"] {
             assert_eq!(wait(text), DialError::RetryAfter(RETRY_AFTER), "{text}");
         }
-        let said = wait_text(Duration::from_millis(250));
-        assert_eq!(said, "retry_after_ms=250");
+        let text = wait_text(Duration::from_millis(250));
+        assert_eq!(text, "retry_after_ms=250");
     }
 }

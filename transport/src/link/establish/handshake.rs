@@ -1,7 +1,8 @@
-//! The three messages after TLS, from both ends.
+//! The three-message handshake that follows TLS, for both the dialer and the acceptor.
 //!
-//! There are three, because with two the dialer may send a call on a connection that the acceptor is about to lose
-//! to another one. With three the acceptor adopts only when it knows that the dialer has.
+//! With only two messages, the dialer could send a call on a connection that the acceptor is about
+//! to replace with another. The third message lets the acceptor adopt a connection only once it
+//! knows that the dialer has.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,7 +29,7 @@ use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
 
-/// What this node says of itself, with the codec and the Raft wire of `version`.
+/// Builds this node's introduction, with the codec and Raft message version of protocol `version`.
 fn introduce(local: &LocalNode, generation: u64, version: u16) -> Introduction {
     let facts = local.facts(version);
     Introduction {
@@ -47,7 +48,8 @@ fn introduce(local: &LocalNode, generation: u64, version: u16) -> Introduction {
     }
 }
 
-/// The dialer's side, from TLS to an adopted link. On a refusal the peer is told the code.
+/// Runs the dialer's side of the handshake, from the end of TLS to an adopted link. If this node
+/// refuses the peer, it sends the close code.
 pub(crate) async fn dial_side(
     peer: &Peer,
     unproven: Unproven,
@@ -72,20 +74,20 @@ async fn dial_messages(
         version_min: local.versions.min(),
         version_max: local.versions.max(),
         to: peer.id(),
-        // V3: what is named belongs to the lowest version.
+        // V3: the codec and Raft message version in a `Hello` are those of the lowest version.
         introduction: introduce(local, generation, local.versions.min()),
     };
     stream.write(hello.encode()).await?;
-    // The acceptor may have to probe an incumbent before it answers.
+    // Allow extra time, because the acceptor may first have to probe an existing connection.
     let welcome = stream
         .read(HandshakeMessage::Welcome, Welcome::decode, PROBE_LIMIT_MAX)
         .await?;
-    let (said, versions) = (&welcome.introduction, (welcome.version, welcome.version));
-    let screened = unproven.screen(local, said, welcome.you, Some(peer.id()), versions)?;
-    let candidate = candidate(local, said, generation, true);
+    let (theirs, versions) = (&welcome.introduction, (welcome.version, welcome.version));
+    let screened = unproven.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
+    let candidate = candidate(local, theirs, generation, true);
     probe::judge(peer, &candidate).await?;
     // H6: the dialer adopts at Welcome, the acceptor at Confirm.
-    let adopted = adopt(peer, unproven, screened, candidate, said, true)?;
+    let adopted = adopt(peer, unproven, screened, candidate, theirs, true)?;
     if let Err(error) = stream.write(Confirm::new(generation).encode()).await {
         adopted.link.close(CloseCode::ProtocolError);
         return Err(error);
@@ -94,7 +96,8 @@ async fn dial_messages(
     Ok(())
 }
 
-/// The acceptor's side, from TLS to an adopted link. On a refusal the peer is told the code.
+/// Runs the acceptor's side of the handshake, from the end of TLS to an adopted link. If this node
+/// refuses the peer, it sends the close code.
 pub(crate) async fn accept_side(
     local: &Arc<LocalNode>,
     unproven: Unproven,
@@ -110,7 +113,7 @@ pub(crate) async fn accept_side(
             let events = &local.events;
             events.refused(certified, quic.remote_address(), refusal);
         }
-        // It was let in, and then refused us. Its own dials are told the code in turn.
+        // This node admitted the peer, but the peer then refused this node.
         (Err(HandshakeFailure::ByPeer { code, .. }), Some(peer)) => peer.refused_us(*code),
         _ => {}
     }
@@ -127,24 +130,24 @@ async fn accept_messages(
     let hello = stream
         .read(HandshakeMessage::Hello, Hello::decode, Duration::ZERO)
         .await?;
-    let (said, versions) = (&hello.introduction, (hello.version_min, hello.version_max));
-    let screened = unproven.screen(local, said, hello.to, None, versions)?;
+    let (theirs, versions) = (&hello.introduction, (hello.version_min, hello.version_max));
+    let screened = unproven.screen(local, theirs, hello.to, None, versions)?;
     let peer = local.peer(screened.proven.node());
-    let generation = said.generation;
+    let generation = theirs.generation;
     let handshakes = &peer.state.counters.handshakes;
     handshakes.fetch_add(1, Ordering::Relaxed);
-    // A link is near, until this dial has ended.
+    // Tell the state machine that an incoming handshake is in progress until this function returns.
     peer.feed(ConnectionEvent::Approached);
     let _ended = Finally(|| peer.feed(ConnectionEvent::Receded));
-    lock(&peer.state.machine).observe(said.boot, generation);
-    let candidate = candidate(local, said, generation, false);
+    lock(&peer.state.machine).observe(theirs.boot, generation);
+    let candidate = candidate(local, theirs, generation, false);
     tokio::select! {
         judged = probe::judge(&peer, &candidate) => judged?,
-        // A newcomer that hangs up ends its own probe.
+        // If the new connection closes, cancel the probe that it caused.
         error = quic.closed() => return Err(HandshakeFailure::ended(&error)),
     }
     let welcome = Welcome {
-        // V3: the highest that both speak.
+        // V3: the highest version that both sides support.
         version: screened.version,
         you: peer.id(),
         introduction: introduce(local, generation, screened.version),
@@ -154,21 +157,26 @@ async fn accept_messages(
         .read(HandshakeMessage::Confirm, Confirm::decode, Duration::ZERO)
         .await?;
     if confirm.generation != generation {
-        let detail = "the confirm is of another hello";
+        let detail = "the Confirm does not match the Hello";
         return Err(refusal(CloseCode::BadHello, detail));
     }
-    let adopted = adopt(&peer, unproven, screened, candidate, said, false)?;
+    let adopted = adopt(&peer, unproven, screened, candidate, theirs, false)?;
     local.found(peer.id(), Learned::Linked, [quic.remote_address()]);
     start(adopted, stream.send, stream.recv);
     Ok(())
 }
 
-fn candidate(local: &LocalNode, said: &Introduction, generation: u64, dialled: bool) -> Candidate {
-    let dialer_is_smaller = dialled == (local.node < said.from);
+fn candidate(
+    local: &LocalNode,
+    theirs: &Introduction,
+    generation: u64,
+    dialled: bool,
+) -> Candidate {
+    let dialer_is_smaller = dialled == (local.node < theirs.from);
     Candidate {
         connection: local.next_connection(),
-        boot: said.boot,
-        epoch: said.epoch,
+        boot: theirs.boot,
+        epoch: theirs.epoch,
         rank: Rank {
             generation,
             dialer_is_smaller,
@@ -178,8 +186,8 @@ fn candidate(local: &LocalNode, said: &Introduction, generation: u64, dialled: b
 
 fn close_refused(quic: &quinn::Connection, result: &Result<(), HandshakeFailure>) {
     if let Err(HandshakeFailure::Refused(refusal)) = result {
-        // C4: a coarse text.
-        // The code is exact, so that both operators see it; the words stay here.
+        // C4: the close reason reveals no details. The code is specific, so that both operators can
+        // see it, but the explanation stays in the local log.
         let text = match refusal.code.class() {
             CloseClass::RetryAfter => wait_text(refusal.retry_after),
             CloseClass::Retry | CloseClass::Fatal => String::new(),
@@ -188,12 +196,12 @@ fn close_refused(quic: &quinn::Connection, result: &Result<(), HandshakeFailure>
     }
 }
 
-/// The stream of the handshake, which is that of Control from then on.
+/// The stream that carries the handshake, and afterwards the Control lane.
 struct MessageStream<'a> {
     quic: &'a quinn::Connection,
     send: SendStream,
     recv: RecvStream,
-    /// H5: each message has its limit.
+    /// H5: the timeout for each message.
     limit: Duration,
 }
 
@@ -206,7 +214,12 @@ impl<'a> MessageStream<'a> {
         let limit = local.config.message_limit();
         let opened = timeout(limit, opened).await;
         let (send, recv) = opened
-            .map_err(|_| refusal(CloseCode::HelloTimeout, "no stream for the hello"))?
+            .map_err(|_| {
+                refusal(
+                    CloseCode::HelloTimeout,
+                    "no stream was opened for the Hello in time",
+                )
+            })?
             .map_err(|error| HandshakeFailure::ended(&error))?;
         drop(send.set_priority(CONTROL_PRIORITY));
         Ok(Self {
@@ -224,7 +237,8 @@ impl<'a> MessageStream<'a> {
         written.map_err(|error| HandshakeFailure::broken(self.quic, &error))
     }
 
-    /// Reads one message: its prefix, then, once its length is known to be allowed, the rest.
+    /// Reads one message. The prefix is read first, so that the length is validated before the rest
+    /// is read.
     async fn read<T>(
         &mut self,
         message: HandshakeMessage,
@@ -239,7 +253,7 @@ impl<'a> MessageStream<'a> {
             self.recv.read_exact(&mut fields).await.map_err(broken)?;
             Ok(decode(&fields)?)
         };
-        let late = "a handshake message did not come";
+        let late = "a handshake message did not arrive in time";
         let read = timeout(self.limit + longer, reading).await;
         read.unwrap_or_else(|_| Err(refusal(CloseCode::HelloTimeout, late)))
     }

@@ -1,4 +1,4 @@
-//! How a connection becomes the link: dialled or accepted, three messages, judged, and adopted.
+//! Establishes a link: dialling or accepting, the handshake, admission and adoption.
 
 pub(crate) mod accept;
 pub(crate) mod adopt;

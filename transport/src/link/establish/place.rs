@@ -1,4 +1,5 @@
-//! The place of a connection whose peer has proven nothing yet, held for as long as the connection costs memory.
+//! The handshake slot of an unauthenticated connection, held for as long as the connection uses
+//! memory.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +11,7 @@ use quinn_proto::transport_parameters::TransportParameters;
 use crate::admission::{Place, Places};
 use crate::link::lock::lock;
 
-/// A place that was taken. It is given back when asked for, or with the last handle on it.
+/// An occupied handshake slot. It is released by `give_back` or when the last reference is dropped.
 #[derive(Debug)]
 pub(crate) struct TakenPlace {
     places: Arc<Mutex<Places>>,
@@ -25,7 +26,8 @@ impl TakenPlace {
         })
     }
 
-    /// The peer has shown a certificate of the cluster; the bound on strangers is for strangers.
+    /// Releases the slot. Called once the peer has presented a valid certificate, because the limit
+    /// is only for unauthenticated peers.
     pub(crate) fn give_back(&self) {
         if let Some(place) = lock(&self.place).take() {
             lock(&self.places).give_back(place);
@@ -39,11 +41,12 @@ impl Drop for TakenPlace {
     }
 }
 
-/// TLS of one connection, with the place of its peer.
+/// The TLS configuration of one connection, which also holds the connection's handshake slot.
 ///
-/// quinn keeps the configuration of a connection until it forgets the connection, which is three probe
-/// timeouts after its end (RFC 9000, 10.2): nine round trips, if the peer makes them long. A place that came
-/// back earlier would let a flood that goes on cost the memory of all that have failed lately, too.
+/// quinn keeps a connection's configuration until it frees the connection, three probe timeouts
+/// after it closes (RFC 9000, 10.2). A peer can stretch that to nine round trips. If the slot were
+/// released earlier, a sustained flood would also use the memory of all recently failed
+/// connections.
 pub(crate) struct PlacedTls {
     tls: Arc<QuicServerConfig>,
     _place: Arc<TakenPlace>,

@@ -1,6 +1,8 @@
-//! Judging a candidate to the end: rules 4 to 7, with the probe that rule 7 may ask for.
+//! Applies admission rules 4 to 7 to a new connection, including the liveness probe of the existing
+//! connection (the incumbent) that rule 7 may require.
 //!
-//! A probe that is dropped counts as answered, so that a newcomer that hangs up displaces nobody.
+//! A cancelled probe counts as answered, so a new connection that closes early cannot displace the
+//! incumbent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +20,14 @@ use crate::link::lanes::control;
 use crate::link::lock::lock;
 use crate::link::peer_state::Peer;
 
-/// Time that an incumbent has to answer: eight round trips, within the bounds of the design.
+/// Returns the probe timeout: eight round trips, clamped to `PROBE_LIMIT_MIN..=PROBE_LIMIT_MAX`.
 pub(crate) fn probe_limit(rtt: Duration) -> Duration {
     (rtt * 8).clamp(PROBE_LIMIT_MIN, PROBE_LIMIT_MAX)
 }
 
-/// Judges a candidate, and probes the incumbent where the rules say so.
+/// Decides whether to admit a candidate, probing the incumbent if the rules require it.
 ///
-/// Cancel safe: a probe that is dropped counts as answered, so that nobody is displaced by it.
+/// Cancel safe: a cancelled probe counts as answered, so the incumbent stays.
 pub(crate) async fn judge(peer: &Peer, candidate: &Candidate) -> Result<(), AdmissionRefusal> {
     loop {
         let verdict = lock(&peer.state.machine).judge(candidate, Instant::now());
@@ -40,14 +42,16 @@ pub(crate) async fn judge(peer: &Peer, candidate: &Candidate) -> Result<(), Admi
         };
         running.outcome = probe(peer, &incumbents).await;
         if running.outcome == ProbeOutcome::Answered {
-            let detail = "another process of this node answers";
+            let detail = "another process with this node ID is still responding";
             return Err(AdmissionRefusal::new(CloseCode::DuplicateNode, detail));
         }
-        // The incumbent is gone. Judged again, the candidate meets whatever came in between.
+        // The incumbent is gone. Check again, because another connection may have arrived
+        // meanwhile.
     }
 }
 
-/// Ends a probe in the peer's state machine, whatever happens to the future that runs it.
+/// A guard that reports a probe's outcome to the peer's state machine, even if the probe is
+/// cancelled.
 struct RunningProbe<'a> {
     peer: &'a Peer,
     outcome: ProbeOutcome,
@@ -61,7 +65,7 @@ impl Drop for RunningProbe<'_> {
     }
 }
 
-/// Asks all connections of the incumbent; one answer is enough.
+/// Pings all of the incumbent's connections. One response is enough.
 async fn probe(peer: &Peer, incumbents: &[ConnectionId]) -> ProbeOutcome {
     let asked = incumbents
         .iter()
@@ -83,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_window_is_eight_round_trips_within_bounds() {
+    fn probe_timeout_is_eight_round_trips_within_bounds() {
         let ms = Duration::from_millis;
         assert_eq!(probe_limit(ms(1)), PROBE_LIMIT_MIN);
         assert_eq!(probe_limit(ms(125)), PROBE_LIMIT_MIN);

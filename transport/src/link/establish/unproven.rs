@@ -1,4 +1,4 @@
-//! A connection whose peer has shown a certificate and has not been judged yet.
+//! A connection whose peer has presented a certificate but has not been admitted yet.
 
 use quicraft_identity::{NodeId, PeerCertificate};
 use tokio::time::Instant;
@@ -11,21 +11,21 @@ use crate::link::evict::certificates::{TrustMark, trust_mark};
 use crate::link::node::LocalNode;
 use crate::link::quic::config;
 
-/// A connection whose TLS is done and whose peer is not proven yet.
+/// A connection that has completed TLS but not admission.
 pub(crate) struct Unproven {
     pub(crate) quic: quinn::Connection,
     pub(crate) certificate: PeerCertificate,
     pub(crate) begun: Begun,
 }
 
-/// What was true when a handshake began.
+/// The local state at the start of a handshake.
 #[derive(Clone, Copy)]
 pub(crate) struct Begun {
     pub(crate) at: Instant,
-    /// The hash of the certificate of ours that the peer is shown. Credentials that are replaced in between may
-    /// be shown already; then the link is renewed once more than it has to.
+    /// The hash of the local certificate. If the credentials are replaced during the handshake, the
+    /// peer may already see the new one, which only causes one unnecessary renewal.
     pub(crate) own_certificate: [u8; 32],
-    /// The trust that was in use. TLS holds the peer against it, or a later one.
+    /// The trust state at the start. TLS validates the peer against this state or a later one.
     pub(crate) trust: TrustMark,
 }
 
@@ -51,7 +51,7 @@ impl Unproven {
         })
     }
 
-    /// Judges what the peer has said by rules 1 to 3.
+    /// Checks the peer's introduction against admission rules 1 to 3.
     pub(crate) fn screen(
         &self,
         local: &LocalNode,

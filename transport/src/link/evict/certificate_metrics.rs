@@ -1,16 +1,18 @@
-//! What an operator of certificates watches: how long each is good for, and which CA still has links.
+//! Metrics for certificate operations: the time left until expiry, and which CAs are still in use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::link::node::LocalNode;
 
-/// Sets the gauges.
+/// Updates the certificate gauges:
 ///
-/// `quicraft_certificate_seconds_left` by `peer` (`self` for our own); `quicraft_crl_seconds_left` to
-/// the end of the revocation list that is due first, negative when it is overdue and infinite without
-/// lists; and `quicraft_links` by `issuer`: an old CA can go from the trust when it has none.
-/// `issuers` are those that had links before, so that they fall to 0.
+/// - `quicraft_certificate_seconds_left`, labelled by `peer` (`self` for this node).
+/// - `quicraft_crl_seconds_left`, for the CRL that expires first. It is negative if the CRL is
+///   overdue, and infinite if there is no CRL.
+/// - `quicraft_links`, labelled by `issuer`. An old CA can be removed once it has no links.
+///
+/// `issuers` holds the issuers from the previous call, so that their gauges can be reset to 0.
 pub(crate) fn publish(local: &Arc<LocalNode>, issuers: &mut BTreeMap<String, u32>) {
     let now = local.credentials.now().as_secs();
     let left = |ends: u64| ends.saturating_sub(now) as f64;

@@ -1,7 +1,8 @@
-//! Follows the credentials and the clock: a link does not outlive what let its peer in, and a link
-//! that shows a certificate of ours which was replaced is renewed before the peer has to end it.
+//! Reacts to credential changes and to certificate expiry.
 //!
-//! Renewals are spread over five seconds, because all nodes of a cluster are rotated at about the same time.
+//! A link is closed when the peer's certificate is no longer valid. A link that uses a replaced
+//! local certificate is renewed before the peer has to close it. Renewals are spread over five
+//! seconds, because all nodes of a cluster tend to rotate at about the same time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +24,9 @@ use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
 
-/// What certificates are held against beside their own dates: which of our credentials are in use, and how many
-/// CAs in them have ended, because the certificates below them need not say so. As long as it is the same, what
-/// was trusted still is.
+/// Identifies the current trust state: the generation of the credentials and the number of expired
+/// CAs in them. CAs are counted because a certificate can outlive its CA. While this value is
+/// unchanged, a trusted certificate stays trusted until its own expiry.
 pub(crate) type TrustMark = (u64, usize);
 
 pub(crate) fn trust_mark(local: &LocalNode) -> TrustMark {
@@ -34,7 +35,8 @@ pub(crate) fn trust_mark(local: &LocalNode) -> TrustMark {
     (store.generation(), ended)
 }
 
-/// Runs until this node stops.
+/// Rechecks and renews links periodically and whenever the credentials change, until this node
+/// stops.
 pub(crate) async fn certificate_loop(local: Arc<LocalNode>) {
     let replaced = Arc::new(Notify::new());
     let notified = Arc::downgrade(&replaced);
@@ -43,21 +45,21 @@ pub(crate) async fn certificate_loop(local: Arc<LocalNode>) {
         notified.inspect(|replaced| replaced.notify_one()).is_some()
     });
     let mut issuers = BTreeMap::new();
-    let mut told = None;
+    let mut reported = None;
     let mut published = None::<Instant>;
-    let mut held_against = None;
+    let mut last_mark = None;
     loop {
         let replaced_now = tokio::select! {
             () = replaced.notified() => true,
             () = sleep(CERTIFICATE_SWEEP) => false,
         };
-        // Each stage of the revocation list that is due first is told once: before its end, at it, and
-        // when nobody gets in any more because of it.
+        // Report each stage of the earliest-expiring CRL once: nearly due, overdue, and past its
+        // grace period.
         let (current, now) = (local.credentials.current(), local.credentials.now());
         let due = current.trust().crl_due(now);
         let due = due.filter(|due| due.stage > CrlStage::Fresh);
-        if told != due {
-            told.clone_from(&due);
+        if reported != due {
+            reported.clone_from(&due);
             if let Some(due) = due {
                 local.events.raise(Event::CrlDue {
                     issuer: due.issuer,
@@ -66,14 +68,15 @@ pub(crate) async fn certificate_loop(local: Arc<LocalNode>) {
                 });
             }
         }
-        // With other trust every link is checked again; else only those past their own dates.
+        // If the trust state changed, recheck every link. Otherwise recheck only expired
+        // certificates.
         let mark = Some(trust_mark(&local));
-        let trust_changed = mark != held_against;
-        held_against = mark;
+        let trust_changed = mark != last_mark;
+        last_mark = mark;
         let shown = local.own_certificate();
         for peer in local.peers() {
             if replaced_now {
-                // Whoever refused the former certificate may take the new one.
+                // A peer that refused the old certificate may accept the new one.
                 peer.feed(ConnectionEvent::Changed);
             }
             end_invalid(&peer, trust_changed);
@@ -86,7 +89,7 @@ pub(crate) async fn certificate_loop(local: Arc<LocalNode>) {
     }
 }
 
-/// Ends what may not be there any more.
+/// Closes the peer's connections whose certificates are no longer valid.
 fn end_invalid(peer: &Peer, trust_changed: bool) {
     for link in peer.state.adopted() {
         let now = peer.local.credentials.now().as_secs();
@@ -100,7 +103,7 @@ fn end_invalid(peer: &Peer, trust_changed: bool) {
     }
 }
 
-/// Renews a link that shows another certificate of ours than new links do.
+/// Renews the link if it uses a local certificate other than the current one, `shown`.
 fn renew_outdated(peer: &Peer, shown: [u8; 32]) {
     let link = peer.state.usable();
     let outdated = link.is_some_and(|link| link.handshake.own_certificate != shown);
@@ -110,17 +113,17 @@ fn renew_outdated(peer: &Peer, shown: [u8; 32]) {
         history.renewal_at = None;
         return;
     }
-    // All links of all nodes are renewed after a rotation, but not all at the same moment.
+    // Pick a random time, so that a rotation does not renew every link at the same moment.
     let spread = || now + RENEWAL_SPREAD.mul_f64(random());
     if *history.renewal_at.get_or_insert_with(spread) <= now {
-        // Once more, if this dial fails.
+        // Schedule another attempt in case this dial fails.
         history.renewal_at = Some(now + RENEWAL_SPREAD);
         drop(history);
         peer.feed(ConnectionEvent::Renew);
     }
 }
 
-/// Holds the certificate of the other end against the trust and the time of now.
+/// Validates the peer's certificate against the current trust roots, CRLs and time.
 pub(crate) fn recheck(link: &Connection) -> Result<(), AdmissionRefusal> {
     let role = match link.handshake.dialled {
         true => PeerRole::Acceptor,
@@ -140,5 +143,5 @@ pub(crate) fn recheck(link: &Connection) -> Result<(), AdmissionRefusal> {
 
 const _: () = assert!(
     CERTIFICATE_SWEEP.as_millis() < Duration::from_secs(1).as_millis(),
-    "a link ends within a second of its certificate"
+    "a link must be closed within a second of its certificate expiring"
 );

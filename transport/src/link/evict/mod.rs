@@ -1,4 +1,4 @@
-//! What ends a link whose peer may no longer be here: the roster, its certificate, and what revokes it.
+//! Closes the links of peers that the roster, certificate expiry or revocation no longer allows.
 
 mod certificate_metrics;
 pub(crate) mod certificates;

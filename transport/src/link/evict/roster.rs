@@ -1,5 +1,5 @@
-//! Follows the roster: tells each peer's state machine who may enter and who is needed, ends the links of those
-//! that left, and tells the host if the lowest release is another one without them.
+//! Reacts to roster changes: updates each peer's state machine, closes the links of peers that are
+//! no longer admitted, and reports any change of the lowest release.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
 
-/// Runs until this node stops.
+/// Applies roster changes to all peers until this node stops.
 pub(crate) async fn roster_loop(local: Arc<LocalNode>) {
     let mut changes = local.roster.changes();
     let mut entries = HashMap::new();
@@ -29,12 +29,12 @@ pub(crate) async fn roster_loop(local: Arc<LocalNode>) {
             evict(&peer);
             let entry = local.roster.get(peer.id());
             let before = entries.insert(peer.id(), entry.clone());
-            // Whoever was not reached where it was may be where it is now.
+            // An unreachable peer may be reachable with its new entry.
             if before.is_some_and(|before| before != entry) {
                 peer.feed(ConnectionEvent::Changed);
             }
         }
-        local.tell_lowest_release();
+        local.report_lowest_release();
         local.note_versions();
         if changes.changed().await.is_err() {
             return;
@@ -42,9 +42,10 @@ pub(crate) async fn roster_loop(local: Arc<LocalNode>) {
     }
 }
 
-/// Tells the peer's state machine how the roster stands to it, and closes what may not be there any more.
+/// Updates the peer's state machine from the roster, and closes any connections that are no longer
+/// allowed.
 fn evict(peer: &Peer) {
-    // A9: who may not be here loses what it has.
+    // A9: a peer that is no longer admitted loses its connections.
     let standing = peer.local.roster.standing(peer.id());
     let refused = |link: Arc<Connection>| {
         let code = standing.refuses(link.handshake.certificate.key_hash())?;
@@ -57,15 +58,15 @@ fn evict(peer: &Peer) {
         .into_iter()
         .filter_map(refused)
         .collect();
-    // Closes all that a barred peer has; what is left has the wrong key.
+    // This closes all connections of a barred peer. The loop below closes those with the wrong key.
     peer.update_standing();
     for (link, code) in evicted {
         link.close(code);
     }
 }
 
-/// The first steps of a shutdown: no new calls, tell the peers, let calls end, close the links.
-/// Returns the calls that were cut and the links that were closed.
+/// Performs the first steps of a shutdown: refuses new calls, notifies the peers, waits for calls
+/// in flight and closes the links. Returns the numbers of aborted calls and closed links.
 pub(crate) async fn shut_down(local: &Arc<LocalNode>, deadline: Instant) -> (usize, usize) {
     local.start_closing();
     let peers = local.peers();
@@ -73,7 +74,7 @@ pub(crate) async fn shut_down(local: &Arc<LocalNode>, deadline: Instant) -> (usi
     let links = links
         .inspect(|link| link.control.tell(FrameKind::GoingAway))
         .count();
-    // Those that drain carry calls as well.
+    // Draining connections can have calls in flight too.
     let connections = peers
         .iter()
         .flat_map(|peer| lock(&peer.state.connections).clone());

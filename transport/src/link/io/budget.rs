@@ -1,16 +1,19 @@
 //! The byte budget of one lane of one link.
 //!
-//! Priority orders only what is already buffered, and all streams share one window. So a lane takes
-//! bytes from its budget before it writes, and gets them back when the receiver's application has
-//! taken them; a lane out of budget stops writing and leaves the window to the others.
+//! Stream priorities only order data that is already buffered, and all streams share one flow
+//! control window. A lane therefore acquires bytes from its budget before writing, and releases
+//! them once the receiving application has consumed them. A lane that has used up its budget stops
+//! writing, which leaves the window to the others.
 //!
-//! The budgets of all lanes add up to the send window and the peer's connection window, which `limits.rs` asserts.
-//! Outside them are replies of up to 4 KiB on Call, at most 4 MiB in all because 1,024 calls are in flight at most,
-//! and acknowledgements of appends. A body larger than its whole budget counts as all of it and passes alone.
-//! Replies have a budget of their own, because a call keeps its bytes until it is answered: out of one budget, two
-//! ends whose large calls cross would each keep the other's reply waiting.
+//! The budgets of all lanes add up to the send window and the peer's receive window, as `limits.rs`
+//! asserts. Append acknowledgements are exempt, as are Call replies of up to 4 KiB, which total at
+//! most 4 MiB for 1,024 calls in flight. A body larger than its whole budget is charged the whole
+//! budget and is sent alone.
 //!
-//! Who has waited longest is served first. If small bodies overtook a large one, it would never pass.
+//! Replies have their own budget, because a call holds its bytes until it gets a reply. With a
+//! shared budget, two nodes sending large calls to each other would block each other's replies.
+//!
+//! Waiters are served in FIFO order, so that small bodies cannot starve a large one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::link::io::last_progress::LastProgress;
 
-/// Bytes that may be in flight on a lane.
+/// A limit on the bytes in flight on a lane.
 #[derive(Clone, Debug)]
 pub(crate) struct Budget {
     total: u32,
@@ -27,11 +30,11 @@ pub(crate) struct Budget {
     moved: Arc<LastProgress>,
 }
 
-/// Bytes taken from a budget; dropping it gives them back.
+/// Bytes acquired from a budget, released on drop.
 pub(crate) type BudgetShare = OwnedSemaphorePermit;
 
 impl Budget {
-    /// A budget of `bytes`, at most `u32::MAX`.
+    /// Creates a budget of `bytes`, capped at `u32::MAX`.
     pub(crate) fn new(bytes: usize) -> Self {
         let total = u32::try_from(bytes).unwrap_or(u32::MAX);
         Self {
@@ -41,51 +44,55 @@ impl Budget {
         }
     }
 
-    /// Bytes that may be in flight.
+    /// Returns the size of the budget in bytes.
     pub(crate) const fn total(&self) -> usize {
         self.total as usize
     }
 
-    /// The peer has taken bytes of the lane, or has answered on it: who waits for the budget waits
-    /// for a lane that moves.
+    /// Records that the peer has consumed bytes or responded on this lane, which restarts the
+    /// timeout of `take_while_moving`.
     pub(crate) fn note_movement(&self) {
         self.moved.note();
     }
 
-    /// Bytes that nobody holds.
+    /// Returns the number of bytes currently available.
     pub(crate) fn left(&self) -> usize {
         self.left.available_permits()
     }
 
-    /// Takes `bytes`, waiting in turn until they are there. More than the whole budget counts as
-    /// the whole budget, so that one large body can pass, alone.
+    /// Acquires `bytes`, waiting in FIFO order until they are available. A request larger than the
+    /// whole budget is charged the whole budget, so that one large body can still be sent on its
+    /// own.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: a dropped wait takes nothing and loses its place.
+    /// This method is cancel safe. A dropped wait acquires nothing and loses its position in the
+    /// queue.
     pub(crate) async fn take(&self, bytes: usize) -> BudgetShare {
         let bytes = self.counted(bytes);
         match Arc::clone(&self.left).acquire_many_owned(bytes).await {
             Ok(share) => share,
-            // The semaphore is never closed; were it, the lane would have to stand still.
+            // The semaphore is never closed. If it were, the lane would have to stall.
             Err(_) => std::future::pending().await,
         }
     }
 
-    /// The same for a share that does not outlive this borrow, which costs less.
+    /// Acquires `bytes` like [`Budget::take`], but returns a cheaper permit that borrows the
+    /// budget.
     ///
     /// # Cancel safety
     ///
-    /// As for [`Budget::take`].
+    /// See [`Budget::take`].
     pub(crate) async fn borrow(&self, bytes: usize) -> SemaphorePermit<'_> {
         match self.left.acquire_many(self.counted(bytes)).await {
             Ok(share) => share,
-            // As in `take`.
+            // The semaphore is never closed.
             Err(_) => std::future::pending().await,
         }
     }
 
-    /// The same at once; `None` if it would have to wait, behind others or for bytes.
+    /// Acquires `bytes` without waiting. Returns `None` if they are unavailable or other tasks are
+    /// queued.
     pub(crate) fn try_borrow(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         self.left.try_acquire_many(self.counted(bytes)).ok()
     }
@@ -94,12 +101,13 @@ impl Budget {
         u32::try_from(bytes).unwrap_or(u32::MAX).min(self.total)
     }
 
-    /// [`Budget::take`], but `None` when nothing has moved on the whole lane for `limit`. Those who hold
-    /// the bytes are slow then, not this one; each of them is given up at its own limit.
+    /// Acquires `bytes` like [`Budget::take`], but returns `None` once the whole lane has made no
+    /// progress for `limit`. While there is progress, the current holders are merely slow, and each
+    /// has its own timeout.
     ///
     /// # Cancel safety
     ///
-    /// As for [`Budget::take`].
+    /// See [`Budget::take`].
     pub(crate) async fn take_while_moving(
         &self,
         bytes: usize,
@@ -115,7 +123,7 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn at_the_limit_it_passes_and_one_past_it_waits() {
+    fn acquiring_waits_only_above_the_limit() {
         let budget = Budget::new(10);
         let first = budget.take(10).now_or_never().unwrap();
         assert!(budget.take(1).now_or_never().is_none());
@@ -137,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_wait_lasts_as_long_as_the_lane_moves() {
+    async fn wait_continues_while_the_lane_makes_progress() {
         let (limit, ms) = (Duration::from_secs(5), Duration::from_millis(1));
         let budget = Budget::new(10);
         let held = budget.take(10).await;
@@ -156,12 +164,12 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_first_is_served_first() {
+    fn waiters_are_served_in_fifo_order() {
         let budget = Budget::new(10);
         let held = budget.take(5).now_or_never().unwrap();
         let mut large = Box::pin(budget.take(10));
         assert!(large.as_mut().now_or_never().is_none());
-        // A small one behind it may not overtake, or a large one would never pass.
+        // A later small request must not overtake, or the large one could starve.
         assert!(budget.take(1).now_or_never().is_none());
         assert!(budget.borrow(1).now_or_never().is_none());
         assert!(budget.try_borrow(1).is_none());

@@ -1,13 +1,14 @@
-//! The calls of one stream: frames that wait to be written, and callers that wait for answers.
+//! The outgoing calls of one stream: frames waiting to be written and callers waiting for
+//! responses.
 
 use crate::frame::{Frame, FrameKind, Lane};
 use crate::link::io::pending_calls::PendingCalls;
 use crate::link::io::send_queue::SendQueue;
 
-/// Why calls end that were under way when their link did.
+/// The failure reason for calls that were in flight when their link ended.
 pub(crate) const LINK_ENDED: &str = "the link has ended";
 
-/// What waits to be written on one stream, and who waits for answers.
+/// The send queue and the pending calls of one stream.
 #[derive(Debug)]
 pub(crate) struct CallQueue {
     pub(crate) send_queue: SendQueue,
@@ -15,7 +16,7 @@ pub(crate) struct CallQueue {
 }
 
 impl CallQueue {
-    /// A queue with these bounds, and nobody who waits.
+    /// Creates an empty queue with the given limits.
     pub(crate) fn new(frames_max: usize, bytes_max: usize) -> Self {
         Self {
             send_queue: SendQueue::new(frames_max, bytes_max),
@@ -23,7 +24,8 @@ impl CallQueue {
         }
     }
 
-    /// Tells the peer something of the connection. A full lane drops it: the peer learns it from a limit or the close.
+    /// Queues a connection-level notice such as `Done`. The notice is dropped if the queue is full,
+    /// in which case the peer finds out from a timeout or from the close.
     pub(crate) fn tell(&self, kind: FrameKind) {
         drop(self.send_queue.offer(Frame::bare(kind, Lane::Control, 0)));
     }

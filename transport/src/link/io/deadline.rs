@@ -1,4 +1,5 @@
-//! Deadlines as frames carry them: milliseconds that are left, so that no two clocks are compared.
+//! Converts deadlines to and from the remaining milliseconds that frames carry, so that nodes never
+//! compare clocks.
 
 use std::time::Duration;
 
@@ -7,15 +8,15 @@ use tokio::time::{Instant, sleep_until};
 use crate::frame::FrameHeader;
 use crate::limits::CALL_DEADLINE_DEFAULT;
 
-/// Milliseconds left to a deadline, at least 1.
+/// Returns the milliseconds left until `deadline`, at least 1.
 pub(crate) fn remaining_ms(deadline: Instant, now: Instant) -> u32 {
     let left = deadline.saturating_duration_since(now).as_millis();
     u32::try_from(left).unwrap_or(u32::MAX).max(1)
 }
 
-/// When the call behind a header that has arrived at `arrived` is given up.
+/// Returns the deadline of the call whose header arrived at `arrived`.
 pub(crate) fn deadline(header: &FrameHeader, arrived: Instant) -> Instant {
-    // L12: a deadline counts from here.
+    // L12: the timeout starts when the header arrives.
     arrived
         + match header.deadline_ms {
             0 => CALL_DEADLINE_DEFAULT,
@@ -23,7 +24,7 @@ pub(crate) fn deadline(header: &FrameHeader, arrived: Instant) -> Instant {
         }
 }
 
-/// Waits until a time has passed, if there is one; else for ever.
+/// Waits until `time`, or forever if it is `None`.
 pub(crate) async fn passed(time: Option<Instant>) {
     match time {
         Some(time) => sleep_until(time).await,

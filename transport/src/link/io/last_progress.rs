@@ -1,23 +1,21 @@
-//! When something last moved, which tells slow from dead: a wait is given up only when nothing has
-//! moved for its whole limit.
-//!
-//! This room must not know what moves, or who waits for it.
+//! Tracks the time of the last progress, to distinguish a slow peer from a dead one. A wait times
+//! out only after a full timeout period without progress.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-/// The time of the last movement of a session, of a transfer, or of a whole lane.
+/// The time of the last progress on an append stream, a transfer or a whole lane.
 #[derive(Debug)]
 pub(crate) struct LastProgress {
     start: Instant,
-    /// Nanoseconds from `start` to the last movement: 584 years fit.
+    /// Nanoseconds from `start` to the last progress. A `u64` holds 584 years.
     last_ns: AtomicU64,
 }
 
 impl LastProgress {
-    /// The making of it counts as the first movement.
+    /// Creates a tracker whose last progress is now.
     pub(crate) fn new() -> Self {
         Self {
             start: Instant::now(),
@@ -25,20 +23,20 @@ impl LastProgress {
         }
     }
 
-    /// Something moves now.
+    /// Records progress at the current time.
     pub(crate) fn note(&self) {
         let since = self.start.elapsed().as_nanos();
         let since = u64::try_from(since).unwrap_or(u64::MAX);
         self.last_ns.fetch_max(since, Ordering::AcqRel);
     }
 
-    /// When something last moved.
+    /// Returns the time of the last progress.
     pub(crate) fn last(&self) -> Instant {
         self.start + Duration::from_nanos(self.last_ns.load(Ordering::Acquire))
     }
 
-    /// Waits for `what`, until nothing has moved for `limit`; `None` then. The wait itself counts
-    /// as movement at its beginning, so it lasts at least the limit.
+    /// Waits for `what`, or returns `None` once there has been no progress for `limit`. The start
+    /// of the wait counts as progress, so it never times out in less than `limit`.
     ///
     /// Cancel safe if `what` is.
     pub(crate) async fn wait<T>(
@@ -53,7 +51,7 @@ impl LastProgress {
             if let Ok(value) = timeout_at(deadline, what.as_mut()).await {
                 return Some(value);
             }
-            // It may have moved meanwhile, and then the wait goes on.
+            // Keep waiting if there was progress in the meantime.
             if began.max(self.last()) + limit <= Instant::now() {
                 return None;
             }
@@ -69,7 +67,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[tokio::test(start_paused = true)]
-    async fn a_wait_ends_at_its_limit_and_not_before() {
+    async fn wait_times_out_exactly_at_the_limit() {
         let last_progress = LastProgress::new();
         tokio::time::sleep(LIMIT).await;
         let start = Instant::now();
@@ -77,7 +75,7 @@ mod tests {
             .wait(LIMIT, std::future::pending::<()>())
             .await;
         assert_eq!((waited, start.elapsed()), (None, LIMIT));
-        // What comes at the limit itself has come in time.
+        // Completing exactly at the limit is still in time.
         let waited = last_progress.wait(LIMIT, tokio::time::sleep(LIMIT)).await;
         assert_eq!(waited, Some(()));
         let waited = last_progress
@@ -87,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whatever_moves_begins_the_limit_anew() {
+    async fn progress_restarts_the_timeout() {
         let last_progress = LastProgress::new();
         let start = Instant::now();
         let moving = async {

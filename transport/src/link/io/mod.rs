@@ -1,4 +1,4 @@
-//! Frames on the streams of a connection, and what bounds them.
+//! Reading and writing frames on a connection's streams, with the associated queues and limits.
 
 pub(crate) mod budget;
 pub(crate) mod call_queue;

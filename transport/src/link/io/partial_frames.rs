@@ -1,7 +1,7 @@
-//! Bytes of frames that have begun to arrive, over all streams of a link.
+//! Limits the bytes buffered for incomplete frames across all streams of a link.
 //!
-//! What a reader has taken from its stream no longer counts against the window of the link. Without a
-//! bound of their own, frames that never become whole would cost as much memory as there are streams.
+//! Bytes that have been read from a stream no longer count against the link's flow control window.
+//! Without a separate limit, a peer could leave a large incomplete frame on every stream.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use crate::limits::UNFINISHED_BYTES_MAX;
 
-/// All that has arrived on a link and waits for the rest of its frame.
+/// The total bytes of incomplete frames on one link.
 #[derive(Debug, Default)]
 pub(crate) struct PartialFrames {
     bytes: AtomicUsize,
@@ -18,7 +18,7 @@ pub(crate) struct PartialFrames {
 }
 
 impl PartialFrames {
-    /// Waits until there is more of it than a correct peer can have on its way.
+    /// Waits until the total exceeds what a correct peer can have in flight.
     ///
     /// Cancel safe.
     pub(crate) async fn too_much(&self) {
@@ -26,7 +26,7 @@ impl PartialFrames {
     }
 }
 
-/// What one stream has of it, until this is dropped.
+/// One stream's contribution to the total, released on drop.
 #[derive(Debug)]
 pub(crate) struct PartialFrame {
     link: Arc<PartialFrames>,
@@ -34,23 +34,23 @@ pub(crate) struct PartialFrame {
 }
 
 impl PartialFrame {
-    /// Nothing yet.
+    /// Creates a contribution of zero bytes.
     pub(crate) fn new(link: &Arc<PartialFrames>) -> Self {
         let link = Arc::clone(link);
         Self { link, bytes: 0 }
     }
 
-    /// So much of a frame is here now, and waits for the rest.
+    /// Sets the number of bytes that this stream has buffered for an incomplete frame.
     pub(crate) fn set(&mut self, bytes: usize) {
-        // Nearly all frames come whole, and cost no more than this look.
+        // Fast path: nearly all frames arrive complete.
         if bytes == self.bytes {
             return;
         }
-        // Both wrap around, so that a change to less is one as well.
+        // Wrapping arithmetic lets one addition handle decreases as well.
         let change = bytes.wrapping_sub(self.bytes);
         let before = self.link.bytes.fetch_add(change, Ordering::Relaxed);
         self.bytes = bytes;
-        // L9: a correct peer has less on its way, all lanes together.
+        // L9: a correct peer has less than this in flight across all lanes.
         if before.wrapping_add(change) > UNFINISHED_BYTES_MAX {
             self.link.past.notify_one();
         }
@@ -70,19 +70,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_share_one_bound_and_give_back_what_they_had() {
+    fn streams_share_one_limit_and_release_their_bytes_on_drop() {
         let link = Arc::new(PartialFrames::default());
         let mut first = PartialFrame::new(&link);
         let mut second = PartialFrame::new(&link);
         first.set(UNFINISHED_BYTES_MAX);
         first.set(UNFINISHED_BYTES_MAX - 5);
         second.set(5);
-        assert!(link.too_much().now_or_never().is_none(), "at the bound");
+        assert!(link.too_much().now_or_never().is_none(), "at the limit");
         drop(first);
         second.set(UNFINISHED_BYTES_MAX);
-        assert!(link.too_much().now_or_never().is_none(), "given back");
+        assert!(
+            link.too_much().now_or_never().is_none(),
+            "the first stream was released"
+        );
         second.set(UNFINISHED_BYTES_MAX + 1);
-        assert!(link.too_much().now_or_never().is_some(), "one past it");
+        assert!(link.too_much().now_or_never().is_some(), "above the limit");
         drop(second);
         assert_eq!(link.bytes.load(Ordering::Relaxed), 0);
     }

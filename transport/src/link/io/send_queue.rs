@@ -1,8 +1,7 @@
-//! The frames that wait to be written on one stream.
+//! The queue of frames waiting to be written to one stream.
 //!
-//! Frames that are ready together leave together: the writer takes what is there, lets whoever is
-//! about to add a frame run once, and writes all of it at once. This room must not know what the
-//! frames are about.
+//! Frames are written in batches. When a frame is available, the writer may first yield so that
+//! other tasks can add theirs, and then writes them all together.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -20,49 +19,50 @@ use crate::link::lock::lock;
 use crate::link::stats::Counters;
 use crate::task::yield_once;
 
-/// Frames for which a queue keeps its memory while it is empty.
+/// The maximum capacity, in frames, that an empty queue keeps allocated.
 const KEPT_FRAMES: usize = 1_024;
 
-/// Who gets the chance to join a write.
+/// The tasks that may add frames to a batch before it is written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Join {
     Nobody,
-    /// Those that are ready to run. On Control, where a heartbeat waits.
+    /// The tasks that are already runnable. Used on the Control lane, where heartbeats must not
+    /// wait long.
     Ready,
-    /// All that will be ready before the worker has nothing left to run, or has polled 61 tasks. A tenth
-    /// less processor time a call than for those that are ready, at 256 in flight.
+    /// All tasks that run before the worker goes idle or has polled 61 tasks. Under heavy load,
+    /// this uses less CPU time per call than `Ready`.
     All,
 }
 
 impl Join {
-    /// Everybody, if somebody may be about to add a frame.
+    /// Returns `All` if other tasks may be about to add a frame, and `Nobody` otherwise.
     pub(crate) const fn all_if(joining: bool) -> Self {
         if joining { Self::All } else { Self::Nobody }
     }
 }
 
-/// A frame that waits to be written.
+/// A frame waiting to be written.
 #[derive(Debug)]
 pub(crate) struct Queued {
     pub(crate) frame: Frame,
-    /// What it keeps until it was written.
+    /// Resources held until the frame has been written.
     _hold: Option<Hold>,
 }
 
-/// What a frame keeps until it was written: its place among the answers, and bytes of a budget.
+/// The resources that a response holds until it is written: its permit and any reply budget.
 pub(crate) type Hold = (OwnedSemaphorePermit, Option<Arc<BudgetShare>>);
 
-/// A bound of a send queue that is reached.
+/// The error returned when a send queue has reached one of its limits.
 #[derive(Debug)]
 pub(crate) struct SendQueueFull {
     pub(crate) limit: usize,
     pub(crate) unit: &'static str,
 }
 
-/// The frames that wait to be written on one stream, and who writes them.
+/// A queue of frames to write to one stream.
 #[derive(Debug)]
 pub(crate) struct SendQueue {
-    /// What it takes from those who can be refused: frames, and bytes of their bodies.
+    /// The limits that `offer` enforces: the number of frames, and the total bytes of their bodies.
     frames_max: usize,
     bytes_max: usize,
     queue: Mutex<Queue>,
@@ -72,13 +72,13 @@ pub(crate) struct SendQueue {
 struct Queue {
     frames: VecDeque<Queued>,
     bytes: usize,
-    /// The writer, if it waits.
+    /// The writer's waker, if it is waiting for frames.
     writer: Option<Waker>,
     closed: bool,
 }
 
 impl SendQueue {
-    /// An empty queue. An answer is taken past both bounds; see the fields.
+    /// Creates an empty queue. The limits apply only to `offer`, so responses are never rejected.
     pub(crate) fn new(frames_max: usize, bytes_max: usize) -> Self {
         Self {
             frames_max,
@@ -87,7 +87,7 @@ impl SendQueue {
         }
     }
 
-    /// Adds a frame, or says at once that there is no room.
+    /// Adds a frame, or fails immediately if the queue is full.
     pub(crate) fn offer(&self, frame: Frame) -> Result<(), SendQueueFull> {
         let full = |limit, unit| Err(SendQueueFull { limit, unit });
         let mut queue = lock(&self.queue);
@@ -102,41 +102,42 @@ impl SendQueue {
         Ok(())
     }
 
-    /// Adds a frame whatever is there already; who does so has a bound of its own.
+    /// Adds a frame regardless of the limits. The caller must enforce a limit of its own.
     pub(crate) fn push(&self, frame: Frame, hold: Option<Hold>) {
         let mut queue = lock(&self.queue);
         queue.push(frame, hold);
         wake_writer(queue);
     }
 
-    /// The same in the task of the writer, which looks for frames behind whoever adds them: it is not
-    /// woken for another turn.
+    /// Adds a frame like `push`, but without waking the writer. Use this only from the writer's own
+    /// task, when the writer is polled next.
     pub(crate) fn put(&self, frame: Frame, hold: Option<Hold>) {
         lock(&self.queue).push(frame, hold);
     }
 
-    /// Ends the writer behind what is there.
+    /// Closes the queue. The writer finishes after writing the remaining frames.
     pub(crate) fn close(&self) {
         let mut queue = lock(&self.queue);
         queue.closed = true;
         wake_writer(queue);
     }
 
-    /// Frames that wait, and bytes of their bodies.
+    /// Returns the number of queued frames and the total bytes of their bodies.
     pub(crate) fn waiting(&self) -> (usize, usize) {
         let queue = lock(&self.queue);
         (queue.frames.len(), queue.bytes)
     }
 
-    /// Waits until there is a frame, or the send queue is closed.
+    /// Waits until a frame is queued or the queue is closed.
     pub(crate) async fn ready(&self) {
         poll_fn(|context| lock(&self.queue).poll_ready(context)).await;
     }
 
-    /// Takes the frames of the next write; `false` when the send queue is closed and empty. `next` is told
-    /// how many frames wait, and says for whom to wait, and how many of them leave at most.
+    /// Moves the frames for the next write into `batch`. Returns `false` if the queue is closed and
+    /// empty. `next` receives the number of queued frames, and returns how to yield and the maximum
+    /// batch size.
     ///
-    /// Cancel safe: what was taken is in `batch`.
+    /// Cancel safe: any frames removed from the queue are in `batch`.
     async fn gather(
         &self,
         batch: &mut VecDeque<Queued>,
@@ -144,8 +145,8 @@ impl SendQueue {
     ) -> bool {
         let waiting = poll_fn(|context| lock(&self.queue).poll_ready(context)).await;
         let (joining, most) = next(waiting);
-        // Whoever is about to add a frame gets the chance to join this write: 1.4 times the calls
-        // per second at 256 in flight. It costs a turn of the scheduler, so not where nobody is.
+        // Let other tasks add frames to this write, which raises throughput under load. Yielding
+        // has a cost, so skip it if no other task is likely to add one.
         match joining {
             Join::Nobody => {}
             Join::Ready => yield_once().await,
@@ -155,11 +156,13 @@ impl SendQueue {
         !batch.is_empty()
     }
 
-    /// Writes what is there and what comes, until the send queue is closed or the stream fails. `depart`
-    /// sees the frames of each write before they leave, and may take some away. `next` is told how many
-    /// frames wait, and says for whom to wait, and how many of them leave at most.
+    /// Writes frames as they are queued, until the queue is closed or the stream fails.
     ///
-    /// Not cancel safe: a dropped write may have written half a frame, so reset the stream then.
+    /// `next` receives the number of queued frames, and returns how to yield and the maximum batch
+    /// size. `depart` sees each batch before it is written, and may remove frames.
+    ///
+    /// Not cancel safe: a dropped write may have written part of a frame, so the stream must be
+    /// reset.
     pub(crate) async fn write(
         &self,
         counters: &Counters,
@@ -176,7 +179,7 @@ impl SendQueue {
                 let bytes = write_frames(stream, frames).await?;
                 counters.sent(lane, batch.len() as u64, bytes);
             }
-            // It is the queue after the next write, so it keeps no more than the queue does.
+            // The next write swaps this buffer with the queue's, so limit its capacity too.
             batch.clear();
             batch.shrink_to(KEPT_FRAMES);
         }
@@ -191,7 +194,7 @@ impl Queue {
         self.frames.push_back(Queued { frame, _hold });
     }
 
-    /// Frames that wait; none where the send queue is closed.
+    /// Polls for the number of queued frames, which is 0 only if the queue is closed.
     fn poll_ready(&mut self, context: &Context<'_>) -> Poll<usize> {
         if self.closed || !self.frames.is_empty() {
             return Poll::Ready(self.frames.len());
@@ -202,7 +205,7 @@ impl Queue {
 
     fn take(&mut self, most: usize, batch: &mut VecDeque<Queued>) {
         if batch.is_empty() && self.frames.len() <= most {
-            // No frame moves, and whoever adds one does not wait for them.
+            // Swap the buffers, so that no frames are moved while the lock is held.
             std::mem::swap(&mut self.frames, batch);
             self.bytes = 0;
             return;
@@ -215,7 +218,7 @@ impl Queue {
     }
 }
 
-/// Wakes the writer if it waits: outside the lock, because it may want it.
+/// Wakes the writer if it is waiting. Releases the lock first, because the writer needs it.
 fn wake_writer(mut queue: MutexGuard<'_, Queue>) {
     let writer = queue.writer.take();
     drop(queue);
@@ -224,7 +227,8 @@ fn wake_writer(mut queue: MutexGuard<'_, Queue>) {
     }
 }
 
-/// For the guard of instruction counts: what [`SendQueue::write`] does to frames before the stream.
+/// Runs the part of [`SendQueue::write`] that precedes the stream write, for the instruction count
+/// checks.
 #[cfg(feature = "fuzzing")]
 pub(crate) async fn leaving(frames: Vec<Frame>) -> Vec<bytes::Bytes> {
     let send_queue = SendQueue::new(usize::MAX, usize::MAX);
@@ -253,7 +257,7 @@ mod tests {
             Self::new(16, 100)
         }
 
-        /// What waits.
+        /// Removes and returns all queued frames.
         pub(in crate::link) fn taken(&self) -> VecDeque<Queued> {
             let mut taken = VecDeque::new();
             lock(&self.queue).take(usize::MAX, &mut taken);
@@ -267,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_at_the_limit_and_one_past_it() {
+    fn offer_enforces_the_frame_and_byte_limits() {
         let send_queue = SendQueue::for_tests();
         for _ in 0..16 {
             send_queue.offer(frame(0)).unwrap();
@@ -280,17 +284,17 @@ mod tests {
         let full = send_queue.offer(frame(41)).unwrap_err();
         assert_eq!((full.limit, full.unit), (100, "bytes"));
         send_queue.offer(frame(40)).unwrap();
-        // An answer is never refused.
+        // A response is never rejected.
         send_queue.push(frame(200), None);
         assert_eq!(send_queue.waiting(), (3, 300));
         send_queue.taken();
         assert_eq!(send_queue.waiting(), (0, 0));
     }
 
-    /// The tasks of a bulk transfer are always ready. A frame waits for each of them once, and not until
-    /// the worker has nothing left to do.
+    /// The tasks of a bulk transfer are always runnable. A frame waits for each of them to run
+    /// once, not for the worker to go idle.
     #[tokio::test]
-    async fn those_that_are_ready_take_one_turn_of_a_busy_worker() {
+    async fn join_ready_yields_once_on_a_busy_worker() {
         let polls = Arc::new(AtomicUsize::new(0));
         let polled = Arc::clone(&polls);
         let bulk = tokio::spawn(poll_fn(move |context| {
@@ -313,9 +317,9 @@ mod tests {
         bulk.abort();
     }
 
-    /// Whoever is about to add a frame when the writer wakes joins its write.
+    /// Tasks that are about to add a frame when the writer wakes get it into the same write.
     #[tokio::test]
-    async fn frames_that_are_ready_together_leave_together() {
+    async fn frames_queued_together_are_written_together() {
         for join in [Join::Ready, Join::All] {
             leave_together(join).await;
         }
@@ -326,7 +330,7 @@ mod tests {
         let adding = Arc::clone(&send_queue);
         tokio::spawn(async move {
             adding.offer(frame(1)).unwrap();
-            // They run behind the writer, which is awake already.
+            // These tasks run after the writer, which has already been woken.
             for _ in 1..14 {
                 let adding = Arc::clone(&adding);
                 tokio::spawn(async move { adding.offer(frame(1)).unwrap() });
@@ -334,14 +338,14 @@ mod tests {
         });
         let mut batch = VecDeque::new();
         assert!(send_queue.gather(&mut batch, |_| (join, 12)).await);
-        assert_eq!(batch.len(), 12, "a write at its bound");
+        assert_eq!(batch.len(), 12, "the first write is a full batch");
         batch.clear();
         assert!(send_queue.gather(&mut batch, |_| (join, 12)).await);
-        assert_eq!(batch.len(), 2, "and the rest");
+        assert_eq!(batch.len(), 2, "the second write has the rest");
     }
 
     #[tokio::test]
-    async fn a_closed_outbox_ends_its_writer_behind_the_last_frame() {
+    async fn closed_queue_ends_the_writer_after_the_last_frame() {
         let send_queue = SendQueue::for_tests();
         let mut batch = VecDeque::new();
         assert!(send_queue.ready().now_or_never().is_none());

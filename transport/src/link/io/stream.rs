@@ -1,4 +1,4 @@
-//! Frames over a quinn stream: reading them one by one, writing those that are ready together.
+//! Reads frames from a quinn stream, and writes batches of frames to one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use crate::limits::READ_CHUNK_BYTES_MAX;
 use crate::link::io::partial_frames::PartialFrame;
 use crate::link::io::partial_frames::PartialFrames;
 
-/// Bodies up to this size are copied behind their headers, so that many frames become one write;
-/// larger ones travel as they are. 4 KiB: below it the copy costs less than one more chunk in
+/// The largest body that is copied into a shared buffer with its header, so that many frames become
+/// one chunk. Larger bodies are not copied. Below 4 KiB, copying is cheaper than an extra chunk in
 /// quinn's send buffer.
 const COPY_BYTES_MAX: usize = 4 * 1024;
 
-/// Chunks that a batch takes at once, each the part of the stream in one packet: 45 KiB in ordinary
-/// datagrams. One by one they would cost as many turns with the lock of the connection, on which its
-/// packets wait.
+/// The maximum number of chunks per batched read. Each chunk is one packet's worth of the stream,
+/// so this is about 45 KiB with ordinary datagrams. Reading them singly would take the connection
+/// lock once per chunk and delay packet processing.
 const BATCH_CHUNKS: usize = 32;
 
-/// Why no frame could be read.
+/// An error from reading a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameReadError {
     #[error(transparent)]
@@ -32,14 +32,14 @@ pub(crate) enum FrameReadError {
     Stream(#[from] ReadError),
 }
 
-/// What one look at a stream has brought.
+/// The result of one read step on a stream.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// A whole frame.
+    /// A complete frame.
     Frame(Frame),
-    /// Bytes of a frame that is not whole yet: the peer is slow, but it moves.
+    /// More bytes of an incomplete frame arrived, so the peer is making progress.
     Piece,
-    /// The peer has finished the stream behind a whole frame.
+    /// The peer finished the stream on a frame boundary.
     End,
 }
 
@@ -53,7 +53,8 @@ pub(crate) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Refuses bodies over `body_bytes_max` bytes. What is not whole counts among the partial frames of the link.
+    /// Creates a reader that rejects bodies larger than `body_bytes_max` bytes. Incomplete frames
+    /// count towards the total in `link`.
     pub(crate) fn new(
         link: &Arc<PartialFrames>,
         stream: RecvStream,
@@ -67,15 +68,15 @@ impl FrameReader {
         }
     }
 
-    /// Bytes taken from the stream so far.
+    /// Returns the number of bytes read from the stream so far.
     pub(crate) const fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// The header of the next frame, as soon as it is there; the frame itself comes with the next
-    /// read. `None` when the peer has finished the stream behind a whole frame.
+    /// Waits for the header of the next frame without consuming the frame. Returns `None` if the
+    /// peer finished the stream on a frame boundary.
     ///
-    /// Cancel safe: what was read stays with the reader.
+    /// Cancel safe: any bytes read stay buffered in the reader.
     pub(crate) async fn header(&mut self) -> Result<Option<FrameHeader>, FrameReadError> {
         loop {
             if let Some(header) = self.assembler.header()? {
@@ -88,9 +89,9 @@ impl FrameReader {
         }
     }
 
-    /// Takes what has arrived, and waits for something if nothing has.
+    /// Reads the available bytes up to the next complete frame, waiting if none are available.
     ///
-    /// Cancel safe: what was read stays with the reader.
+    /// Cancel safe: any bytes read stay buffered in the reader.
     pub(crate) async fn step(&mut self) -> Result<Step, FrameReadError> {
         let mut grew = false;
         loop {
@@ -99,7 +100,7 @@ impl FrameReader {
                 return Ok(Step::Frame(frame));
             }
             let read = self.stream.read_chunk(READ_CHUNK_BYTES_MAX, true);
-            // A frame that has arrived whole is one step, in however many packets it came.
+            // A frame that has fully arrived is one step, however many packets carried it.
             let chunk = if grew {
                 match read.now_or_never() {
                     Some(chunk) => chunk?,
@@ -116,17 +117,17 @@ impl FrameReader {
         }
     }
 
-    /// Takes what has arrived and adds the whole frames of it to `frames`, which may be none; waits
-    /// if nothing has arrived. `false` when the peer has finished the stream behind a whole frame.
+    /// Reads the available bytes, waiting if there are none, and appends any complete frames to
+    /// `frames`. Returns `false` if the peer finished the stream on a frame boundary.
     ///
-    /// An error concerns what comes behind the frames that were added.
+    /// On error, the frames that were appended are still valid.
     ///
-    /// Cancel safe: what was read stays with the reader.
+    /// Cancel safe: any bytes read stay buffered in the reader.
     pub(crate) async fn batch(
         &mut self,
         frames: &mut VecDeque<Frame>,
     ) -> Result<bool, FrameReadError> {
-        // An earlier read may have left whole frames.
+        // An earlier read may have left complete frames in the buffer.
         self.take_whole(frames)?;
         if !frames.is_empty() {
             return Ok(true);
@@ -152,12 +153,12 @@ impl FrameReader {
         Ok(())
     }
 
-    /// The header of a frame that has not arrived whole.
+    /// Returns the header of a partly received frame, if there is one.
     pub(crate) const fn arriving(&self) -> Option<&FrameHeader> {
         self.assembler.arriving()
     }
 
-    /// Takes a chunk; `false` at the end of the stream.
+    /// Buffers a chunk. Returns `false` at the end of the stream.
     fn push(&mut self, chunk: Option<quinn::Chunk>) -> Result<bool, FrameError> {
         match chunk {
             Some(chunk) => {
@@ -169,9 +170,9 @@ impl FrameReader {
         }
     }
 
-    /// The next frame; `None` when the peer has finished the stream behind a whole frame.
+    /// Returns the next frame, or `None` if the peer finished the stream on a frame boundary.
     ///
-    /// Cancel safe: what was read stays with the reader.
+    /// Cancel safe: any bytes read stay buffered in the reader.
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, FrameReadError> {
         loop {
             match self.step().await? {
@@ -184,19 +185,20 @@ impl FrameReader {
 
     /// Asks the peer to stop sending.
     pub(crate) fn stop(&mut self, code: StreamCode) {
-        // A stream that has ended already needs no stop.
+        // Stopping fails harmlessly if the stream has already ended.
         drop(self.stream.stop(code.varint()));
     }
 
-    /// The bytes behind the last frame and the stream that goes on, for raw bytes.
+    /// Returns the bytes buffered after the last frame, and the stream, for reading raw bytes.
     pub(crate) fn into_raw(self) -> (Bytes, RecvStream) {
         (self.assembler.into_rest(), self.stream)
     }
 }
 
-/// Writes frames as one sequence of chunks, so that they leave together. Returns the bytes written.
+/// Writes frames in a single call so that they can share packets. Returns the number of bytes
+/// written.
 ///
-/// Not cancel safe: a dropped write may have written half a frame, so reset the stream then.
+/// Not cancel safe: a dropped write may have written part of a frame, so the stream must be reset.
 pub(crate) async fn write_frames<'a>(
     stream: &mut SendStream,
     frames: impl Iterator<Item = &'a Frame> + Clone,
@@ -207,7 +209,7 @@ pub(crate) async fn write_frames<'a>(
     Ok(bytes)
 }
 
-/// Frames as chunks: headers and small bodies joined, large bodies as they are.
+/// Encodes frames as chunks. Headers and small bodies are joined, and large bodies are not copied.
 pub(crate) fn gather<'a>(frames: impl Iterator<Item = &'a Frame> + Clone) -> Vec<Bytes> {
     let small = |frame: &Frame| frame.body.len() <= COPY_BYTES_MAX;
     let joined = frames.clone().map(|frame| {
@@ -230,18 +232,19 @@ pub(crate) fn gather<'a>(frames: impl Iterator<Item = &'a Frame> + Clone) -> Vec
     chunks
 }
 
-/// The writing half of a stream, which is reset when it is dropped, unless it is whole then.
+/// A send stream that is reset on drop unless `whole` is set.
 #[derive(Debug)]
 pub(crate) struct WriteStream {
     pub(crate) stream: SendStream,
-    /// Whether no frame on it was written half, and nobody has given up what it carries.
+    /// Whether the stream can be finished gracefully: no frame is partly written, and its calls
+    /// have not been abandoned.
     pub(crate) whole: bool,
 }
 
 impl Drop for WriteStream {
     fn drop(&mut self) {
         if !self.whole {
-            // A stream that has ended already needs no reset.
+            // Resetting fails harmlessly if the stream has already ended.
             drop(self.stream.reset(StreamCode::Cancelled.varint()));
         }
     }
@@ -263,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn small_frames_leave_in_one_chunk_and_large_bodies_are_not_copied() {
+    fn small_frames_share_one_chunk_and_large_bodies_are_not_copied() {
         assert_eq!(
             gather([frame(10), frame(COPY_BYTES_MAX), frame(0)].iter()).len(),
             1

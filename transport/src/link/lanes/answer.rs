@@ -1,5 +1,5 @@
-//! Answers a call: finds its service, runs it within its deadline, catches its panics, and tells a peer what
-//! cannot be read.
+//! Dispatches an incoming call: finds its service, enforces its deadline, catches panics, and
+//! reports unreadable frames to the peer.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::link::io::stream::{FrameReadError, FrameReader};
 use crate::service::CallContext;
 use crate::{GroupId, Refusal, RefusalCode};
 
-/// An answer, now or later.
+/// A response that is either ready or still being computed.
 pub(crate) enum Answer<Later> {
     Ready(Frame),
     Later(Later),
 }
 
-/// What a service is told about the call behind `header`.
+/// Builds the context that a service receives for the call with this header.
 pub(crate) fn context(link: &Connection, header: &FrameHeader, deadline: Instant) -> CallContext {
     CallContext {
         from: link.handshake.proven,
@@ -36,12 +36,12 @@ pub(crate) fn context(link: &Connection, header: &FrameHeader, deadline: Instant
     }
 }
 
-/// A deadline that has passed here.
+/// Returns the refusal for a call whose deadline has passed.
 pub(crate) fn deadline_passed() -> Refusal {
     Refusal::new(RefusalCode::DeadlinePassed, "the deadline has passed")
 }
 
-/// An answer to the call behind `header`, as a frame.
+/// Builds the response frame for the call with this header.
 #[inline]
 pub(crate) fn answer_frame(header: &FrameHeader, answer: Result<Bytes, Refusal>) -> Frame {
     let (kind, method, body) = match answer {
@@ -51,13 +51,13 @@ pub(crate) fn answer_frame(header: &FrameHeader, answer: Result<Bytes, Refusal>)
     Frame::new(kind, header.lane, method, header.id, body).for_group(header.group)
 }
 
-/// Whether a frame answers a call of the Call lane.
+/// Returns whether a frame is a response on the Call lane.
 pub(crate) fn answers_call(frame: &Frame) -> bool {
     let answers = matches!(frame.header.kind, FrameKind::Reply | FrameKind::Refusal);
     answers && frame.header.lane == Lane::Call
 }
 
-/// What a frame answers.
+/// Extracts the reply or refusal from a response frame.
 #[inline]
 pub(crate) fn answer_in(frame: Frame) -> Result<Bytes, Refusal> {
     match frame.header.kind {
@@ -66,20 +66,21 @@ pub(crate) fn answer_in(frame: Frame) -> Result<Bytes, Refusal> {
     }
 }
 
-/// A frame with an answer, if its body is at most `limit` bytes; else one with a refusal, because the answer
-/// would end its stream. `words` say what is wrong with an answer of so many bytes.
-pub(crate) fn fitting(frame: Frame, limit: usize, words: impl FnOnce(usize) -> String) -> Frame {
+/// Returns `frame` if its body is at most `limit` bytes. Otherwise returns a `TooLarge` refusal,
+/// because an oversized response would end the stream. `message` builds the refusal text from the
+/// body size.
+pub(crate) fn fitting(frame: Frame, limit: usize, message: impl FnOnce(usize) -> String) -> Frame {
     let size = frame.body.len();
     if size <= limit {
         return frame;
     }
-    let refusal = Refusal::new(RefusalCode::TooLarge, words(size));
+    let refusal = Refusal::new(RefusalCode::TooLarge, message(size));
     answer_frame(&frame.header, Err(refusal))
 }
 
-/// What the caller is told whose frame is over the limit.
+/// Returns the refusal for an oversized frame, or `None` for any other error.
 pub(crate) fn too_large(error: &FrameError) -> Option<Frame> {
-    // L11: the call is refused, the stream ends, the link lives on.
+    // L11: the call is refused and its stream ends, but the link stays up.
     let FrameError::TooLarge { header, .. } = error else {
         return None;
     };
@@ -87,9 +88,9 @@ pub(crate) fn too_large(error: &FrameError) -> Option<Frame> {
     Some(answer_frame(header, Err(refusal)))
 }
 
-/// What the caller is told while so many calls of it run here.
+/// Returns the refusal for a peer that already has `running` calls in progress.
 pub(crate) fn busy(header: &FrameHeader, running: usize) -> Frame {
-    let text = format!("{running} calls of this peer are running");
+    let text = format!("{running} calls from this peer are already running");
     answer_frame(header, Err(Refusal::new(RefusalCode::Busy, text)))
 }
 
@@ -103,14 +104,15 @@ pub(crate) fn panicked(link: &Connection, header: &FrameHeader) -> Refusal {
     let events = &link.peer.local.events;
     events.raise(Event::HandlerPanicked { peer, group });
     Refusal::new(
-        // R3: the call may have been run.
+        // R3: the call may have run.
         RefusalCode::HandlerPanicked,
         "the handler of the call panicked",
     )
 }
 
-/// Asks the service of a call. Its future is polled once, here; one that is ready then costs neither
-/// a task nor a timer. What comes later runs to its end, at most to the deadline, or until it is dropped.
+/// Passes a call to its service and polls the handler once, so that a handler that is immediately
+/// ready needs no task or timer. Otherwise, the returned future runs the handler until it completes
+/// or the deadline passes.
 pub(crate) fn answer(
     link: &Arc<Connection>,
     frame: Frame,
@@ -122,7 +124,7 @@ pub(crate) fn answer(
     };
     let context = context(link, &header, deadline);
     link.counters().served(header.lane);
-    // The call of the service too, so that a panic before its first await is caught.
+    // Include `service.call` itself, so that a panic before the first await is also caught.
     let first = catch_unwind(AssertUnwindSafe(|| {
         let mut handler = service.call(context, frame.body);
         (&mut handler).now_or_never().ok_or(handler)
@@ -144,7 +146,7 @@ pub(crate) fn answer(
     })
 }
 
-/// Writes the last frame of a stream.
+/// Writes a final frame and finishes the stream.
 async fn end_with(link: &Connection, send: &mut SendStream, frame: Frame) {
     let (lane, frames) = (frame.header.lane, [frame]);
     let written = link.write(send, lane, &frames);
@@ -153,7 +155,7 @@ async fn end_with(link: &Connection, send: &mut SendStream, frame: Frame) {
     }
 }
 
-/// Tells a peer why its stream ends here, where it can be told; the link lives on.
+/// Ends a stream that cannot be read, telling the peer why if possible. The link stays up.
 pub(crate) async fn refuse_unreadable(
     link: &Connection,
     send: &mut SendStream,
@@ -161,23 +163,27 @@ pub(crate) async fn refuse_unreadable(
     error: FrameReadError,
 ) {
     if let FrameReadError::Frame(error) = error {
-        tell_unreadable(link, send, &error).await;
+        report_unreadable(link, send, &error).await;
         reader.stop(stop_code(&error));
     }
 }
 
-/// The answering half of [`refuse_unreadable`]: a refusal where the header could be read, else a
-/// reset.
-pub(crate) async fn tell_unreadable(link: &Connection, send: &mut SendStream, error: &FrameError) {
+/// Performs the sending half of [`refuse_unreadable`]. Sends a refusal if the frame header was
+/// readable, and otherwise resets the stream.
+pub(crate) async fn report_unreadable(
+    link: &Connection,
+    send: &mut SendStream,
+    error: &FrameError,
+) {
     if let Some(refusal) = too_large(error) {
         return end_with(link, send, refusal).await;
     }
     let peer = link.peer.id().get();
-    tracing::debug!(target: "quicraft::link", peer, %error, "a stream is no frame");
+    tracing::debug!(target: "quicraft::link", peer, %error, "received an invalid frame");
     drop(send.reset(StreamCode::Malformed.varint()));
 }
 
-/// With which code the reading half of a stream is stopped for what it brought.
+/// Returns the code with which to stop a receive stream after `error`.
 pub(crate) const fn stop_code(error: &FrameError) -> StreamCode {
     match error {
         FrameError::TooLarge { .. } => StreamCode::TooLarge,

@@ -1,11 +1,11 @@
-//! The Control lane: one stream for the frames of all groups, in both directions.
+//! The Control lane: one bidirectional stream for the frames of all groups.
 //!
-//! Frames that are ready together leave in one write. Calls carry ids and answers come in any
-//! order; one handler never blocks the next, and a full queue refuses at once.
+//! Frames that are ready together are sent in one write. Calls carry IDs, so responses may arrive
+//! in any order. One handler never blocks another, and a full queue rejects new calls immediately.
 //!
-//! A peer that asks and does not read its answers loses the link. Keeping the answers would be unbounded, dropping
-//! them would break a caller that is only slow, and not reading on could leave two such ends waiting for each
-//! other.
+//! If a peer sends requests without reading the responses, the link is closed. The alternatives are
+//! worse: buffering responses would be unbounded, dropping them would break a caller that is merely
+//! slow, and pausing reads could deadlock two such peers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::link::lanes::answer::{Answer, answer, answer_in, busy, fitting};
 use crate::link::lanes::queued_call::queued_call;
 use crate::link::request::Request;
 
-/// One call on Control.
+/// Makes one call on the Control lane.
 pub(crate) async fn call(
     link: &Connection,
     request: Request,
@@ -48,14 +48,14 @@ pub(crate) async fn call(
     queued_call(link, &link.control, frame, deadline, None).await
 }
 
-/// Asks the peer for a sign of life; only an answer counts.
+/// Pings the peer. Returns whether it responded before the deadline.
 pub(crate) async fn ping(link: &Connection, deadline: Instant) -> bool {
     let frame = Frame::bare(FrameKind::Ping, Lane::Control, 0);
     let answer = queued_call(link, &link.control, frame, deadline, None).await;
     matches!(answer, Ok(_) | Err(Failure::Refused(_)))
 }
 
-/// Writes what is queued, until the link ends.
+/// Writes queued frames until the link ends.
 pub(crate) async fn write_loop(link: Arc<Connection>, mut stream: SendStream) {
     let CallQueue {
         send_queue,
@@ -65,20 +65,20 @@ pub(crate) async fn write_loop(link: Arc<Connection>, mut stream: SendStream) {
     let next = |_| (Join::Ready, CONTROL_WRITE_FRAMES_MAX);
     let written = tokio::select! {
         written = send_queue.write(link.counters(), Lane::Control, &mut stream, next, depart) => written,
-        // The connection has the send queue, so an idle one would keep both for ever.
+        // The connection owns the send queue, so waiting on an idle queue would leak both.
         _ = link.quic.closed() => return,
     };
     if let Err(error) = written {
         let peer = link.peer.id().get();
-        tracing::debug!(target: "quicraft::link", peer, %error, "control writer ends");
-        // L2: a peer that stops the lane's stream on a living link ends the link.
+        tracing::debug!(target: "quicraft::link", peer, %error, "a Control write failed");
+        // L2: if the peer stops the Control stream while the link is open, close the link.
         if link.quic.close_reason().is_none() {
             link.close(CloseCode::ProtocolError);
         }
     }
 }
 
-/// Reads and serves frames, until the link ends or the peer breaks the protocol.
+/// Reads and handles frames until the link ends or the peer violates the protocol.
 pub(crate) async fn read_loop(link: Arc<Connection>, stream: quinn::RecvStream) {
     let mut reader = FrameReader::new(&link.partial_frames, stream, CONTROL_BODY_BYTES_MAX);
     let mut handlers = JoinSet::new();
@@ -88,15 +88,15 @@ pub(crate) async fn read_loop(link: Arc<Connection>, stream: quinn::RecvStream) 
             read = reader.batch(&mut frames) => read,
             Some(_) = handlers.join_next() => continue,
         };
-        // L2: what ends the lane ends the link.
+        // L2: anything that ends the Control lane also ends the link.
         let taken = take_all(&link, &mut frames, &mut handlers);
         let broken = taken.err().or_else(|| match read {
             Ok(true) => None,
             Err(FrameReadError::Frame(FrameError::TooLarge { .. })) => {
                 Some(CloseCode::FrameTooLarge)
             }
-            // The link's end, which is handled where it is awaited. Otherwise the peer has reset the stream,
-            // which nobody does who follows the protocol.
+            // A closed connection is handled by `watch_end`. Any other stream error means that the
+            // peer reset the stream, which violates the protocol.
             Err(FrameReadError::Stream(_)) if link.quic.close_reason().is_some() => None,
             Ok(false) | Err(_) => Some(CloseCode::ProtocolError),
         });
@@ -122,7 +122,7 @@ fn take_all(
     Ok(())
 }
 
-/// Whether the peer reads its answers. One that only asks would make us keep what it asked for.
+/// Fails if too many responses are queued, which means that the peer is not reading them.
 fn check_answers(link: &Connection) -> Result<(), CloseCode> {
     let (frames, bytes) = link.control.send_queue.waiting();
     if frames <= CONTROL_QUEUE_FRAMES_MAX + CONTROL_ANSWERS_MAX && bytes <= CONTROL_ANSWER_BYTES_MAX
@@ -133,7 +133,7 @@ fn check_answers(link: &Connection) -> Result<(), CloseCode> {
     }
 }
 
-/// Acts on one frame.
+/// Handles one incoming frame.
 fn take(link: &Arc<Connection>, frame: Frame, handlers: &mut JoinSet<()>) -> Result<(), CloseCode> {
     let id = frame.header.id;
     if frame.header.lane != Lane::Control {
@@ -159,7 +159,7 @@ fn take(link: &Arc<Connection>, frame: Frame, handlers: &mut JoinSet<()>) -> Res
     Ok(())
 }
 
-/// Answers a call in place if its answer is ready at once, else in a task of its own.
+/// Handles a call inline if its response is immediately ready, and otherwise in a new task.
 fn serve(link: &Arc<Connection>, frame: Frame, handlers: &mut JoinSet<()>) {
     if handlers.len() >= CONTROL_HANDLERS_MAX {
         return reply(link, busy(&frame.header, CONTROL_HANDLERS_MAX));
@@ -174,13 +174,12 @@ fn serve(link: &Arc<Connection>, frame: Frame, handlers: &mut JoinSet<()>) {
     }
 }
 
-/// An answer that is ready is never dropped because the queue is full at this moment; `check_answers`
-/// bounds how many there are.
+/// Queues a response, even if the queue is currently full. `check_answers` bounds the backlog.
 fn reply(link: &Connection, frame: Frame) {
-    // A reply over the lane's limit would end the link.
+    // A reply above the lane's size limit would make the peer close the link.
     let limit = CONTROL_BODY_BYTES_MAX;
     let frame = fitting(frame, limit, |size| {
-        format!("the reply has {size} bytes, Control takes {limit}")
+        format!("the reply has {size} bytes, but the Control lane allows {limit}")
     });
     link.control.send_queue.push(frame, None);
 }

@@ -1,9 +1,11 @@
-//! The lanes: classes of traffic with streams and bounds of their own. Each has an asking and an answering side.
+//! The lanes, which are classes of traffic with their own streams and limits. Each has a client
+//! side and a server side.
 //!
-//! All lanes but Control have one priority and take turns. quinn sends nothing of a lower priority while anything
-//! of a higher one waits, and on a path that is slower than the log something always does: no call would be
-//! answered there, and no snapshot would reach the follower that needs it. The price is that up to four snapshots
-//! take their turns from the log; `snapshot_bytes_per_second` bounds them on a thin line.
+//! All lanes except Control have the same priority and take turns. quinn sends nothing at a lower
+//! priority while higher-priority data is waiting, which is always the case on a path that cannot
+//! keep up with the log. With different priorities, calls and snapshots would starve on such a
+//! path. The cost is that up to four snapshots compete with log replication. Use
+//! `snapshot_bytes_per_second` to limit them on a slow path.
 
 pub(crate) mod answer;
 pub(crate) mod append;

@@ -1,4 +1,4 @@
-//! The asking side of a stream that many calls share, on Control and on Call.
+//! The client side of a stream that many calls share, on the Control and Call lanes.
 
 use std::task::Waker;
 
@@ -14,9 +14,10 @@ use crate::link::io::call_queue::CallQueue;
 use crate::link::io::pending_calls::{NoPlace, Outcome, outcome_of};
 use crate::link::io::send_queue::SendQueue;
 
-/// Queues a call and waits for its answer, to its deadline. If it is dropped, `cancels` gets a `Cancel` for the peer.
+/// Queues a call and waits for its response until the deadline. If the future is dropped, a
+/// `Cancel` frame for the peer is queued on `cancels`.
 ///
-/// No `async fn`, whose future would have room for the frame three times.
+/// This is not an `async fn`, because that future would reserve space for the frame three times.
 pub(crate) fn queued_call<'a>(
     link: &'a Connection,
     queue: &'a CallQueue,

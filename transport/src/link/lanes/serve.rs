@@ -1,4 +1,4 @@
-//! Sorts the streams that a peer opens into their lanes.
+//! Accepts the streams that a peer opens and dispatches them to their lanes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +22,7 @@ pub(crate) async fn accept_streams(link: Arc<Connection>) {
         tokio::select! {
             accepted = link.quic.accept_bi() => match accepted {
                 Ok((send, recv)) => {
-                    // quinn holds the peer to this number; a stream more is not accepted at all.
+                    // quinn enforces this limit on the peer. Any stream beyond it is dropped.
                     if streams.len() <= STREAMS_MAX {
                         streams.spawn(serve_stream(Arc::clone(&link), send, recv));
                         grant.follow(&link.quic, link.handshake.dialled, streams.len());
@@ -36,11 +36,11 @@ pub(crate) async fn accept_streams(link: Arc<Connection>) {
     }
 }
 
-/// Reads the first header of a stream and hands the stream to its lane.
+/// Reads the first frame header of a stream and passes the stream to its lane.
 async fn serve_stream(link: Arc<Connection>, mut send: SendStream, recv: RecvStream) {
     let mut reader = link.reader(recv);
-    // L5: the first header says which lane the stream is of. Its body may take longer: the path may
-    // be slow, and the lane knows how long.
+    // L5: the first header identifies the stream's lane. Its body may take longer on a slow path,
+    // so each lane applies its own timeout to that.
     let header = match timeout(HELLO_LIMIT, reader.header()).await {
         Ok(Ok(Some(header))) => header,
         Ok(Ok(None)) => return,
@@ -54,7 +54,7 @@ async fn serve_stream(link: Arc<Connection>, mut send: SendStream, recv: RecvStr
         Lane::Append => append::receiver::serve(link, header, reader, send).await,
         Lane::Call => call::server::serve(link, reader, send).await,
         Lane::Snapshot => snapshot::receiver::serve(link, header, reader, send).await,
-        // Control has its one stream, from the handshake.
+        // The Control lane only uses the handshake's stream.
         Lane::Control => reader.stop(StreamCode::Malformed),
     }
 }

@@ -1,11 +1,13 @@
-//! quinn as a cluster needs it: windows, timers and keys.
+//! quinn's configuration: flow control windows, timers and keys.
 //!
-//! Streams are granted as they are used, because quinn keeps an entry for each that is granted: 512 take 58 KiB,
-//! all 5,124 would take eight times as much on every idle link.
+//! Streams are granted as they are needed, because quinn allocates an entry for each granted
+//! stream. 512 entries take 58 KiB, and granting all 5,124 would take eight times as much on every
+//! idle link.
 //!
-//! A node that restarted answers packets for its former run with a stateless reset that the peer can verify, so the
-//! peer dials after one round trip instead of an idle timeout. Its key and that of the connection ids are therefore
-//! the same in each run.
+//! A restarted node responds to packets for its previous incarnation with a stateless reset that
+//! the peer can verify, so the peer redials after one round trip rather than after its idle
+//! timeout. For this to work, the reset key and the connection ID key stay the same across
+//! restarts.
 
 use std::sync::Arc;
 
@@ -24,19 +26,19 @@ use crate::limits::{
 use crate::link::establish::place::{PlacedTls, TakenPlace};
 use crate::link::quic::congestion::BoundedCubic;
 
-/// Bytes of Initial packets that quinn keeps for one handshake and for all of them. A hello with a
-/// post-quantum key share is two datagrams; 64 KiB leave room for repeats.
+/// The maximum bytes of Initial packets that quinn buffers for one handshake. A ClientHello with a
+/// post-quantum key share takes two datagrams, so 64 KiB leaves room for retransmissions.
 const INCOMING_BYTES: u64 = 64 * 1024;
 
-/// First packets that quinn keeps until we say what becomes of them, which we do at once. It drops
-/// more than that, unread; whoever dials says it again.
+/// The maximum number of connection attempts that quinn queues for the accept loop, which handles
+/// them immediately. Further attempts are dropped unread, and their dialers retransmit.
 const INCOMING_MAX: usize = 256;
 
 fn varint(value: usize) -> VarInt {
     u32::try_from(value).map_or(VarInt::MAX, VarInt::from_u32)
 }
 
-/// The certificate that TLS has verified.
+/// Returns the peer's certificate, which TLS has verified.
 pub(crate) fn peer_certificate(
     quic: &quinn::Connection,
 ) -> Result<PeerCertificate, CertificateRefusal> {
@@ -47,65 +49,67 @@ pub(crate) fn peer_certificate(
     PeerCertificate::from_chain(&chain)
 }
 
-/// Lifts the bounds of an unproven peer, once it is proven.
+/// Raises the stream and window limits once the peer is authenticated.
 pub(crate) fn open_windows(quic: &quinn::Connection, dialled: bool) {
-    // T5: what a proven peer may use.
+    // T5: the limits for an authenticated peer.
     grant_streams(quic, dialled, STREAMS_GRANTED_FIRST);
     quic.set_receive_window(varint(LINK_WINDOW_BYTES));
 }
 
-/// Lets a proven peer have `streams` open at once, beside Control, which the dialer has opened.
+/// Allows an authenticated peer to have `streams` streams open, in addition to the Control stream
+/// that the dialer opens.
 fn grant_streams(quic: &quinn::Connection, dialled: bool, streams: usize) {
     let control = usize::from(!dialled);
     quic.set_max_concurrent_bi_streams(varint(streams + control));
 }
 
-/// What a proven peer is granted of streams: few, until it needs more.
+/// The number of streams granted to an authenticated peer. It starts low and grows on demand.
 #[derive(Debug)]
 pub(crate) struct StreamGrant(usize);
 
 impl StreamGrant {
-    /// What [`open_windows`] has granted.
+    /// Returns the initial grant, as made by [`open_windows`].
     pub(crate) const fn first() -> Self {
         Self(STREAMS_GRANTED_FIRST)
     }
 
-    /// Grants more if the peer, which has `open` of them, comes near to what it was granted.
+    /// Raises the grant if the peer's `open` streams are approaching it.
     pub(crate) fn follow(&mut self, quic: &quinn::Connection, dialled: bool, open: usize) {
-        // L10: the sum of the lanes, for those who use them.
+        // L10: the grant grows with use, up to the sum of the lanes' limits.
         if let Some(more) = self.more(open) {
             self.0 = more;
             grant_streams(quic, dialled, more);
         }
     }
 
-    /// What to grant a peer that has `open`, if it is more.
+    /// Returns the new grant for a peer with `open` streams, or `None` if it need not grow.
     fn more(&self, open: usize) -> Option<usize> {
         let near = open > self.0 / 2 && self.0 < STREAMS_MAX;
         near.then_some((self.0 * 4).min(STREAMS_MAX))
     }
 }
 
-/// A number that both ends of a connection compute from its keys and nobody else can (RFC 5705).
+/// Derives an ID from the connection's keys (RFC 5705). Only the two endpoints can compute it.
 pub(crate) fn link_id(quic: &quinn::Connection) -> u128 {
     let mut id = [0; 16];
-    // It fails only for an output that is too long.
+    // This fails only if the requested output is too long.
     drop(quic.export_keying_material(&mut id, b"EXPORTER-quicraft-link-id", b""));
     u128::from_be_bytes(id)
 }
 
-/// Why quinn does not take our settings.
+/// An error from building quinn's TLS configuration.
 #[derive(Debug)]
 pub(crate) struct QuicSetupError(pub(crate) String);
 
 impl<E: std::error::Error> From<E> for QuicSetupError {
     fn from(error: E) -> Self {
-        Self(format!("TLS for QUIC cannot be set up: {error}"))
+        Self(format!("cannot set up TLS for QUIC: {error}"))
     }
 }
 
-/// Packets that may come before one is acknowledged, or the acknowledgement's delay is over. With
-/// quinn's 2, 16 small calls in flight cost a third more CPU each; acknowledgements are packets too.
+/// The number of packets that may arrive before an acknowledgement is sent without waiting for its
+/// timer. Acknowledgements are packets too, and quinn's default of 2 costs small calls up to a
+/// third more CPU time.
 const UNACKNOWLEDGED_PACKETS_MAX: u32 = 10;
 
 fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConfig> {
@@ -113,12 +117,12 @@ fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConf
     let idle = VarInt::from_u32(u32::try_from(config.idle_timeout.as_millis()).unwrap_or(u32::MAX));
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(streams))
-        // T4, T5: no unidirectional streams, and little before the peer is proven.
+        // T4, T5: no unidirectional streams, and a small window until the peer is authenticated.
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .receive_window(varint(UNPROVEN_WINDOW_BYTES))
         .stream_receive_window(varint(STREAM_WINDOW_BYTES))
         .send_window(LINK_WINDOW_BYTES as u64)
-        // Streams of one priority take turns: a group that floods does not starve the others.
+        // Streams of equal priority take turns, so that a busy group does not starve the others.
         .send_fairness(true)
         .datagram_receive_buffer_size(None)
         .max_idle_timeout(Some(idle.into()))
@@ -145,8 +149,8 @@ fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConf
     Arc::new(transport)
 }
 
-/// How this node dials and accepts. The credentials are read at each handshake, so they can be
-/// replaced.
+/// The QUIC configuration for outgoing and incoming connections. Credentials are read for each
+/// handshake, so they can be replaced at any time.
 #[derive(Clone)]
 pub(crate) struct QuicSetup {
     credentials: Arc<CredentialStore>,
@@ -159,15 +163,15 @@ impl QuicSetup {
         credentials: &Arc<CredentialStore>,
         config: &TransportConfig,
     ) -> Result<Self, QuicSetupError> {
-        // Whatever is wrong is found here, and not when the first peer comes.
+        // Report configuration errors now rather than when the first peer connects.
         quicraft_identity::client_config(credentials)?;
         quicraft_identity::server_config(credentials)?;
         let note = RefusalNote::new();
         let mut accepting = quinn::ServerConfig::with_crypto(server_tls(credentials, &note)?);
-        // T5: one stream and 64 KiB for a peer that is not proven yet.
+        // T5: an unauthenticated peer gets one stream and 64 KiB.
         accepting
             .transport_config(transport(config, 1))
-            // T4: a peer stays where it was, unless the host allows otherwise.
+            // T4: a peer may not change its address unless the application enables migration.
             .migration(config.migration)
             .max_incoming(INCOMING_MAX)
             .incoming_buffer_size(INCOMING_BYTES)
@@ -179,7 +183,8 @@ impl QuicSetup {
         })
     }
 
-    /// For one dial, with a note of why it refuses the other end.
+    /// Returns the configuration for one dial. If the acceptor's certificate is rejected, the
+    /// reason is recorded in `note`.
     pub(crate) fn client(&self, note: &RefusalNote) -> Result<quinn::ClientConfig, QuicSetupError> {
         let tls = quicraft_identity::client_config_noting(&self.credentials, note)?;
         let tls = QuicClientConfig::try_from(tls)?;
@@ -188,13 +193,14 @@ impl QuicSetup {
         Ok(client)
     }
 
-    /// For the endpoint as a whole.
+    /// Returns the endpoint's default server configuration.
     pub(crate) fn endpoint_server(&self) -> quinn::ServerConfig {
         self.accepting.clone()
     }
 
-    /// For one connection that comes in, with a note of why it refuses the dialer. It holds the place of
-    /// that one until quinn forgets the connection.
+    /// Returns the configuration for one incoming connection. If the dialer's certificate is
+    /// rejected, the reason is recorded in `note`. The configuration holds the handshake slot
+    /// `place` until quinn frees the connection.
     pub(crate) fn server(
         &self,
         note: &RefusalNote,
@@ -214,31 +220,34 @@ fn server_tls(
     Ok(Arc::new(QuicServerConfig::try_from(tls)?))
 }
 
-/// The endpoint's keys. Both are the same in every run of a persisted incarnation, so that a peer
-/// learns of our crash in one round trip: a packet for the old run is answered with a reset that the
-/// peer can verify. With the reset key alone the packet would be dropped as one with a foreign id.
+/// Builds the endpoint configuration, including the stateless reset key and the connection ID key.
+///
+/// For a persisted incarnation, both keys stay the same across restarts. A packet for the previous
+/// incarnation then gets a reset that the peer can verify, so the peer detects a crash in one round
+/// trip. With only the reset key, the packet would be dropped for having an unrecognized connection
+/// ID.
 pub(crate) fn endpoint_config(
     incarnation: &Incarnation,
     config: &TransportConfig,
 ) -> quinn::EndpointConfig {
-    // T7: both keys come from the secret that outlives the run.
+    // T7: both keys are derived from the persisted secret.
     let reset = ResetKey(incarnation.key("quicraft 2026-11 stateless reset"));
     let ids = incarnation.key("quicraft 2026-11 connection ids");
     let ids = ids.as_slice().get_u64();
     let mut endpoint = quinn::EndpointConfig::new(Arc::new(reset));
     endpoint
         .cid_generator(move || Box::new(quinn_proto::HashedConnectionIdGenerator::from_key(ids)))
-        // T1: QUIC version 1 alone.
+        // T1: only QUIC version 1 is supported.
         .supported_versions(vec![1])
         .min_reset_interval(RESET_INTERVAL);
-    // In a simulation the packets are the same in each run.
+    // Make packets deterministic in simulations.
     #[cfg(feature = "fuzzing")]
     if let Some(seed) = crate::chance::seeded() {
         endpoint.rng_seed(Some(seed));
     }
-    // What we take, which bounds what the peer's path MTU discovery looks for: quinn's default of
-    // 1,472 would make a larger `datagram_bytes_max` a setting without effect. It fails only below
-    // 1,200.
+    // The largest payload that this node accepts, which bounds the peer's path MTU discovery. With
+    // quinn's default of 1,472, a larger `datagram_bytes_max` would have no effect. The call fails
+    // only below 1,200.
     drop(endpoint.max_udp_payload_size(config.datagram_bytes_max.max(1_472)));
     endpoint
 }
@@ -260,7 +269,7 @@ impl quinn::crypto::HmacKey for ResetKey {
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), quinn::crypto::CryptoError> {
         let mut expected = [0; 32];
         self.sign(data, &mut expected);
-        // Constant time, as `blake3::Hash` compares; other lengths are never signed.
+        // `blake3::Hash` compares in constant time. Signatures of any other length are never valid.
         match <[u8; 32]>::try_from(signature) {
             Ok(found) if blake3::Hash::from(expected) == blake3::Hash::from(found) => Ok(()),
             _ => Err(quinn::crypto::CryptoError),
@@ -272,9 +281,9 @@ impl quinn::crypto::HmacKey for ResetKey {
 mod tests {
     use super::*;
 
-    /// L10: up to the sum of the lanes, and not one more.
+    /// L10: the grant grows up to exactly the sum of the lanes' limits.
     #[test]
-    fn streams_are_granted_to_those_who_use_them() {
+    fn stream_grant_grows_with_use_up_to_the_limit() {
         let mut grant = StreamGrant::first();
         assert_eq!(grant.more(0), None);
         assert_eq!(grant.more(STREAMS_GRANTED_FIRST / 2), None);

@@ -1,10 +1,11 @@
-//! How a connection of quinn ended: the code that the peer closed with, and words for logs and status.
+//! Extracts the close code from a quinn connection error, and describes the error for logs and
+//! status.
 
 use quinn::ConnectionError;
 
 use crate::close::CloseCode;
 
-/// The code that one of the two ends closed with, if it is one of ours.
+/// Returns the peer's close code, if it is one of this protocol's codes.
 pub(crate) fn close_code(error: &ConnectionError) -> Option<CloseCode> {
     match error {
         ConnectionError::ApplicationClosed(close) => {
@@ -14,12 +15,12 @@ pub(crate) fn close_code(error: &ConnectionError) -> Option<CloseCode> {
     }
 }
 
-/// The end of a connection in words: who ended it, and why.
+/// Describes which side ended a connection and why.
 pub(crate) fn describe(error: &ConnectionError) -> String {
     if let Some(code) = close_code(error) {
         return format!("closed by the peer: {code}");
     }
-    // Whoever is there has chosen the text, and may not have proven anything.
+    // The text comes from the remote side, which may be unauthenticated.
     let (code, text) = match error {
         ConnectionError::ApplicationClosed(close) => {
             (format!("code {}", close.error_code), &close.reason)
@@ -30,7 +31,7 @@ pub(crate) fn describe(error: &ConnectionError) -> String {
     format!("closed by the peer: {code}{}", excerpt(text))
 }
 
-/// A text of a peer for logs and status: quoted, escaped, and cut to 128 characters.
+/// Formats a peer's text for logs and status: quoted, escaped and truncated to 128 characters.
 fn excerpt(text: &[u8]) -> String {
     const LIMIT: usize = 128;
     if text.is_empty() {

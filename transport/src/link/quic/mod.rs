@@ -1,4 +1,5 @@
-//! quinn as a cluster needs it: settings and keys, the UDP socket, the runtime, and what may be on its way.
+//! The integration with quinn: configuration and keys, the UDP socket, the runtime and congestion
+//! control.
 
 pub(crate) mod config;
 pub(crate) mod congestion;

@@ -1,11 +1,11 @@
-//! The runtime as quinn gets it: where appends travel, a task of quinn lets those run that are ready
-//! before it works. What it sends meanwhile is [batched](super::send_batch).
+//! A wrapper around quinn's runtime that makes quinn's tasks yield once after an append, and
+//! [batches](super::send_batch) what they send.
 //!
-//! Each write to a stream wakes the task that sends the packets of its connection, and tokio runs next
-//! whom it has woken last. So of sixty groups that are about to append or to answer, each would get a
-//! packet of its own, with a system call and a wake-up at the other end. Small calls need none of this:
-//! their frames join in the send queue, and a turn would cost them a tenth. This room must not know what is
-//! sent.
+//! Every stream write wakes the task that sends the connection's packets, and tokio runs the most
+//! recently woken task next. Without the yield, sixty groups that are about to send an append or a
+//! response would each get their own packet, system call and wakeup on the receiver. Small calls do
+//! not trigger the yield, because the send queue already batches them and it would cost them about
+//! 10%.
 
 use std::future::Future;
 use std::io;
@@ -20,15 +20,14 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime};
 
 use super::send_batch::SendBatching;
 
-/// A task of quinn.
+/// A task spawned by quinn.
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A runtime whose tasks take a turn of the scheduler before they work, if an append was written since
-/// they worked last.
+/// A runtime whose tasks yield once before running if an append was written since they last ran.
 #[derive(Debug)]
 pub(crate) struct JoiningRuntime {
     inner: Arc<dyn Runtime>,
-    /// Counts the writes of appends and of their answers, over all links.
+    /// Counts the writes of appends and their responses across all links.
     appended: Arc<AtomicU64>,
 }
 
@@ -63,13 +62,14 @@ impl Runtime for JoiningRuntime {
     }
 }
 
-/// A task before whose work whoever is ready runs once.
+/// Wraps a quinn task to yield once after an append, so that other groups can share the packet.
 struct Joined {
     task: Task,
     appended: Arc<AtomicU64>,
-    /// The count when it worked last.
+    /// The value of `appended` when the task last ran.
     seen: u64,
-    /// Whether it has had its turn. It never takes two, or those who go on appending would hold it up.
+    /// Whether the task has just yielded. It never yields twice in a row, so continuous appends
+    /// cannot starve it.
     waited: bool,
     batching: SendBatching,
 }
@@ -81,7 +81,7 @@ impl Future for Joined {
         let appended = self.appended.load(Ordering::Relaxed);
         if !self.waited && appended != self.seen {
             self.waited = true;
-            // Whoever is woken while it runs goes behind those that are ready.
+            // A task that is woken while it is running goes to the back of the run queue.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -102,10 +102,10 @@ mod tests {
 
     use super::*;
 
-    /// With one worker, because tokio runs next whom it has woken last: without a turn the task would
-    /// work for the first of them alone.
+    /// Uses one worker, on which tokio runs the most recently woken task next. Without the yield,
+    /// the task would run right after the first writer.
     #[test]
-    fn a_task_works_once_for_all_that_append_together() {
+    fn task_runs_once_for_concurrent_appends() {
         const WRITERS: u64 = 10;
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).build().unwrap();
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_takes_one_turn_for_appends_and_none_for_anything_else() {
+    fn task_yields_once_and_only_after_an_append() {
         let (appended, works) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let counted = Arc::clone(&works);
         let task = std::future::poll_fn(move |_| {
@@ -161,7 +161,7 @@ mod tests {
             works.load(Ordering::Relaxed)
         };
         assert_eq!([works_after(0), works_after(0)], [1, 2]);
-        // Who goes on appending does not hold it up.
+        // Continuous appends do not starve the task.
         assert_eq!([works_after(3), works_after(1)], [2, 3]);
         assert_eq!([works_after(0), works_after(1), works_after(0)], [4, 4, 5]);
     }

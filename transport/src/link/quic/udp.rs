@@ -1,6 +1,5 @@
-//! The UDP socket as quinn gets it: capped in what it sends at once, and closed when its node stops.
-//!
-//! This room must not know what the packets carry.
+//! A wrapper around quinn's UDP socket that limits batch sizes and can be closed when the node
+//! stops.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -19,28 +18,30 @@ use crate::TransportConfig;
 use crate::limits::{LAST_PACKETS_LIMIT, UDP_PAYLOAD_BYTES_MAX};
 use crate::link::lock::lock;
 
-/// Messages that one read of the socket takes. quinn has room for 32, which are 0.46 MB with segmentation
-/// offload and 2 MB on a jumbo path, and decrypts the first when it has all of them: they have left the
-/// processor's cache by then, and nothing was acknowledged. With 8 a gigabyte takes 10 % less processor
-/// time, and 10 to 20 % less on a jumbo path (`quicraft-bench bulk`).
+/// The maximum number of messages received in one socket read.
+///
+/// quinn has buffers for 32, which is 0.46 MB with segmentation offload and 2 MB with jumbo frames,
+/// and starts decrypting only once the read is complete. By then the data has left the CPU cache
+/// and nothing has been acknowledged, so smaller reads use less CPU time.
 const READ_MESSAGES_MAX: usize = 8;
 
-/// A socket that never sends more at once than one UDP payload can hold, and takes little at once.
+/// A socket that limits each send to one maximum UDP payload, and each read to a few messages.
 ///
-/// Above 65,507 bytes each large send fails, quinn takes the path for one that drops large packets,
-/// and falls back to 1,200 bytes: 20,000 small calls a second instead of 350,000.
+/// A send above 65,507 bytes fails. quinn then concludes that the path drops large packets and
+/// falls back to 1,200-byte datagrams, which drastically reduces throughput.
 #[derive(Debug)]
 pub(crate) struct CappedSocket {
-    /// Empty once it was closed.
+    /// The underlying socket, or `None` once closed.
     open: ArcSwapOption<OpenSocket>,
-    /// One for each connection that quinn has.
+    /// The pollers that quinn has created, one per connection.
     pollers: Mutex<Vec<Weak<PollerSlot>>>,
-    /// Datagrams that leave at once; the socket may take fewer.
+    /// The maximum number of datagrams per send. The socket's own limit may be lower.
     segments_max: usize,
 }
 
 impl CappedSocket {
-    /// The socket counts as a task until it is closed, or quinn has let go of it.
+    /// Wraps `inner`. The `held` token makes the socket count as a running task until it is closed
+    /// or quinn drops it.
     pub(crate) fn new(
         inner: Arc<dyn AsyncUdpSocket>,
         config: &TransportConfig,
@@ -57,7 +58,7 @@ impl CappedSocket {
         }
     }
 
-    /// Asks the socket; `closed` is the answer of one that was closed.
+    /// Calls `ask` on the underlying socket, or returns `closed` if the socket has been closed.
     fn ask<T>(&self, closed: T, ask: impl FnOnce(&dyn AsyncUdpSocket) -> T) -> T {
         match &*self.open.load() {
             Some(open) => ask(&*open.inner),
@@ -65,7 +66,7 @@ impl CappedSocket {
         }
     }
 
-    /// Frees the port. From now on it sends nowhere, and receives nothing.
+    /// Releases the port. Afterwards, sends are discarded and nothing is received.
     fn close(&self) {
         self.open.store(None);
         for poller in lock(&self.pollers).drain(..) {
@@ -116,7 +117,8 @@ impl AsyncUdpSocket for CappedSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        // Asked each time: it falls to 1 when the card refuses what the kernel has promised.
+        // Query this every time, because it drops to 1 if the network card rejects segmentation
+        // offload.
         let most = self.ask(1, |socket| socket.max_transmit_segments());
         most.min(self.segments_max).max(1)
     }
@@ -130,14 +132,14 @@ impl AsyncUdpSocket for CappedSocket {
     }
 }
 
-/// What wakes a connection when the socket takes packets again. It holds the socket as well.
+/// Wakes a connection when the socket becomes writable. It also keeps the socket open.
 #[derive(Debug)]
 struct OpenPoller {
     inner: Pin<Box<dyn UdpPoller>>,
     _held: TaskTrackerToken,
 }
 
-/// Empty once the socket was closed.
+/// A poller, or `None` once the socket has been closed.
 type PollerSlot = Mutex<Option<OpenPoller>>;
 
 #[derive(Debug)]
@@ -152,11 +154,12 @@ impl UdpPoller for CappedPoller {
     }
 }
 
-/// The sockets of a node: more than one after it has moved to another.
+/// The sockets of a node, tracked so that they can be closed on shutdown. There are several after a
+/// rebind.
 ///
-/// quinn keeps a socket for as long as anybody holds a connection or a stream on it, which a host may do
-/// long after its node has stopped, and for three timeouts of every connection's path, to answer late
-/// packets.
+/// quinn keeps a socket open while any connection or stream on it is held, which an application may
+/// do long after the node has stopped. It also keeps it for three probe timeouts per connection, to
+/// respond to late packets.
 #[derive(Debug, Default)]
 pub(crate) struct Sockets(Mutex<Vec<Weak<CappedSocket>>>);
 
@@ -167,11 +170,12 @@ impl Sockets {
         sockets.push(Arc::downgrade(socket));
     }
 
-    /// Closes them when quinn has sent its last packets on a closed endpoint, or that takes too long.
+    /// Closes all sockets once the closed `endpoint` has sent its last packets, or after
+    /// `LAST_PACKETS_LIMIT`.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves the sockets to quinn.
+    /// If the future is dropped, the sockets stay open until quinn drops them.
     pub(crate) async fn close(&self, endpoint: &quinn::Endpoint) {
         drop(timeout(LAST_PACKETS_LIMIT, endpoint.wait_idle()).await);
         for socket in lock(&self.0).drain(..).filter_map(|it| it.upgrade()) {
@@ -190,7 +194,7 @@ mod tests {
 
     use super::*;
 
-    /// A socket of a kernel that takes so many segments at once.
+    /// A fake socket that accepts the given number of segments per send.
     #[derive(Debug)]
     struct Offload(AtomicUsize);
 
@@ -230,7 +234,7 @@ mod tests {
             buffers: &mut [IoSliceMut<'_>],
             _: &mut [RecvMeta],
         ) -> Poll<io::Result<usize>> {
-            // As many as there is room for.
+            // Fill every buffer.
             Poll::Ready(Ok(buffers.len()))
         }
 
@@ -243,15 +247,15 @@ mod tests {
         }
     }
 
-    /// What quinn may send at once over a socket of a kernel that takes so much.
+    /// Returns the number of segments per send if the kernel accepts `kernel` segments.
     fn segments(kernel: usize, datagram_bytes_max: u16) -> usize {
         let inner = Arc::new(Offload(kernel.into()));
         capped(&inner, &config(datagram_bytes_max)).max_transmit_segments()
     }
 
-    /// quinn-udp does so after the first send that the card has refused.
+    /// quinn-udp lowers its limit after the first send that the network card rejects.
     #[test]
-    fn a_socket_that_takes_less_from_now_on_gets_less() {
+    fn segment_limit_follows_the_underlying_socket() {
         let inner = Arc::new(Offload(64.into()));
         let socket = capped(&inner, &config(1_452));
         assert_eq!(socket.max_transmit_segments(), 45);
@@ -267,9 +271,9 @@ mod tests {
         assert_eq!(capped(&inner, &config).max_transmit_segments(), 1);
     }
 
-    /// quinn still has the socket and a poller then.
+    /// Closing releases the socket even though quinn still holds the wrapper and a poller.
     #[test]
-    fn a_closed_socket_holds_nothing_any_more() {
+    fn closing_releases_the_underlying_socket() {
         let inner = Arc::new(Offload(64.into()));
         let tasks = TaskTracker::new();
         let io: Arc<dyn AsyncUdpSocket> = Arc::<Offload>::clone(&inner);
@@ -287,7 +291,7 @@ mod tests {
         assert_eq!(socket.max_transmit_segments(), 1);
     }
 
-    /// What one read takes, of a socket that has always more, into room for so many.
+    /// Returns the number of messages that one read yields with `room` buffers and unlimited input.
     fn taken(room: usize) -> usize {
         let socket = capped(&Arc::new(Offload(64.into())), &config(1_452));
         let mut memory = vec![[0; 8]; room];
@@ -301,15 +305,15 @@ mod tests {
     }
 
     #[test]
-    fn one_read_takes_a_few_messages() {
+    fn messages_per_read_are_limited() {
         assert_eq!(taken(1), 1);
         assert_eq!(taken(READ_MESSAGES_MAX), READ_MESSAGES_MAX);
         assert_eq!(taken(READ_MESSAGES_MAX + 1), READ_MESSAGES_MAX);
     }
 
-    /// At the limit, and one segment past it.
+    /// The segment count is the largest that fits in one payload.
     #[test]
-    fn what_leaves_at_once_fits_one_payload() {
+    fn one_send_fits_in_one_udp_payload() {
         for datagram in [1_200, 1_452, 6_500, 8_191, 8_952, 32_753, 65_507] {
             let found = segments(64, datagram);
             assert!(found * usize::from(datagram) <= UDP_PAYLOAD_BYTES_MAX);
@@ -318,7 +322,7 @@ mod tests {
         }
         assert_eq!(segments(64, 8_952), 7);
         assert_eq!(segments(64, 1_452), 45);
-        // Never more than the kernel takes, and always one.
+        // The count never exceeds the kernel's limit, and is at least one.
         assert_eq!(segments(3, 1_452), 3);
         assert_eq!(segments(0, 1_452), 1);
     }

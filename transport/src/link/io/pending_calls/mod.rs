@@ -1,8 +1,7 @@
-//! Calls that wait for their answers on one lane.
+//! The table of calls that are waiting for responses on one lane.
 //!
-//! Each has a place in a table, and an id that names the place and is never given twice: an old
-//! answer finds nobody. One timer serves all of them, set to the next deadline. This room must not
-//! know how frames travel.
+//! Each call has a slot in the table. Its ID encodes that slot and is never reused, so a stale
+//! response matches no call. A single timer, set to the earliest deadline, serves all calls.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -20,38 +19,38 @@ use crate::link::io::deadline::{passed, remaining_ms};
 use crate::link::io::send_queue::{Queued, SendQueue};
 use crate::link::lock::lock;
 
-/// The lower bits of an id are its place, the upper ones count the calls: 2^48 of them outlast every
-/// connection.
+/// The number of low bits of an ID that hold the slot index. The remaining 48 bits count calls,
+/// which is enough for the lifetime of any connection.
 const PLACE_BITS: u32 = CALLS_WAITING_MAX.trailing_zeros();
 const PLACE_MASK: u64 = CALLS_WAITING_MAX as u64 - 1;
 
-/// Places for which the table keeps its memory while nobody waits.
+/// The maximum number of slots that stay allocated while the table is empty.
 const KEPT_PLACES: usize = 1_024;
 
-/// What a call that waited has learnt.
+/// The outcome of a pending call.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Answered(Result<Bytes, Refusal>),
-    /// Its deadline has passed.
+    /// The deadline passed.
     Late,
-    /// No answer can come any more, and why.
+    /// No response can arrive any more, for the given reason.
     Cut(Arc<str>),
 }
 
-/// Why a call cannot wait here.
+/// The reason a call cannot be added to the table.
 #[derive(Debug)]
 pub(crate) enum NoPlace {
-    /// [`CALLS_WAITING_MAX`] calls wait.
+    /// [`CALLS_WAITING_MAX`] calls are already pending.
     Full,
-    /// The lane has ended, and why.
+    /// The lane has ended, for the given reason.
     Ended(Arc<str>),
 }
 
-/// The calls of one lane that wait for their answers.
+/// The calls on one lane that are waiting for responses.
 #[derive(Debug, Default)]
 pub(crate) struct PendingCalls {
     table: Mutex<Table>,
-    /// Wakes the sweep, because a deadline comes before the one that it sleeps to.
+    /// Wakes `sweep` when a deadline is added that precedes the one it is waiting for.
     earlier: Notify,
 }
 
@@ -59,30 +58,32 @@ pub(crate) struct PendingCalls {
 struct Table {
     places: Vec<Place>,
     free: Vec<usize>,
-    /// Ids that were given.
+    /// The number of IDs issued so far.
     given: u64,
-    /// To when the sweep sleeps.
+    /// The deadline that `sweep` is waiting for.
     sweep_at: Option<Instant>,
     ended: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
 struct Place {
-    /// 0: nobody waits here.
+    /// The call's ID, or 0 if the slot is free.
     id: u64,
     deadline: Instant,
-    /// The peer may be working on it, for all that is known here.
+    /// Whether the peer may be running the call.
     under_way: bool,
-    /// Of the task that waits.
+    /// The waker of the calling task.
     waker: Option<Waker>,
-    /// What has come of the call, until it is told.
+    /// The call's outcome, until the caller collects it.
     outcome: Option<Outcome>,
 }
 
 impl PendingCalls {
-    /// A place for a call until `deadline`. Dropping the ticket gives the place up and, if the peer
-    /// may be working on the call, says so with a `Cancel` in `cancels`. `waker` is of the task that
-    /// waits, see [`outcome_of`].
+    /// Allocates a slot for a call that expires at `deadline`. `waker` belongs to the calling task
+    /// (see [`outcome_of`]).
+    ///
+    /// Dropping the returned guard frees the slot. If the peer may be running the call, it also
+    /// queues a `Cancel` frame on `cancels`.
     pub(crate) fn begin<'a>(
         &'a self,
         waker: &Waker,
@@ -108,8 +109,8 @@ impl PendingCalls {
         })
     }
 
-    /// Takes those frames away whose calls do not wait any more, and tells the others how long
-    /// their callers still wait.
+    /// Prepares frames for sending. Removes those whose calls were dropped or have expired, and
+    /// sets the remaining timeout in the others.
     pub(crate) fn depart(&self, frames: &mut VecDeque<Queued>) {
         let now = Instant::now();
         let mut table = lock(&self.table);
@@ -126,7 +127,7 @@ impl PendingCalls {
         });
     }
 
-    /// Hands out answers. One to a call that nobody waits for is dropped.
+    /// Delivers responses to their callers. A response that matches no pending call is dropped.
     pub(crate) fn settle(&self, answers: impl Iterator<Item = (u64, Result<Bytes, Refusal>)>) {
         let mut woken = Vec::with_capacity(answers.size_hint().0);
         {
@@ -137,18 +138,18 @@ impl PendingCalls {
                 }
             }
         }
-        // Outside the lock, because whoever wakes up wants it.
+        // Wake outside the lock, because the woken tasks need it.
         woken.into_iter().for_each(Waker::wake);
     }
 
-    /// Fails the calls that the peer may be working on. Those that have not left go on.
+    /// Fails the calls that have been sent. Calls that are still queued are unaffected.
     pub(crate) fn cut(&self, reason: &str) {
         let reason = Arc::from(reason);
         let cut = || Outcome::Cut(Arc::clone(&reason));
         self.settle_all(|place| place.under_way.then(cut));
     }
 
-    /// Fails every call, now and from now on.
+    /// Fails all pending and future calls.
     pub(crate) fn end(&self, reason: &str) {
         let reason: Arc<str> = Arc::from(reason);
         lock(&self.table)
@@ -157,7 +158,7 @@ impl PendingCalls {
         self.settle_all(|_| Some(Outcome::Cut(Arc::clone(&reason))));
     }
 
-    /// Settles the calls of which `outcome` says what comes of them.
+    /// Completes every pending call for which `outcome` returns a value.
     fn settle_all(&self, outcome: impl Fn(&Place) -> Option<Outcome>) {
         let mut woken = Vec::new();
         {
@@ -171,7 +172,7 @@ impl PendingCalls {
         woken.into_iter().for_each(Waker::wake);
     }
 
-    /// Ends the calls whose deadlines pass, for as long as it is polled.
+    /// Times out calls as their deadlines pass. Runs for as long as it is polled.
     pub(crate) async fn sweep(&self) {
         loop {
             let earlier = self.earlier.notified();
@@ -183,7 +184,7 @@ impl PendingCalls {
         }
     }
 
-    /// Ends the calls whose deadlines have passed; the next deadline.
+    /// Times out the calls whose deadlines have passed, and returns the next deadline.
     fn expire(&self, now: Instant) -> Option<Instant> {
         self.settle_all(|place| (place.deadline <= now).then_some(Outcome::Late));
         let mut table = lock(&self.table);
@@ -230,7 +231,7 @@ impl Table {
         self.place(id).filter(|place| place.waits())
     }
 
-    /// Gives a place up. Whether the peer may be working on its call.
+    /// Frees a call's slot. Returns whether the peer may still be running the call.
     fn give_up(&mut self, id: u64) -> bool {
         let Some(place) = self.place(id) else {
             return false;
@@ -239,16 +240,16 @@ impl Table {
         (place.id, place.waker, place.outcome) = (0, None, None);
         self.free.push(place_of(id));
         if self.free.len() == self.places.len() && self.places.len() > KEPT_PLACES {
-            // A burst does not keep its memory for ever.
+            // Free the memory that a burst allocated.
             (self.places, self.free) = (Vec::new(), Vec::new());
         }
         under_way
     }
 }
 
-/// The place that an id names.
+/// Returns the slot index encoded in an ID.
 fn place_of(id: u64) -> usize {
-    // The mask leaves what fits.
+    // The masked value always fits in a `usize`.
     usize::try_from(id & PLACE_MASK).unwrap_or(usize::MAX)
 }
 
@@ -258,7 +259,7 @@ impl Place {
     }
 
     fn settle(&mut self, outcome: Outcome) -> Option<Waker> {
-        // One that is late may still run at the peer.
+        // A call that timed out may still be running on the peer.
         self.under_way &= matches!(outcome, Outcome::Late);
         self.outcome = Some(outcome);
         self.waker.take()
@@ -275,20 +276,21 @@ impl Place {
     }
 }
 
-/// A call that waits for its answer.
+/// A guard for a call that is waiting for its response.
 #[derive(Debug)]
 pub(crate) struct PendingCall<'a> {
     pending: &'a PendingCalls,
-    /// 0 when the place was given up.
+    /// The call's ID, or 0 once its slot has been freed.
     id: u64,
     cancels: Option<&'a SendQueue>,
 }
 
-/// Begins a call and waits for what comes of it. `begin` takes the ticket with
-/// [`PendingCalls::begin`] and its waker: whoever settles the call from then on wakes this task, so
-/// the table is not locked for a look that would find nothing.
+/// Starts a call and waits for its outcome.
 ///
-/// Cancel safe: dropping this gives the call up as dropping its ticket does.
+/// `begin` must pass the given waker to [`PendingCalls::begin`]. The task is then woken when the
+/// call completes, so the first poll does not need to lock the table again.
+///
+/// Cancel safe: dropping the future abandons the call, like dropping its [`PendingCall`].
 pub(crate) fn outcome_of<'a, E>(
     begin: impl FnOnce(&Waker) -> Result<PendingCall<'a>, E>,
 ) -> impl Future<Output = Result<Outcome, E>> {
@@ -311,11 +313,11 @@ impl PendingCall<'_> {
         self.id
     }
 
-    /// What comes of the call. Its place is free again then.
+    /// Polls for the call's outcome, and frees the slot once it is ready.
     fn poll(&mut self, context: &Context<'_>) -> Poll<Outcome> {
         let (outcome, under_way) = {
             let mut table = lock(&self.pending.table);
-            // The place is this ticket's until it is given up.
+            // The slot belongs to this guard until the guard frees it.
             match table.place(self.id).map(|place| place.poll(context)) {
                 Some(Poll::Ready(outcome)) => (outcome, table.give_up(self.id)),
                 Some(Poll::Pending) | None => return Poll::Pending,
@@ -328,7 +330,8 @@ impl PendingCall<'_> {
     fn gave_up(&mut self, under_way: bool) {
         let id = std::mem::take(&mut self.id);
         if let (true, Some(cancels)) = (under_way, self.cancels) {
-            // At most one for each call that has left, so their number is bounded as that is.
+            // There is at most one `Cancel` per sent call, so the limit on calls also bounds these
+            // frames.
             cancels.push(Frame::bare(FrameKind::Cancel, Lane::Call, id), None);
         }
     }

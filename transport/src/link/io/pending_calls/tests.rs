@@ -1,4 +1,4 @@
-//! Calls that wait, without a network.
+//! Tests of the pending call table, without a network.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ fn answered(outcome: Option<Outcome>) -> Bytes {
     }
 }
 
-/// The frames of calls with these ids that leave.
+/// Queues a call frame for each ID and returns the frames that would be sent.
 fn leave(pending: &PendingCalls, send_queue: &SendQueue, ids: &[u64]) -> Vec<Frame> {
     for id in ids {
         let frame = Frame::bare(FrameKind::Call, Lane::Call, *id);
@@ -44,17 +44,17 @@ fn leave(pending: &PendingCalls, send_queue: &SendQueue, ids: &[u64]) -> Vec<Fra
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_answer_never_settles_a_newer_call() {
+async fn stale_response_does_not_complete_a_newer_call() {
     let pending = PendingCalls::default();
     let old = pending.begin(Waker::noop(), later(), None).unwrap();
     let old_id = old.id();
     drop(old);
     let newer = pending.begin(Waker::noop(), later(), None).unwrap();
     let id = newer.id();
-    assert_eq!(place_of(old_id), place_of(id), "the same place");
+    assert_eq!(place_of(old_id), place_of(id), "the slot is reused");
     settle(&pending, old_id, "old");
-    settle(&pending, id + 1, "of another place");
-    settle(&pending, 0, "of nobody");
+    settle(&pending, id + 1, "for another slot");
+    settle(&pending, 0, "for no call");
     let mut outcome = Box::pin(newer.outcome());
     assert!(outcome.as_mut().now_or_never().is_none());
     settle(&pending, id, "new");
@@ -67,7 +67,7 @@ async fn each_call_ends_at_its_own_deadline() {
     let pending = PendingCalls::default();
     let start = Instant::now();
     let ms = Duration::from_millis;
-    // The sweep sleeps to the first of them when the earlier ones come.
+    // Deadlines are added out of order, so some precede the one that the sweep is waiting for.
     let limits = [ms(5_000), ms(70), ms(300), ms(20), ms(70)];
     let calls = limits.map(|limit| {
         let pending_call = pending.begin(Waker::noop(), start + limit, None).unwrap();
@@ -95,7 +95,7 @@ async fn a_call_that_was_answered_in_time_is_not_late() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_call_that_has_left_is_cancelled() {
+async fn cancel_is_sent_only_for_sent_and_unanswered_calls() {
     let (pending, send_queue) = (PendingCalls::default(), SendQueue::for_tests());
     let begin = || {
         pending
@@ -122,7 +122,7 @@ async fn only_a_call_that_has_left_is_cancelled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_given_up_or_late_does_not_leave() {
+async fn dropped_or_expired_calls_are_not_sent() {
     let (pending, send_queue) = (PendingCalls::default(), SendQueue::for_tests());
     let given_up = pending.begin(Waker::noop(), later(), None).unwrap().id();
     let late = pending.begin(Waker::noop(), Instant::now(), None).unwrap();
@@ -133,7 +133,7 @@ async fn what_is_given_up_or_late_does_not_leave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_fails_what_has_left_and_an_end_fails_all() {
+async fn cut_fails_sent_calls_and_end_fails_all_calls() {
     let (pending, send_queue) = (PendingCalls::default(), SendQueue::for_tests());
     let (left, stays) = (
         pending.begin(Waker::noop(), later(), None).unwrap(),
@@ -158,7 +158,7 @@ async fn a_cut_fails_what_has_left_and_an_end_fails_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn places_at_the_limit_and_one_past_it() {
+async fn table_rejects_calls_above_the_limit() {
     let pending = PendingCalls::default();
     let begin = || pending.begin(Waker::noop(), later(), None);
     let mut tickets: Vec<_> = (0..CALLS_WAITING_MAX).map(|_| begin().unwrap()).collect();
@@ -166,6 +166,6 @@ async fn places_at_the_limit_and_one_past_it() {
     tickets.pop();
     tickets.push(begin().unwrap());
     drop(tickets);
-    assert_eq!(lock(&pending.table).places.capacity(), 0, "memory is kept");
+    assert_eq!(lock(&pending.table).places.capacity(), 0, "memory is freed");
     assert!(begin().is_ok());
 }

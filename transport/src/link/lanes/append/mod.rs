@@ -1,11 +1,11 @@
-//! The Append lane: ordered streams of requests, answered in their order.
+//! The Append lane: ordered streams of requests whose responses arrive in the same order.
 //!
-//! Each group has a stream, so that what one loses delays no other.
+//! Each group has its own stream, so packet loss in one group does not delay the others.
 //!
-//! A session may have 16 MiB in flight and leaves 256 KiB of the lane's budget to the others, which carries their
-//! usual appends also while a follower of one group hangs. Two groups could fill the lane, and openraft tries again
-//! at once with all it has; so behind a session that ran into its stall limit one entry at a time goes to that
-//! follower, until one is answered.
+//! One stream may have 16 MiB in flight. That leaves 256 KiB of the lane's budget, enough for the
+//! other groups' usual appends even while one group's follower hangs. Two hung groups could still
+//! fill the lane, because openraft immediately retries with everything it has. So after a stream
+//! reaches its stall limit, that follower is sent one entry at a time until it responds.
 
 mod receive_progress;
 pub(crate) mod receiver;

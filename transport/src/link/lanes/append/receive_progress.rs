@@ -1,39 +1,39 @@
-//! What the asking end of a session is told while a large request arrives in pieces.
+//! Decides when to report progress to the sender while a large append request arrives in pieces.
 //!
-//! quinn tells a sender nothing about single streams, so the receiver says how far it is. A request
-//! that comes quickly is never reported: its answer says enough. This room decides when a report is
-//! due; it must not know frames or how a report is written.
+//! quinn does not expose per-stream delivery progress to a sender, so the receiver reports it. A
+//! request that arrives quickly is never reported, because its response is enough.
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::limits::REPORT_INTERVAL;
 
-/// How far a session's stream is.
+/// The receive progress of one append stream.
 #[derive(Clone, Copy, Debug, Default)]
 struct Arrived {
-    /// Bytes taken, as of the last piece.
+    /// Bytes consumed so far, as of the last piece.
     taken: u64,
-    /// Since when a request has been arriving; `None` while none is.
+    /// The time at which the current request started arriving, or `None` between requests.
     since: Option<Instant>,
 }
 
-/// The reading half: told of every piece.
+/// The half used by the reader, which records each piece received.
 #[derive(Debug)]
 pub(crate) struct ReceiveProgress(watch::Sender<Arrived>);
 
-/// The reporting half.
+/// The half used by the writer, which yields the reports to send.
 #[derive(Debug)]
 pub(crate) struct Reports {
     arrived: watch::Receiver<Arrived>,
     reported: u64,
-    /// When to look again; `None` while no request arrives in pieces.
+    /// The time of the next check, or `None` while no request is partly received.
     next: Option<Instant>,
-    /// Whether the request that arrives was reported before, so that its end is too.
+    /// Whether the current request was slow enough to report, in which case its completion is
+    /// reported too.
     slow: bool,
 }
 
-/// Both halves for one stream.
+/// Creates both halves of the progress tracker for one stream.
 pub(crate) fn arrival() -> (ReceiveProgress, Reports) {
     let (sender, receiver) = watch::channel(Arrived::default());
     let reports = Reports {
@@ -46,7 +46,8 @@ pub(crate) fn arrival() -> (ReceiveProgress, Reports) {
 }
 
 impl ReceiveProgress {
-    /// Another piece of a request that is not whole yet; `taken` counts all bytes of the stream.
+    /// Records another piece of an incomplete request. `taken` is the total number of bytes read
+    /// from the stream.
     pub(crate) fn piece(&self, taken: u64) {
         self.0.send_modify(|arrived| {
             arrived.taken = taken;
@@ -54,21 +55,22 @@ impl ReceiveProgress {
         });
     }
 
-    /// A request is whole. Costs nothing for one that was whole at once.
+    /// Records that a request is complete. This is cheap for a request that arrived in one piece.
     pub(crate) fn whole(&self, taken: u64) {
         self.0.send_if_modified(|arrived| {
             if arrived.since.take().is_some() {
                 arrived.taken = taken;
             }
-            // Nobody waits for this: the next look finds it.
+            // No wakeup is needed, because the next scheduled check sees the change.
             false
         });
     }
 }
 
 impl Reports {
-    /// Waits until a report is due: a request has been arriving for [`REPORT_INTERVAL`], the last
-    /// report is that long ago, and something has come since. Returns the bytes taken.
+    /// Waits until a report is due and returns the number of bytes consumed. A report is due when a
+    /// request has been arriving for [`REPORT_INTERVAL`], that much time has passed since the last
+    /// report, and new bytes have arrived.
     ///
     /// Cancel safe.
     pub(crate) async fn due(&mut self) -> u64 {
@@ -76,27 +78,28 @@ impl Reports {
             match self.next {
                 Some(next) => sleep_until(next).await,
                 None if self.arrived.changed().await.is_ok() => {}
-                // Nobody reads any more, so nothing will arrive.
+                // The reader is gone, so nothing more will arrive.
                 None => std::future::pending().await,
             }
-            if let Some(taken) = self.look() {
+            if let Some(taken) = self.check() {
                 return taken;
             }
         }
     }
 
-    /// An answer was written. It says more than a report of what came before it.
+    /// Records that a response was written, which makes a report for the completed request
+    /// redundant.
     pub(crate) fn answered(&mut self) {
         self.slow &= self.arrived.borrow().since.is_some();
     }
 
-    /// What there is to report now, and when to look again.
-    fn look(&mut self) -> Option<u64> {
+    /// Returns the offset to report now, if any, and schedules the next check.
+    fn check(&mut self) -> Option<u64> {
         let Arrived { taken, since } = *self.arrived.borrow_and_update();
         let now = Instant::now();
         let slow = since.is_some_and(|since| since + REPORT_INTERVAL <= now);
-        // A request that was slow and has ended is reported too: from here on its handler has the
-        // whole limit.
+        // Also report the completion of a slow request, so that its handler gets the full stall
+        // limit.
         let due = slow || self.slow;
         self.slow = slow;
         self.next = since.map(|since| if due { now } else { since } + REPORT_INTERVAL);
@@ -118,9 +121,9 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// L7: at most every 500 ms, and only what grew.
+    /// L7: progress is reported at most every 500 ms, and only if it has advanced.
     #[tokio::test(start_paused = true)]
-    async fn a_slow_request_is_reported_at_its_pace_and_once_at_its_end() {
+    async fn slow_request_is_reported_periodically_and_on_completion() {
         let (arrival, mut reports) = arrival();
         let start = Instant::now();
         let reading = async {
@@ -128,7 +131,7 @@ mod tests {
                 arrival.piece(piece * 10);
                 tokio::time::sleep(100 * MS).await;
             }
-            // Nothing comes for a while.
+            // Nothing arrives for a while.
             tokio::time::sleep(2_000 * MS).await;
             arrival.whole(130);
             std::future::pending::<()>().await;
@@ -155,9 +158,9 @@ mod tests {
         assert_eq!(end, (3_500, 130));
     }
 
-    /// L7: what comes quickly is not reported.
+    /// L7: a request that arrives quickly is not reported.
     #[tokio::test(start_paused = true)]
-    async fn requests_that_are_whole_within_the_interval_are_never_reported() {
+    async fn requests_completed_within_the_interval_are_not_reported() {
         let (arrival, mut reports) = arrival();
         arrival.whole(10);
         assert!(reports.due().now_or_never().is_none());
@@ -173,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_makes_the_last_report_needless() {
+    async fn response_suppresses_the_final_report() {
         let (arrival, mut reports) = arrival();
         arrival.piece(10);
         assert_eq!(reports.due().await, 10);

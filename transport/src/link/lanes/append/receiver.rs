@@ -1,8 +1,8 @@
-//! The answering side of the Append lane.
+//! The server side of the Append lane.
 //!
-//! Requests go to the service as a stream and answers come back in their order. Nothing is refused
-//! for being too much: a service that is slow stops reading, and the sender's window fills. While a
-//! request arrives in pieces, the sender is told how far it is.
+//! Requests are passed to the service as a stream, and responses are returned in the same order.
+//! Overload causes backpressure rather than refusals: a slow service stops reading, and the
+//! sender's window fills up. While a request arrives in pieces, progress is reported to the sender.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -23,18 +23,19 @@ use crate::link::connection::Connection;
 use crate::link::io::deadline::deadline;
 use crate::link::io::stream::{FrameReadError, FrameReader, Step};
 use crate::link::lanes::answer::{answer_frame, context, fitting, panicked, unknown_group};
-use crate::link::lanes::answer::{stop_code, tell_unreadable};
+use crate::link::lanes::answer::{report_unreadable, stop_code};
 use crate::link::lanes::append::receive_progress::{ReceiveProgress, Reports, arrival};
 use crate::service::{AppendStreamReplies, AppendStreamRequests};
 
-/// The answers of a service, the reports of what arrives, and why the stream could not be read on.
+/// A service's responses, the progress reports to send, and the frame error that ended the
+/// requests, if any.
 type Opened = (
     CatchUnwind<AssertUnwindSafe<AppendStreamReplies>>,
     Reports,
     Arc<OnceLock<FrameError>>,
 );
 
-/// Serves one session, from its first request to its end.
+/// Serves one append stream from its first request to its end.
 pub(crate) async fn serve(
     link: Arc<Connection>,
     mut header: FrameHeader,
@@ -50,12 +51,12 @@ pub(crate) async fn serve(
             return drop(send.finish());
         }
     };
-    // One wait for all replies: to begin one takes the lock of the connection.
+    // Create this future once, because doing so takes the connection lock.
     let mut stopped = pin!(send.stopped());
     loop {
         let reply = tokio::select! {
             reply = replies.next() => reply,
-            // The caller gave up; dropping the replies stops the service.
+            // The caller has aborted the stream. Dropping the replies stops the service.
             _ = &mut stopped => return,
             taken = reports.due() => {
                 let report = Frame::bare(FrameKind::Progress, Lane::Append, taken);
@@ -65,7 +66,7 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        // Whatever else is ready leaves in the same write.
+        // Batch all other ready responses into the same write.
         let mut frames = Vec::with_capacity(1);
         let mut next = Some(reply);
         let mut end = None;
@@ -91,15 +92,15 @@ pub(crate) async fn serve(
         }
         match end {
             None => reports.answered(),
-            // A stream that could not be read on is told so behind the answers to what could (L11).
-            Some(Some(error)) => return tell_unreadable(&link, &mut send, error).await,
-            // A stream that the caller has stopped needs no end.
+            // Report the frame error after the responses to the valid requests (L11).
+            Some(Some(error)) => return report_unreadable(&link, &mut send, error).await,
+            // Finishing fails harmlessly if the caller has stopped the stream.
             Some(None) => return drop(send.finish()),
         }
     }
 }
 
-/// Hands a session to the service of its group.
+/// Passes an append stream to its group's service.
 fn open(
     link: &Arc<Connection>,
     header: FrameHeader,
@@ -130,18 +131,18 @@ fn open(
     ))
 }
 
-/// What the stream of a session's requests works on.
+/// The state behind the stream of incoming requests.
 struct Incoming {
     link: Arc<Connection>,
-    /// What the next request has to say of itself.
+    /// The group, method and ID that the next request must have.
     expected: FrameHeader,
     reader: FrameReader,
     arrival: ReceiveProgress,
-    /// Why the stream could not be read on, for the half that answers.
+    /// The frame error that ended the requests, shared with the responding half.
     unreadable: Arc<OnceLock<FrameError>>,
 }
 
-/// The bodies of the session's requests, whose ids must follow each other.
+/// Returns a stream of request bodies. The request IDs must be consecutive.
 fn requests(incoming: Incoming) -> AppendStreamRequests {
     stream::unfold(incoming, |mut incoming| async move {
         let body = incoming.next().await?;
@@ -182,16 +183,16 @@ fn follows(expected: &FrameHeader, found: &FrameHeader) -> bool {
         && (found.group, found.method, found.id) == (expected.group, expected.method, expected.id)
 }
 
-/// Writes answers. One over the caller's limit becomes a refusal, and the session ends behind it.
-/// Returns whether it goes on.
+/// Writes responses and returns whether the stream can continue. A response above the caller's size
+/// limit is replaced with a refusal, which ends the stream.
 async fn write(link: &Connection, send: &mut SendStream, mut frames: Vec<Frame>) -> bool {
     let limit = link.handshake.frame_bytes_max;
     let large = frames.iter().position(|frame| frame.body.len() > limit);
-    if let Some(place) = large {
-        let refused = frames.drain(place..).next();
-        let words =
-            |size| format!("an answer of {size} bytes is over the caller's limit of {limit}");
-        frames.extend(refused.map(|frame| fitting(frame, limit, words)));
+    if let Some(index) = large {
+        let refused = frames.drain(index..).next();
+        let message =
+            |size| format!("a response of {size} bytes is over the caller's limit of {limit}");
+        frames.extend(refused.map(|frame| fitting(frame, limit, message)));
     }
     if frames.is_empty() {
         return true;

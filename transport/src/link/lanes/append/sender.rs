@@ -1,16 +1,19 @@
-//! The asking side of the Append lane: an ordered stream of requests, windowed in number and bytes.
+//! The client side of the Append lane: an ordered sequence of requests, called a session, with
+//! limits on the number and bytes in flight.
 //!
-//! A session outlives its stream: the stream is opened with the first request, given back when the
-//! session rests, and opened anew on whatever connection is the link then, when everything before is
-//! answered. Nothing is sent twice.
+//! A session outlives its QUIC stream. The stream is opened by the first request, released when the
+//! session is idle, and reopened on whichever connection is the link by then. No request is sent
+//! twice.
 //!
-//! Slow is not dead: a session is given up when for its stall limit neither an answer came nor a byte
-//! that the peer has taken. quinn does not say what it has of a stream, so the peer reports it.
+//! A slow peer is not treated as dead. A session fails only if, for its stall limit, no response
+//! arrives and the peer consumes no bytes. quinn does not expose per-stream delivery progress, so
+//! the peer reports it.
 //!
-//! It changes streams only when all is answered, because the next append on a new connection could overtake those
-//! on the old one. The follower would say that it lacks the entries before, and a leader that gets the older
-//! acknowledgement first would take it for one that has lost its log. The price is a round trip without a new
-//! append, once for each link that is replaced.
+//! A session switches streams only once every request has a response. Otherwise, an append on the
+//! new connection could overtake those on the old one. The follower would report that the preceding
+//! entries are missing, and a leader that received the older acknowledgement first would conclude
+//! that the follower had lost its log. The cost is one idle round trip each time the link is
+//! replaced.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +36,7 @@ use crate::link::lanes::answer::answer_in;
 use crate::link::peer_state::Peer;
 use crate::link::request::Request;
 
-/// What both ends of a session know.
+/// The state shared by a session's sender and receiver.
 #[derive(Clone, Debug)]
 struct Session {
     peer: Peer,
@@ -47,38 +50,39 @@ impl Session {
         self.peer.error(self.group, failure, self.stall_limit)
     }
 
-    /// Waits for `what` as long as something moves.
+    /// Waits for `what`, failing if the session makes no progress for its stall limit.
     async fn wait<T>(&self, what: impl Future<Output = T>) -> Result<T, CallError> {
         let waited = self.moved.wait(self.stall_limit, what).await;
         waited.ok_or_else(|| self.failed(Failure::Timeout))
     }
 }
 
-/// What a request in flight holds, and how its answer is found.
+/// A request in flight, with the resources that it holds and the data needed to match its response.
 #[derive(Debug)]
 struct Ticket {
     id: u64,
     sent_at: Instant,
-    /// The answering side of a stream that was opened for this request.
+    /// The receiving half of the stream, if the stream was opened for this request.
     answers: Option<Answers>,
     in_flight: InFlight,
-    /// Of the window, of the session's own bound, and of the lane's budget.
+    /// The request's shares of the request window, the session's budget and the lane's budget.
     _shares: [BudgetShare; 3],
 }
 
-/// The answering side of a stream.
+/// The half of a stream on which responses arrive.
 #[derive(Debug)]
 struct Answers {
     reader: FrameReader,
-    /// Bytes that were handed to the stream so far; the sender counts them.
+    /// Bytes written to the stream so far, updated by the sender.
     offered: Arc<AtomicU64>,
-    /// Bytes of them that the peer has reported as taken.
+    /// Bytes that the peer has reported as consumed.
     taken: u64,
 }
 
 impl Answers {
-    /// Whether a report of the peer is movement. One that says nothing new is none, so that nobody
-    /// can keep a session alive with it; one that claims more than was sent counts as all of it.
+    /// Records a progress report and returns whether it shows new progress. Repeating an offset
+    /// does not count, so a peer cannot keep a session alive that way. The offset is clamped to the
+    /// bytes sent.
     fn take(&mut self, reported: u64) -> bool {
         let taken = reported.min(self.offered.load(Ordering::Acquire));
         let grew = taken > self.taken;
@@ -87,7 +91,7 @@ impl Answers {
     }
 }
 
-/// The stream that requests go to at the moment.
+/// The stream that requests are currently sent on.
 #[derive(Debug)]
 struct OpenStream {
     send: WriteStream,
@@ -96,23 +100,24 @@ struct OpenStream {
     _slot: OwnedSemaphorePermit,
 }
 
-/// Sends the requests of a session.
+/// The sending half of an append stream.
 ///
-/// Dropping it ends the requests; the receiver still yields the answers to what is in flight.
+/// Dropping it ends the stream of requests. The receiver still yields the responses to requests in
+/// flight.
 #[derive(Debug)]
 pub struct AppendStreamSender {
     session: Session,
     method: u16,
     tickets: mpsc::Sender<Ticket>,
-    /// Requests in flight.
+    /// Limits the number of requests in flight.
     window: Budget,
-    /// What this session may hold of the lane's budget.
+    /// The part of the lane's byte budget that this session may use.
     own_budget: Budget,
     stream: Option<OpenStream>,
     next_id: u64,
 }
 
-/// Yields the answers of a session, in the order of the requests.
+/// The receiving half of an append stream, which yields responses in request order.
 #[derive(Debug)]
 pub struct AppendStreamReceiver {
     session: Session,
@@ -155,20 +160,21 @@ pub(crate) fn append_stream(
 }
 
 impl AppendStreamSender {
-    /// Sends one request, as soon as the window has a slot and the lane has bytes for it.
+    /// Sends one request, after waiting for a slot in the request window and for byte budget.
     ///
-    /// Each wait lasts as long as something moves: the answers of this session, which are read by
-    /// its receiver, or the lane, where the bytes are waited for. So poll the receiver beside it. A link
-    /// is waited for as a call does, for [`dial_limit`](crate::TransportConfig::dial_limit) at most.
+    /// Poll the receiver concurrently, because reading responses is what frees up the window. A
+    /// wait times out only after the stall limit passes without progress on this stream or, when
+    /// waiting for the lane's budget, on the lane. If there is no link, this waits for one as a
+    /// call does, for at most [`dial_limit`](crate::TransportConfig::dial_limit).
     ///
     /// # Errors
     ///
-    /// [`CallError`]; the session is over then.
+    /// Returns [`CallError`] on failure, after which the append stream cannot be used.
     ///
     /// # Cancel safety
     ///
-    /// Not cancel safe: a send that is dropped half way resets the stream, and the receiver yields
-    /// an error for what was in flight.
+    /// This method is not cancel safe. Dropping it partway resets the stream, and the receiver
+    /// yields an error for the requests in flight.
     pub async fn send(&mut self, body: Bytes) -> Result<(), CallError> {
         let (size, limit) = (body.len(), self.session.peer.frame_bytes_max());
         if size > limit {
@@ -185,7 +191,7 @@ impl AppendStreamSender {
         };
         let request = Request::new(self.session.group, self.method, body);
         let frame = [request.into_frame(Lane::Append, self.next_id)];
-        // Before the first byte leaves, so that no report of it comes too early.
+        // Count the bytes before writing, so that an early progress report is not clamped.
         let bytes = frame[0].encoded_bytes() as u64;
         open.offered.fetch_add(bytes, Ordering::AcqRel);
         let ticket = Ticket {
@@ -196,7 +202,8 @@ impl AppendStreamSender {
             _shares: [slot, own, lane],
         };
         self.next_id += 1;
-        // The queue has a place for each slot of the window, so only a dropped receiver refuses it.
+        // The channel has room for the whole window, so this fails only if the receiver was
+        // dropped.
         if self.tickets.try_send(ticket).is_err() {
             let end = LinkEnd::StreamOnly;
             let reason = "the session's receiver is gone".to_owned();
@@ -213,19 +220,20 @@ impl AppendStreamSender {
         Ok(())
     }
 
-    /// The next request, counted on a connection, and the open stream if that may go on.
+    /// Counts the next request as in flight on a connection. Also returns the open stream, if it
+    /// can still be used.
     async fn connection(&mut self) -> Result<(InFlight, Option<OpenStream>), CallError> {
-        // A stream of a connection that drains or has ended is finished, and what is in flight on it is
-        // still answered.
+        // If the stream's connection is draining or closed, dropping the stream finishes it.
+        // Requests in flight on it can still get their responses.
         if let Some(open) = self.stream.take()
             && open.link.takes_calls()
             && let Some(in_flight) = Arc::clone(&open.link).begin()
         {
             return Ok((in_flight, Some(open)));
         }
-        // Two streams, and two connections all the more, bring their requests in no order: a follower that
-        // gets the later append first does not know the entries before it, and to its leader it looks as
-        // if it had lost them. So all answers are waited for. The request at hand has a slot already.
+        // Requests on different streams can arrive in any order. A follower that received the later
+        // append first would appear to its leader to have lost the earlier entries. So wait for all
+        // outstanding responses. The current request already holds one slot.
         let others = self.window.borrow(SESSION_REQUESTS_MAX - 1);
         drop(self.session.wait(others).await?);
         let Session { peer, group, .. } = &self.session;
@@ -234,8 +242,9 @@ impl AppendStreamSender {
         Ok((peer.begin(*group, deadline).await?, None))
     }
 
-    /// Bytes of the lane's budget, which others may hold for as long as they move. A session that has its
-    /// part waits for its own answers first, outside the lane's queue: there the others would wait behind it.
+    /// Acquires `size` bytes of the session's budget and then of the lane's, waiting as long as
+    /// there is progress. In this order, a session at its own limit does not block other sessions
+    /// in the lane's queue.
     async fn budget(&self, link: &Connection, size: usize) -> Result<[BudgetShare; 2], CallError> {
         let (session, limit) = (&self.session, self.session.stall_limit);
         let taken = async {
@@ -251,8 +260,9 @@ impl AppendStreamSender {
         }
     }
 
-    /// Opens a stream for a request that may leave at once.
-    // L5: the other end waits 2 s for the first header, and for bytes a request may wait longer.
+    /// Opens a stream for a request that already has its budget and can be sent immediately.
+    ///
+    /// L5: the peer waits only 2 s for the first header, and acquiring the budget can take longer.
     async fn open(
         &self,
         link: &Arc<Connection>,
@@ -262,7 +272,7 @@ impl AppendStreamSender {
             let full = link.lane_full(Lane::Append, APPEND_STREAMS_MAX, "streams");
             return Err(failed(full));
         };
-        // The lane has a place, but the peer grants the stream when it likes.
+        // The lane has a free slot, but the peer may take a while to grant the stream.
         let opened = timeout(self.session.stall_limit, link.quic.open_bi()).await;
         let opened = opened.map_err(|_| failed(Failure::Timeout))?;
         let (stream, recv) = opened.map_err(|error| failed(link.cut(&error)))?;
@@ -282,11 +292,11 @@ impl AppendStreamSender {
         Ok((open, Some(answers)))
     }
 
-    /// Gives the stream back if nothing is in flight; the next request opens another. Call it when
-    /// there was nothing to send for [`SESSION_IDLE`](crate::limits::SESSION_IDLE).
+    /// Releases the QUIC stream if no request is in flight. The next request opens a new one. Call
+    /// this after having nothing to send for [`SESSION_IDLE`](crate::limits::SESSION_IDLE).
     pub fn release_idle(&mut self) {
         if self.window.left() == SESSION_REQUESTS_MAX {
-            // Dropping a whole stream finishes it.
+            // Dropping a stream between frames finishes it gracefully.
             self.stream = None;
         }
     }
@@ -303,19 +313,19 @@ impl Drop for AppendStreamSender {
         if self.tickets.is_closed()
             && let Some(open) = &mut self.stream
         {
-            // Nobody waits for answers any more, so the peer need not work on what it has.
+            // The receiver is gone, so reset the stream to spare the peer the remaining work.
             open.send.whole = false;
         }
     }
 }
 
 impl AppendStreamReceiver {
-    /// The next answer. `None` when the sender is dropped and all answers have come, and after an
-    /// error.
+    /// Returns the next response. Returns `None` after an error, or once the sender has been
+    /// dropped and all responses have arrived.
     ///
     /// # Cancel safety
     ///
-    /// Cancel safe: no answer is lost.
+    /// This method is cancel safe. No response is lost.
     pub async fn next(&mut self) -> Option<Result<Bytes, CallError>> {
         if self.ended {
             return None;
@@ -340,7 +350,7 @@ impl AppendStreamReceiver {
             let deadline = ticket.sent_at.max(moved.last()) + self.session.stall_limit;
             let frame = match timeout_at(deadline, answers.reader.step()).await {
                 Ok(Ok(Step::Frame(frame))) => frame,
-                // A large answer on a slow path.
+                // Part of a large response has arrived, which counts as progress.
                 Ok(Ok(Step::Piece)) => {
                     note_movement();
                     continue;

@@ -1,9 +1,9 @@
-//! The asking side of the Call lane: which stream a call takes, and how many there are at once.
+//! The client side of the Call lane, which picks a stream for each call and limits the calls in
+//! flight.
 //!
-//! Small calls share one stream (`shared_stream`). A large one takes a stream of its own while it
-//! lasts, from a pool of idle ones, because those behind it would wait for its bytes. All large ones of a
-//! link together leave some of the lane's budget to small ones. To the other end both are the same
-//! (`server`).
+//! Small calls share one stream (`shared_stream`). A large call borrows a dedicated stream from a
+//! pool, so that it does not delay other calls. Large calls always leave part of the lane's budget
+//! for small ones. The `server` side treats both kinds of stream alike.
 
 use bytes::Bytes;
 use quinn::WriteError;
@@ -26,7 +26,7 @@ use crate::link::lanes::queued_call::queued_call;
 use crate::link::lock::lock;
 use crate::link::request::Request;
 
-/// One call on the Call lane.
+/// Makes one call on the Call lane.
 pub(crate) async fn call(
     link: &Connection,
     request: Request,
@@ -45,7 +45,7 @@ pub(crate) async fn call(
         let unit = "calls of one group";
         return Err(link.lane_full(Lane::Call, GROUP_CALLS_MAX, unit));
     };
-    // What few calls wait for is boxed, or every small one would have its size.
+    // Box the rare paths, so that they do not enlarge the future of every small call.
     if size > CALL_SHARED_BYTES_MAX {
         return Box::pin(large_call(link, request, deadline)).await;
     }
@@ -57,15 +57,15 @@ pub(crate) async fn call(
     queued_call(link, shared, frame, deadline, Some(&shared.send_queue)).await
 }
 
-/// A call that is too large for the shared stream.
+/// Makes a call that is too large for the shared stream.
 async fn large_call(
     link: &Connection,
     request: Request,
     deadline: Instant,
 ) -> Result<Bytes, Failure> {
     let bytes = request.body.len().min(LARGE_CALLS_BYTES_MAX);
-    // Large ones wait for each other here, and not in the lane's queue: there small ones would wait behind
-    // them for a group that does not answer.
+    // Large calls queue on their own budget first. If they queued on the lane's budget, an
+    // unresponsive group would also block the small calls behind them.
     let _large = wait_for(link, &link.calls.large_budget, bytes, deadline).await?;
     let _share = wait_for(link, &link.call_budget, bytes, deadline).await?;
     let frame = request.into_frame(Lane::Call, 0);
@@ -73,7 +73,7 @@ async fn large_call(
     exchange.await.unwrap_or(Err(Failure::Timeout))
 }
 
-/// Bytes of a budget, waited for until the deadline.
+/// Waits until the deadline for `bytes` of `budget`.
 async fn wait_for<'a>(
     link: &Connection,
     budget: &'a Budget,
@@ -81,11 +81,11 @@ async fn wait_for<'a>(
     deadline: Instant,
 ) -> Result<SemaphorePermit<'a>, Failure> {
     let share = timeout_at(deadline, budget.borrow(bytes)).await;
-    // Nothing was sent, and whoever asks elsewhere must know it.
+    // Report `LaneFull` rather than a timeout, so that the caller knows that nothing was sent.
     share.map_err(|_| link.lane_full(Lane::Call, budget.total(), "bytes"))
 }
 
-/// One call on a stream of its own: an idle one of the pool, or a new one.
+/// Makes one call on a dedicated stream, taken from the pool or newly opened.
 async fn exchange(
     link: &Connection,
     mut frame: Frame,
@@ -107,7 +107,7 @@ async fn exchange(
     let frame = [frame];
     let written = link.write(&mut stream.send.stream, Lane::Call, &frame);
     match written.await {
-        // The peer may have stopped the stream because it refuses the call; its answer says so.
+        // The peer may have stopped the stream to refuse the call. Its response gives the reason.
         Ok(()) | Err(WriteError::Stopped(_)) => {}
         Err(error) => return Err(link.cut(&error)),
     }
@@ -121,11 +121,11 @@ async fn exchange(
         return Err(link.cut(&"the peer answered another call on this stream"));
     }
     let large = reply.body.len() > REPLY_FREE_BYTES_MAX;
-    // A refusal may have come in the middle of the body, and then the peer has done with the stream.
+    // Do not reuse the stream after a refusal, because the peer may have stopped it mid-body.
     let body = answer_in(reply).map_err(Failure::Refused)?;
     let taken = [Frame::bare(FrameKind::Taken, Lane::Call, id)];
     let send = &mut stream.send.stream;
-    // A peer that did not wait for this has ended the stream. Its answer is here all the same.
+    // This write fails if the peer has already ended the stream, but the reply is still valid.
     if !large || write_frames(send, taken.iter()).await.is_ok() {
         stream.send.whole = true;
         stream.next_id += 1;

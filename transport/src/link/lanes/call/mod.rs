@@ -1,7 +1,8 @@
-//! The Call lane: calls of any size, answered in any order.
+//! The Call lane, for calls of any size whose responses may arrive in any order.
 //!
-//! Small calls share one stream, because a frame on an open stream costs a tenth of opening one. The price: they
-//! share loss, and a large reply delays those behind it.
+//! Small calls share one stream, because sending a frame on an open stream costs a tenth as much as
+//! opening a new one. In return, packet loss affects all of them, and a large reply delays the
+//! replies after it.
 
 pub(crate) mod client;
 pub(crate) mod server;

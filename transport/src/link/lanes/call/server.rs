@@ -1,8 +1,9 @@
-//! The answering side of the Call lane.
+//! The server side of the Call lane.
 //!
-//! Any number of calls may be under way on a stream, and answers leave in the order in which they are
-//! ready. What is ready at the first look is answered by the task that read it; only what waits gets a
-//! task, and a cancel ends it. A peer that does not take its answers is not read any further.
+//! A stream may carry any number of concurrent calls, and responses are sent in the order in which
+//! they become ready. A handler that completes on its first poll runs on the reading task. Any
+//! other handler gets its own task, which a `Cancel` frame aborts. If the peer does not read its
+//! responses, no more of its calls are read.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::{pending, ready};
@@ -29,18 +30,18 @@ use crate::link::lanes::answer::{
     Answer, answer, answer_frame, busy, deadline_passed, fitting, stop_code, too_large,
 };
 
-/// How a stream ends.
+/// The way in which a stream ends.
 #[derive(Debug)]
 enum End {
-    /// The caller is gone, or has its answers.
+    /// The caller is gone or has received all its responses.
     Over,
-    /// It is reset and stopped.
+    /// Reset and stop the stream with this code.
     Broken(StreamCode),
-    /// One call is refused behind the answers that are ready, and the stream is stopped.
+    /// Send this refusal after the responses that are ready, then stop the stream.
     Refused(Frame, StreamCode),
 }
 
-/// An answer, its place, and the bytes of the budget that it needs.
+/// A response, its permit, and the reply budget that it holds.
 type Answered = (Frame, OwnedSemaphorePermit, Option<BudgetShare>);
 
 /// Serves the calls of one stream.
@@ -48,14 +49,14 @@ pub(crate) async fn serve(link: Arc<Connection>, mut reader: FrameReader, mut se
     let send_queue = SendQueue::new(CALL_ANSWERS_MAX, usize::MAX);
     let stopped = send.stopped();
     let end = {
-        // What was answered by the task that read it is here. Others join if handlers run.
+        // Inline responses are already queued. Wait for more only if handler tasks are running.
         let joining = || Join::all_if(!link.calls.running.is_empty());
         let next = |_| (joining(), CALL_WRITE_FRAMES_MAX);
         let writing = send_queue.write(link.counters(), Lane::Call, &mut send, next, |_| {});
         tokio::pin!(writing);
         let mut calls = ServedCalls::new(&link, &send_queue);
         let end = tokio::select! {
-            // Whatever has arrived is answered before the answers are written.
+            // Handle all calls that have arrived before writing any responses.
             biased;
             end = calls.run(&mut reader) => end,
             _ = &mut writing => End::Over,
@@ -65,7 +66,7 @@ pub(crate) async fn serve(link: Arc<Connection>, mut reader: FrameReader, mut se
         if let End::Refused(frame, _) = &end {
             send_queue.push(Frame::clone(frame), None);
             send_queue.close();
-            // A peer that does not read its answers does not read this one either.
+            // Time out, because a peer that is not reading responses will not read this one either.
             drop(timeout(HELLO_LIMIT, writing).await);
         }
         end
@@ -83,20 +84,21 @@ pub(crate) async fn serve(link: Arc<Connection>, mut reader: FrameReader, mut se
     }
 }
 
-/// The calls of one stream that are under way.
+/// The calls in progress on one stream.
 struct ServedCalls<'a> {
     link: &'a Arc<Connection>,
     send_queue: &'a SendQueue,
     tasks: JoinSet<Answered>,
-    /// Calls whose answers are not ready.
+    /// Calls whose responses are not ready yet.
     running: HashMap<u64, AbortHandle>,
-    /// The bytes of large replies that the caller has not taken, and until when it has to.
+    /// The budget held by each large reply that the caller has not confirmed, with the deadline for
+    /// confirming it.
     untaken: HashMap<u64, (Arc<BudgetShare>, Instant)>,
-    /// A place for the answer of the next call, where it had to be waited for.
-    place: Option<OwnedSemaphorePermit>,
-    /// When the last bytes came.
+    /// A permit for the next call's response, if one had to be waited for.
+    permit: Option<OwnedSemaphorePermit>,
+    /// The time at which data last arrived.
     arrived: Instant,
-    /// The frame that has begun to arrive, and its deadline.
+    /// The header and deadline of a partly received frame.
     begun: Option<(FrameHeader, Instant)>,
 }
 
@@ -108,13 +110,13 @@ impl<'a> ServedCalls<'a> {
             tasks: JoinSet::new(),
             running: HashMap::new(),
             untaken: HashMap::new(),
-            place: None,
+            permit: None,
             arrived: Instant::now(),
             begun: None,
         }
     }
 
-    /// Reads and answers, until the stream is of no use any more.
+    /// Reads and handles calls until the stream ends or fails.
     async fn run(&mut self, reader: &mut FrameReader) -> End {
         let mut frames = VecDeque::new();
         let (mut reading, mut unwritten) = (true, 0);
@@ -125,32 +127,34 @@ impl<'a> ServedCalls<'a> {
             if frames.is_empty() {
                 self.begun = self.arriving(reader);
                 if !reading && self.running.is_empty() {
-                    // The writer ends the stream behind the last answer.
+                    // The writer finishes the stream after the last response.
                     self.send_queue.close();
                     return pending().await;
                 }
             }
             if reader.taken() - unwritten > 2 * READ_CHUNK_BYTES_MAX as u64 {
-                // A peer that never rests gets its answers all the same, and others their turn.
+                // Yield so that a peer that sends continuously cannot starve the writer or other
+                // tasks.
                 unwritten = reader.taken();
                 yield_now().await;
             }
-            // One that is whole waits for its place, and its handler has the deadline.
+            // A complete frame is only waiting for a permit, and its deadline is enforced on the
+            // handler.
             let arriving = self.begun.filter(|_| frames.is_empty());
             let late = arriving.filter(|(header, _)| is_large(header));
             let untaken = self.untaken.values().map(|(_, due)| *due).min();
-            let places = &self.link.calls.answers;
+            let permits = &self.link.calls.answers;
             tokio::select! {
                 biased;
-                // One that fails was cancelled.
-                Some(done) = self.tasks.join_next() => if let Ok((frame, place, share)) = done {
-                    // A cancel may have come while it was ready already.
+                // A task fails only if it was cancelled.
+                Some(done) = self.tasks.join_next() => if let Ok((frame, permit, share)) = done {
+                    // The call may have been cancelled after its task finished.
                     if self.running.remove(&frame.header.id).is_some() {
-                        self.send(frame, place, share);
+                        self.send(frame, permit, share);
                     }
                 },
-                place = Arc::clone(places).acquire_owned(), if !frames.is_empty() => {
-                    self.place = place.ok();
+                permit = Arc::clone(permits).acquire_owned(), if !frames.is_empty() => {
+                    self.permit = permit.ok();
                 }
                 read = reader.batch(&mut frames), if reading && frames.is_empty() => {
                     self.link.counters().received_all(Lane::Call, frames.iter());
@@ -159,14 +163,14 @@ impl<'a> ServedCalls<'a> {
                         Ok(goes_on) => reading = goes_on,
                         Err(FrameReadError::Stream(_)) => return End::Over,
                         Err(FrameReadError::Frame(error)) => {
-                            // What came before it is answered.
+                            // Handle the frames that arrived before the invalid one.
                             return self.take_all(&mut frames).err().unwrap_or_else(|| unreadable(&error));
                         }
                     }
                 }
-                // The caller did not say in time that it took a large reply.
+                // The caller did not confirm receipt of a large reply in time.
                 () = passed(untaken) => return End::Broken(StreamCode::Cancelled),
-                // L5: the body of a large call has its deadline too.
+                // L5: the deadline also applies to receiving the body of a large call.
                 () = passed(late.map(|(_, deadline)| deadline)) => if let Some((header, _)) = late {
                     let refusal = answer_frame(&header, Err(deadline_passed()));
                     return End::Refused(refusal, StreamCode::Cancelled);
@@ -175,29 +179,29 @@ impl<'a> ServedCalls<'a> {
         }
     }
 
-    /// The frame that has begun to arrive, and its deadline.
+    /// Returns the header and deadline of the partly received frame, if there is one.
     fn arriving(&self, reader: &FrameReader) -> Option<(FrameHeader, Instant)> {
         let header = reader.arriving()?;
         let known = self.begun.filter(|(begun, _)| begun == header);
         known.or_else(|| Some((*header, deadline(header, self.arrived))))
     }
 
-    /// Acts on what was read, as far as there are places for the answers.
+    /// Handles received frames for as long as response permits are available.
     fn take_all(&mut self, frames: &mut VecDeque<Frame>) -> Result<(), End> {
         while let Some(frame) = frames.front() {
             let id = frame.header.id;
             match (frame.header.kind, frame.header.lane) {
                 (FrameKind::Call, Lane::Call) => {
-                    let places = Arc::clone(&self.link.calls.answers);
-                    let place = self.place.take();
-                    let place = place.or_else(|| places.try_acquire_owned().ok());
-                    let Some(place) = place else { return Ok(()) };
+                    let permits = Arc::clone(&self.link.calls.answers);
+                    let permit = self.permit.take();
+                    let permit = permit.or_else(|| permits.try_acquire_owned().ok());
+                    let Some(permit) = permit else { return Ok(()) };
                     if let Some(frame) = frames.pop_front() {
-                        self.call(frame, place)?;
+                        self.call(frame, permit)?;
                     }
                     continue;
                 }
-                // One that is answered already has nothing to stop.
+                // A call that has already completed needs no cancelling.
                 (FrameKind::Cancel, Lane::Call) => {
                     if let Some(task) = self.running.remove(&id) {
                         task.abort();
@@ -211,7 +215,7 @@ impl<'a> ServedCalls<'a> {
         Ok(())
     }
 
-    fn call(&mut self, frame: Frame, place: OwnedSemaphorePermit) -> Result<(), End> {
+    fn call(&mut self, frame: Frame, permit: OwnedSemaphorePermit) -> Result<(), End> {
         let header = frame.header;
         if self.running.contains_key(&header.id) || self.untaken.contains_key(&header.id) {
             return Err(End::Broken(StreamCode::Malformed));
@@ -222,37 +226,37 @@ impl<'a> ServedCalls<'a> {
             None => deadline(&header, self.arrived),
         };
         if deadline <= self.arrived {
-            self.reply(answer_frame(&header, Err(deadline_passed())), place);
+            self.reply(answer_frame(&header, Err(deadline_passed())), permit);
         } else if self.link.calls.running.len() >= CALLS_IN_FLIGHT_MAX {
-            self.reply(busy(&header, CALLS_IN_FLIGHT_MAX), place);
+            self.reply(busy(&header, CALLS_IN_FLIGHT_MAX), permit);
         } else {
             match answer(self.link, frame, deadline) {
-                Answer::Ready(frame) => self.reply(frame, place),
-                Answer::Later(answer) => self.spawn(header.id, answer, place),
+                Answer::Ready(frame) => self.reply(frame, permit),
+                Answer::Later(answer) => self.spawn(header.id, answer, permit),
             }
         }
         Ok(())
     }
 
-    /// Sends an answer that is ready. A large one that has to wait for the budget does so in a task
-    /// of its own, and holds up nobody.
-    fn reply(&mut self, frame: Frame, place: OwnedSemaphorePermit) {
+    /// Sends a response that is ready. If a large reply must wait for budget, it does so in its own
+    /// task so that other calls are not delayed.
+    fn reply(&mut self, frame: Frame, permit: OwnedSemaphorePermit) {
         let frame = fitting_caller(self.link, frame);
         if !needs_budget(&frame) {
-            return self.send(frame, place, None);
+            return self.send(frame, permit, None);
         }
         match self.link.reply_budget.take(frame.body.len()).now_or_never() {
-            Some(share) => self.send(frame, place, Some(share)),
-            None => self.spawn(frame.header.id, ready(frame), place),
+            Some(share) => self.send(frame, permit, Some(share)),
+            None => self.spawn(frame.header.id, ready(frame), permit),
         }
     }
 
-    /// Runs a call to its answer, and waits for what a large answer needs.
+    /// Spawns a task that waits for a response and, if the response is large, for its budget.
     fn spawn(
         &mut self,
         id: u64,
         frame: impl Future<Output = Frame> + Send + 'static,
-        place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) {
         let (link, running) = (Arc::clone(self.link), self.link.calls.running.token());
         let task = async move {
@@ -263,25 +267,25 @@ impl<'a> ServedCalls<'a> {
             } else {
                 None
             };
-            (frame, place, share)
+            (frame, permit, share)
         };
         self.running.insert(id, self.tasks.spawn(task));
     }
 
-    fn send(&mut self, frame: Frame, place: OwnedSemaphorePermit, share: Option<BudgetShare>) {
-        // Bytes of the budget are given back when the reply is both written and taken.
+    fn send(&mut self, frame: Frame, permit: OwnedSemaphorePermit, share: Option<BudgetShare>) {
+        // The budget is released once the reply has been both written and confirmed.
         let share = share.map(Arc::new);
         if let Some(share) = &share {
             let due = Instant::now() + REPLY_TAKEN_LIMIT;
             let untaken = (Arc::clone(share), due);
             self.untaken.insert(frame.header.id, untaken);
         }
-        // The writer is polled behind this, in the same task.
-        self.send_queue.put(frame, Some((place, share)));
+        // No wakeup is needed, because this task polls the writer next.
+        self.send_queue.put(frame, Some((permit, share)));
     }
 }
 
-/// Whether a call has a stream of its own for its size.
+/// Returns whether a call is large enough to use a dedicated stream.
 const fn is_large(header: &FrameHeader) -> bool {
     header.body_bytes as usize > CALL_SHARED_BYTES_MAX
 }
@@ -290,7 +294,7 @@ fn needs_budget(frame: &Frame) -> bool {
     frame.body.len() > REPLY_FREE_BYTES_MAX
 }
 
-/// What becomes of a stream that cannot be read on.
+/// Returns how to end a stream after a frame error.
 fn unreadable(error: &FrameError) -> End {
     let code = stop_code(error);
     match too_large(error) {
@@ -299,10 +303,10 @@ fn unreadable(error: &FrameError) -> End {
     }
 }
 
-/// A reply over the caller's limit would end its stream.
+/// Replaces a reply above the caller's size limit with a refusal, because it would end the stream.
 fn fitting_caller(link: &Connection, frame: Frame) -> Frame {
     let limit = link.handshake.frame_bytes_max;
     fitting(frame, limit, |size| {
-        format!("the reply has {size} bytes, the caller takes {limit}")
+        format!("the reply has {size} bytes, but the caller accepts at most {limit}")
     })
 }

@@ -1,8 +1,9 @@
-//! The stream that the small calls of one end share.
+//! The stream that a node's small outgoing calls share.
 //!
-//! There is at most one at a time, opened at the first call and again when it has ended. Answers come
-//! in any order. A call that is dropped is cancelled by a frame, if it has left at all. What ends the
-//! stream fails the calls that have left; the others take the next one.
+//! There is at most one such stream per connection. It is opened by the first call, and reopened if
+//! it ends. Responses may arrive in any order. If a call is dropped after being sent, a `Cancel`
+//! frame follows it. When the stream ends, calls that were already sent fail, and queued calls use
+//! the next stream.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,14 +21,17 @@ use crate::link::io::send_queue::{Join, Queued, SendQueueFull};
 use crate::link::io::stream::FrameReader;
 use crate::link::lanes::answer::{answer_in, answers_call};
 
-/// How many of the calls in flight leave in one write. If all did, the peer would have nothing to do until all were
-/// written, and their callers nothing until all were answered: a fourth of two cores was idle. In four parts there are
-/// 1.2 times as many calls a second at 64 to 256 in flight. Few calls cost more each than that gains.
+/// Returns the maximum number of frames per write, which is about a quarter of the calls in flight.
+///
+/// Writing all calls together would leave the peer idle until the write completes, and the callers
+/// idle until every response arrives. Smaller writes let both sides work in parallel. With few
+/// calls, the cost of the extra writes outweighs that gain.
 fn frames_of_write(in_flight: usize) -> usize {
     (in_flight / 4).clamp(32, CALL_WRITE_FRAMES_MAX)
 }
 
-/// Takes answers. A large one is acknowledged, whether its caller still waits or not.
+/// Delivers responses to their callers. Confirms receipt of each large reply, even if its caller is
+/// no longer waiting.
 fn settle(shared: &CallQueue, frames: &mut VecDeque<Frame>) -> Result<(), SendQueueFull> {
     let large = |frame: &&Frame| frame.body.len() > REPLY_FREE_BYTES_MAX;
     for frame in frames.iter().filter(large) {
@@ -40,7 +44,7 @@ fn settle(shared: &CallQueue, frames: &mut VecDeque<Frame>) -> Result<(), SendQu
     Ok(())
 }
 
-/// Carries the small calls, on one stream after the other, until the link ends.
+/// Sends small calls until the link ends, opening a new stream whenever the previous one ends.
 pub(crate) async fn share_loop(link: Arc<Connection>) {
     let shared = &link.calls.shared;
     let streams = async {
@@ -58,20 +62,20 @@ pub(crate) async fn share_loop(link: Arc<Connection>) {
     };
     tokio::select! {
         () = streams => {}
-        // The connection has the send queue, so an idle one would keep both for ever.
+        // The connection owns the send queue, so waiting on an idle queue would leak both.
         _ = link.quic.closed() => {}
     }
 }
 
-/// Carries calls on one stream, until it ends. Says why it did.
+/// Sends calls on one stream until it ends, and returns the reason it ended.
 async fn share(link: &Connection, send: &mut SendStream, reader: &mut FrameReader) -> String {
     let CallQueue {
         send_queue,
         pending,
     } = &link.calls.shared;
     let mut opened = false;
-    // Passes over what is of no use any more. A stream begins with a call (L5): words about calls of an
-    // earlier stream do not open another.
+    // Skip obsolete frames. A stream must start with a call (L5), so drop any leading frames that
+    // refer to calls on an earlier stream.
     let depart = |frames: &mut VecDeque<Queued>| {
         pending.depart(frames);
         frames.retain(|queued| {
@@ -81,14 +85,15 @@ async fn share(link: &Connection, send: &mut SendStream, reader: &mut FrameReade
     };
     let next = |here| {
         let in_flight = link.calls.in_flight.load(Ordering::Relaxed);
-        // Each call in flight that is not here may be one whose caller is about to ask again.
+        // Wait for more frames if other calls are in flight, because their callers may soon call
+        // again.
         (Join::all_if(in_flight > here), frames_of_write(in_flight))
     };
     let writing = send_queue.write(link.counters(), Lane::Call, send, next, depart);
     tokio::select! {
         reason = read_answers(link, reader) => reason,
         written = writing => match written {
-            // The peer may have stopped the stream because it refuses a call; its answer says so.
+            // The peer may have stopped the stream to refuse a call. Its response gives the reason.
             Err(WriteError::Stopped(_)) => {
                 let rest = timeout(HELLO_LIMIT, read_answers(link, reader));
                 rest.await.unwrap_or_else(|_| "the peer stopped the stream".to_owned())
@@ -99,17 +104,17 @@ async fn share(link: &Connection, send: &mut SendStream, reader: &mut FrameReade
     }
 }
 
-/// Hands out answers until the stream ends. Says why it did.
+/// Delivers responses until the stream ends, and returns the reason it ended.
 async fn read_answers(link: &Connection, reader: &mut FrameReader) -> String {
     let mut frames = VecDeque::new();
     loop {
         let read = reader.batch(&mut frames).await;
         link.counters().received_all(Lane::Call, frames.iter());
         if !frames.iter().all(answers_call) {
-            return "the peer sent what is no answer".to_owned();
+            return "the peer sent a frame that is not a response".to_owned();
         }
         if settle(&link.calls.shared, &mut frames).is_err() {
-            return "the peer answers and does not read".to_owned();
+            return "the peer sends responses but does not read the stream".to_owned();
         }
         match read {
             Ok(true) => {}
@@ -124,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_calls_leave_together_and_many_in_four_writes_up_to_the_limit() {
+    fn write_size_is_a_quarter_of_the_calls_in_flight_within_bounds() {
         assert_eq!([1, 32, 128].map(frames_of_write), [32; 3]);
         assert_eq!(frames_of_write(256), 64);
         let most = 4 * CALL_WRITE_FRAMES_MAX;

@@ -1,9 +1,9 @@
-//! What one connection keeps for its Call lane: how many calls there are, and the streams that wait for the next.
+//! The per-connection state of the Call lane: call counts and the pool of idle streams.
 //!
-//! One group has three quarters of the calls in flight at most, or requests that are forwarded to a group without a
-//! quorum would take all places. Groups are counted in 64 places by a hash of their ids, so a call takes no lock
-//! for it, and those that share a place share its bound. Large calls have a part of the lane's bytes, because each
-//! holds them until it is answered.
+//! One group may use at most three quarters of the calls in flight, so that requests forwarded to a
+//! group without a quorum cannot fill the lane. To avoid a lock, groups are hashed into 64 buckets,
+//! and groups in the same bucket share the limit. Large calls may use only part of the lane's byte
+//! budget, because each holds its bytes until it gets a response.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,10 +23,10 @@ use crate::link::io::call_queue::CallQueue;
 use crate::link::io::stream::{FrameReader, WriteStream};
 use crate::link::lock::lock;
 
-/// Places in which the calls of groups are counted: 512 bytes for each link.
-const GROUP_PLACES: usize = 64;
+/// The number of buckets for per-group call counts. They take 512 bytes per link.
+const GROUP_BUCKETS: usize = 64;
 
-/// A stream that carries one call at a time. One that is dropped in the middle of a call is reset and stopped.
+/// A stream that carries one call at a time. If dropped during a call, it is reset and stopped.
 #[derive(Debug)]
 pub(crate) struct CallStream {
     pub(crate) send: WriteStream,
@@ -53,19 +53,19 @@ impl Drop for CallStream {
     }
 }
 
-/// The lane of one connection, in both directions.
+/// The Call lane's state for one connection, in both directions.
 #[derive(Debug)]
 pub(crate) struct Calls {
     pub(crate) in_flight: AtomicUsize,
-    /// The same by group, in places that several groups may share: a map would be a lock for each call.
-    of_groups: [AtomicUsize; GROUP_PLACES],
+    /// Calls in flight per group bucket. A map would need a lock for every call.
+    of_groups: [AtomicUsize; GROUP_BUCKETS],
     pub(crate) shared: CallQueue,
     pub(crate) idle: Mutex<Vec<CallStream>>,
-    /// What large calls of this end may hold of the lane's budget.
+    /// The part of the lane's budget that outgoing large calls may use.
     pub(crate) large_budget: Budget,
-    /// Calls of the peer that run here, or whose large replies wait for bytes of their budget.
+    /// Incoming calls that are running, or whose large replies are waiting for budget.
     pub(crate) running: TaskTracker,
-    /// Places for calls of the peer until their answers are written.
+    /// Permits for incoming calls, each held until the response has been written.
     pub(crate) answers: Arc<Semaphore>,
 }
 
@@ -73,7 +73,7 @@ impl Calls {
     pub(crate) fn new() -> Self {
         Self {
             in_flight: AtomicUsize::new(0),
-            of_groups: [const { AtomicUsize::new(0) }; GROUP_PLACES],
+            of_groups: [const { AtomicUsize::new(0) }; GROUP_BUCKETS],
             shared: CallQueue::new(CALL_QUEUE_FRAMES_MAX, CALL_QUEUE_BYTES_MAX),
             idle: Mutex::default(),
             large_budget: Budget::new(LARGE_CALLS_BYTES_MAX),
@@ -82,11 +82,11 @@ impl Calls {
         }
     }
 
-    /// Calls of this end that are under way for a group, and for those that share its place.
+    /// Returns the counter of outgoing calls in flight for the group's bucket.
     pub(crate) fn of_group(&self, group: GroupId) -> &AtomicUsize {
-        // Spreads ids that follow each other, and those that differ in their upper bits alone.
+        // This hash spreads consecutive IDs as well as IDs that differ only in their upper bits.
         let hash = group.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
-        &self.of_groups[hash as usize % GROUP_PLACES]
+        &self.of_groups[hash as usize % GROUP_BUCKETS]
     }
 
     pub(crate) fn give_back(&self, stream: CallStream) {
@@ -94,16 +94,16 @@ impl Calls {
         if idle.len() < CALL_STREAMS_IDLE_MAX {
             idle.push(stream);
         }
-        // One too many is dropped, which finishes it; the peer's end of it ends too.
+        // If the pool is full, dropping the stream finishes it, and the peer then closes its side.
     }
 }
 
-/// One more, until it is dropped.
+/// A guard that increments a counter and decrements it on drop.
 #[derive(Debug)]
 pub(crate) struct Counted<'a>(&'a AtomicUsize);
 
 impl<'a> Counted<'a> {
-    /// `None` if there are `most` already.
+    /// Increments `count`, or returns `None` if it has already reached `most`.
     pub(crate) fn new(count: &'a AtomicUsize, most: usize) -> Option<Self> {
         let before = count.fetch_add(1, Ordering::AcqRel);
         let counted = Self(count);

@@ -1,4 +1,4 @@
-//! The bytes of a snapshot as its receiver's service reads them.
+//! The reader through which a service receives the bytes of a snapshot.
 
 use std::fmt;
 use std::io::{self, Cursor};
@@ -24,13 +24,14 @@ pub(crate) struct Progress {
     pub(crate) due: Notify,
 }
 
-/// The bytes of a transfer as they come in: exactly as many as were announced, or an error.
+/// The incoming bytes of a snapshot transfer. Yields exactly the announced number of bytes, or an
+/// error.
 ///
-/// Reading gives the sender its budget back, so read no faster than you store. Dropping it stops
-/// the sender.
+/// Reading releases the sender's byte budget, so read no faster than you can store the data.
+/// Dropping the body stops the sender.
 pub struct SnapshotStreamBody {
     length: u64,
-    /// What came with the head, and the stream behind it.
+    /// The bytes that arrived with the head frame, followed by the rest of the stream.
     bytes: Take<Chain<Cursor<Bytes>, RecvStream>>,
     progress: Arc<Progress>,
     counters: Arc<Counters>,
@@ -52,7 +53,7 @@ impl SnapshotStreamBody {
         }
     }
 
-    /// Bytes that the sender announced.
+    /// Returns the total length in bytes that the sender announced.
     pub const fn length(&self) -> u64 {
         self.length
     }
@@ -80,7 +81,7 @@ impl AsyncRead for SnapshotStreamBody {
             let text = format!("the sender ended with {left} bytes missing");
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, text)));
         }
-        // What the service has taken is reported when enough has come together.
+        // Report progress once the service has consumed enough bytes.
         self.counters.received(Lane::Snapshot, 0, taken);
         let stored = &self.progress.stored;
         let stored = stored.fetch_add(taken as u64, Ordering::AcqRel) + taken as u64;

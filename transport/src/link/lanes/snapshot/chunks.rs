@@ -1,16 +1,17 @@
-//! The memory of the chunks of a transfer, used again as soon as the peer has acknowledged what was in it: new memory
-//! from the system for each chunk would take a twelfth of the processor time of a transfer.
+//! A pool of chunk buffers for a transfer. A buffer is reused once the peer has acknowledged its
+//! contents, because allocating one per chunk would take about a twelfth of a transfer's CPU time.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-/// Chunks that were handed to the stream, oldest first; no more than are in flight.
+/// The chunks written to the stream, oldest first. Holds no more than were in flight together.
 #[derive(Debug, Default)]
 pub(crate) struct Chunks(VecDeque<Bytes>);
 
 impl Chunks {
-    /// Memory for so many bytes, with what was in it.
+    /// Returns a buffer with a capacity of at least `bytes`. A reused buffer still has its old
+    /// contents.
     pub(crate) fn room(&mut self, bytes: usize) -> BytesMut {
         match self.0.pop_front().map(Bytes::try_into_mut) {
             Some(Ok(acknowledged)) if acknowledged.capacity() >= bytes => return acknowledged,
@@ -20,7 +21,7 @@ impl Chunks {
         BytesMut::with_capacity(bytes)
     }
 
-    /// This chunk is in flight from now on.
+    /// Records that `chunk` is in flight, so that its buffer can be reused later.
     pub(crate) fn sent(&mut self, chunk: &Bytes) {
         self.0.push_back(chunk.clone());
     }
@@ -31,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_used_again_when_nobody_else_has_it() {
+    fn buffer_is_reused_once_no_other_reference_remains() {
         let mut chunks = Chunks::default();
         let mut next = |bytes: usize| {
             let mut room = chunks.room(bytes);
@@ -46,7 +47,7 @@ mod tests {
         assert_ne!(second.as_ptr(), place);
         drop(first);
         assert_eq!(next(900).as_ptr(), place);
-        // The second one is in flight still, and what comes behind it waits for it.
+        // The second chunk is still in flight, so neither it nor later buffers are reused.
         assert_ne!(next(900).as_ptr(), second.as_ptr());
         drop(second);
         assert_eq!(next(2_000).len(), 2_000);

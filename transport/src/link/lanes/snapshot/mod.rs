@@ -1,12 +1,12 @@
-//! The Snapshot lane: a head, raw bytes, and one answer at the end.
+//! The Snapshot lane. A transfer is a head frame, then raw bytes, then one response.
 //!
-//! Four MiB are in flight at most. A snapshot that starts fills the queue of the path while congestion control
-//! looks for the bandwidth; with eight MiB more than one heartbeat in a hundred was late on 100 Mbit/s at 100 ms.
-//! The price is 160 Mbit/s for one snapshot at a round trip of 200 ms.
+//! At most 4 MiB is in flight. A starting snapshot fills the path's queue while congestion control
+//! probes for bandwidth, and a larger budget would delay heartbeats on slow paths. The cost is that
+//! a snapshot is limited to 160 Mbit/s at a round-trip time of 200 ms.
 //!
-//! An installation may take any time, so a follower that installs is never given up. But its place among the
-//! snapshots of the link comes back after half of the stall limit, or four state machines that hang would hold up
-//! the snapshots of all groups.
+//! Installing a snapshot can take arbitrarily long, so a transfer never times out while the
+//! follower is installing. However, its slot is released after half of the stall limit. Otherwise,
+//! four hung state machines would block the snapshots of all groups.
 
 pub(crate) mod body;
 pub(crate) mod chunks;

@@ -1,4 +1,4 @@
-//! A reader as chunks, for a transfer.
+//! Adapts an `AsyncRead` into a stream of chunks for a snapshot transfer.
 
 use std::io;
 use std::pin::Pin;
@@ -12,17 +12,17 @@ use tokio_util::io::poll_read_buf;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::link::lanes::snapshot::chunks::Chunks;
 
-/// The next bytes of a reader as chunks, in memory that the peer has done with.
+/// A stream of chunks read from `R`. It reuses buffers that the peer has acknowledged.
 #[derive(Debug)]
 pub(crate) struct ReadChunks<R> {
     reader: Take<R>,
     memory: Chunks,
-    /// The chunk that is being read.
+    /// The chunk currently being filled.
     chunk: BytesMut,
 }
 
 impl<R: AsyncRead> ReadChunks<R> {
-    /// The next `length` bytes; what is behind them is not read.
+    /// Creates a stream of the next `length` bytes of `reader`. It never reads beyond them.
     pub(crate) fn new(reader: R, length: u64) -> Self {
         Self {
             reader: reader.take(length),
@@ -50,7 +50,8 @@ impl<R: AsyncRead + Unpin> Stream for ReadChunks<R> {
                 Poll::Ready(Ok(_)) => {}
                 Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error))),
                 Poll::Pending if this.chunk.is_empty() => return Poll::Pending,
-                // A slow reader holds nothing back. The few bytes do not keep the memory of a whole chunk.
+                // Send what a slow reader has produced so far. Copy it, so that a few bytes do not
+                // pin a whole buffer.
                 Poll::Pending => {
                     let part = Bytes::copy_from_slice(&this.chunk);
                     this.chunk.clear();
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_reader_gives_whole_chunks_and_no_byte_too_many() {
+    async fn yields_full_chunks_and_stops_at_the_length() {
         let bytes = vec![7; 2 * SNAPSHOT_CHUNK_BYTES + 9];
         let mut reader = &bytes[..];
         let length = bytes.len() as u64 - 4;
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_slow_reader_gives_leaves_at_once() {
+    async fn partial_chunk_is_yielded_when_the_reader_is_slow() {
         let (mut gives, reader) = tokio::io::duplex(8);
         let mut chunks = ReadChunks::new(reader, 100);
         assert!(chunks.next().now_or_never().is_none());

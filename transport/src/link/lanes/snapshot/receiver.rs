@@ -1,7 +1,7 @@
 //! The receiving side of the Snapshot lane.
 //!
-//! The service reads the bytes as it stores them; what it has read is reported to the sender,
-//! whose budget it gives back.
+//! The service reads bytes as fast as it can store them. Its progress is reported to the sender,
+//! which releases that much of its budget.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -26,7 +26,7 @@ use crate::link::lanes::snapshot::body::{Progress, SnapshotStreamBody};
 use crate::service::CallContext;
 use crate::{Refusal, RefusalCode};
 
-/// Serves one transfer.
+/// Serves one incoming transfer.
 pub(crate) async fn serve(
     link: Arc<Connection>,
     header: FrameHeader,
@@ -55,12 +55,13 @@ pub(crate) async fn serve(
     }
 }
 
-/// The length of a transfer, and what is the service's own of its head.
+/// Splits the body of a head frame into the transfer's length and the request body.
 pub(crate) fn split_head(mut body: Bytes) -> Option<(u64, Bytes)> {
     (body.len() >= 8).then(|| (body.get_u64(), body))
 }
 
-/// Runs the service and reports progress beside it. `None` when the sender gave up.
+/// Runs the service while reporting its progress. Returns `None` if the sender aborted the
+/// transfer.
 async fn receive(
     link: &Connection,
     context: CallContext,
@@ -92,7 +93,7 @@ async fn receive(
             () = sleep(REPORT_INTERVAL) => {}
         }
         let stored = progress.stored.load(Ordering::Acquire);
-        // Behind the last byte the service still installs what it has; that counts as movement.
+        // After the last byte, the service is installing the snapshot, which counts as progress.
         if progress.reported.swap(stored, Ordering::AcqRel) == stored && stored < length {
             continue;
         }

@@ -1,4 +1,4 @@
-//! How many bytes a second a node sends as snapshots.
+//! The node-wide rate limit for outgoing snapshots.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_TURN_BYTES};
 use crate::link::lock::lock;
 
-/// The bound on bytes a second that a node sends as snapshots: a bucket that never fills, only a
-/// time before which the next chunk may not leave.
+/// A rate limiter for snapshot bytes. It allows no bursts, and stores only the earliest time at
+/// which the next chunk may be sent.
 #[derive(Debug)]
 pub(crate) struct SendRate {
     bytes_per_second: u64,
@@ -24,7 +24,7 @@ impl SendRate {
         }
     }
 
-    /// Bytes that leave in one turn.
+    /// Returns the number of bytes to send in one turn.
     pub(crate) const fn piece(&self) -> usize {
         if self.bytes_per_second == 0 {
             SNAPSHOT_CHUNK_BYTES
@@ -33,7 +33,7 @@ impl SendRate {
         }
     }
 
-    /// Waits for the turn of `bytes`. All transfers of the node take turns.
+    /// Waits until `bytes` more bytes may be sent. All of the node's transfers take turns.
     pub(crate) async fn turn(&self, bytes: usize) {
         if self.bytes_per_second == 0 {
             return;

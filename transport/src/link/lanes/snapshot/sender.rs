@@ -1,6 +1,7 @@
-//! The sending side of the Snapshot lane: a head, raw bytes, and one answer at the end.
+//! The sending side of the Snapshot lane. A transfer is a head frame, then raw bytes, then one
+//! response.
 //!
-//! Bytes leave only against the lane's budget, which the receiver gives back as it stores them.
+//! Sent bytes count against the lane's budget until the receiver reports that it has stored them.
 
 use std::io;
 use std::sync::Arc;
@@ -22,36 +23,36 @@ use crate::link::io::stream::{FrameReader, WriteStream};
 use crate::link::lanes::answer::answer_in;
 use crate::link::request::Request;
 
-/// Where the bytes of a transfer come from.
+/// The source of a transfer's bytes.
 type Source<'a> = &'a mut (dyn Stream<Item = io::Result<Bytes>> + Send + Unpin);
 
-/// What is in flight of one transfer.
+/// The flow control state of one transfer.
 #[derive(Debug)]
 struct Flow {
     length: u64,
     budget: Budget,
-    /// It is announced when something has moved, or there is something to wait for now.
+    /// Notifies watchers when the receiver makes progress or the stall timer starts.
     state: watch::Sender<FlowState>,
 }
 
 #[derive(Debug)]
 struct FlowState {
-    /// Bytes that were handed to the stream.
+    /// Bytes written to the stream.
     sent: u64,
-    /// Bytes of them that the receiver has taken.
+    /// Bytes that the receiver has consumed.
     stored: u64,
-    /// Since when the peer has not moved although it has something to do; `None` while it has not.
-    /// A sender that waits for its own budget, rate or source does not blame the peer.
+    /// The start of the stall timer, or `None` while the receiver has nothing to do. Time that the
+    /// sender spends waiting for its own budget, rate limit or source is not blamed on the peer.
     since: Option<Instant>,
-    /// Since when the receiver has had all bytes, and works on them.
+    /// The time at which the receiver had all bytes and began installing them.
     installs_since: Option<Instant>,
-    /// What the chunks that are not stored hold of the budget, by their ends.
+    /// The budget held by each chunk that is not stored yet, with the chunk's end offset.
     shares: Vec<(u64, BudgetShare)>,
 }
 
 impl Flow {
     fn new(length: u64, budget: Budget) -> Self {
-        // A transfer without a byte waits for its answer from the beginning.
+        // An empty transfer waits for its response from the start.
         let since = (length == 0).then(Instant::now);
         let state = FlowState {
             sent: 0,
@@ -68,7 +69,7 @@ impl Flow {
         }
     }
 
-    /// The next `bytes` are handed to the stream, and hold `share` until they are stored.
+    /// Records that `bytes` more bytes were written. They hold `share` until they are stored.
     fn sent(&self, bytes: usize, share: BudgetShare) {
         self.state.send_if_modified(|state| {
             state.sent += bytes as u64;
@@ -79,9 +80,9 @@ impl Flow {
         });
     }
 
-    /// The receiver has stored everything up to `offset`. One that claims more than was sent has
-    /// all of that. A report without news is movement only behind the last byte, where the receiver
-    /// still works on what it has (L8).
+    /// Records that the receiver has stored everything up to `offset`, which is clamped to the
+    /// bytes sent. A repeated offset counts as progress only after the last byte, when the receiver
+    /// is installing the snapshot (L8).
     fn stored(&self, offset: u64) {
         let moved = self.state.send_if_modified(|state| {
             let offset = offset.min(state.sent);
@@ -104,7 +105,7 @@ impl Flow {
     }
 }
 
-/// Sends `length` bytes of `source` and waits for the answer.
+/// Sends `length` bytes of `source` and waits for the response.
 pub(crate) async fn snapshot_stream(
     link: &Connection,
     request: Request,
@@ -113,8 +114,8 @@ pub(crate) async fn snapshot_stream(
     stall_limit: Duration,
 ) -> Result<Bytes, Failure> {
     link.counters().called(Lane::Snapshot);
-    // A place of the node is taken last: who waits for a link that does not move must not keep it
-    // from those whose link does.
+    // Acquire the node-wide permit last, so that a transfer waiting for a stalled link does not
+    // block transfers on other links.
     let slots = async {
         (
             Arc::clone(&link.snapshot_streams).acquire_owned().await,
@@ -124,7 +125,7 @@ pub(crate) async fn snapshot_stream(
         )
     };
     let late = |_| Failure::Timeout;
-    let places = tokio::select! {
+    let permits = tokio::select! {
         biased;
         slots = timeout(stall_limit, slots) => slots.map_err(late)?,
         error = link.quic.closed() => return Err(link.cut(&error)),
@@ -145,14 +146,14 @@ pub(crate) async fn snapshot_stream(
     let flow = Flow::new(length, link.snapshot_budget.clone());
     let writer = write_all(link, &flow, &mut send.stream, source, stall_limit);
     let answer = read_answer(link, &flow, &mut reader);
-    let watch = watch_progress(&flow, stall_limit, places);
+    let watch = watch_progress(&flow, stall_limit, permits);
     let body = drive(writer, answer, watch).await?;
-    // The answer came, so the receiver has all bytes or wants no more of them.
+    // The response has arrived, so the receiver either has all bytes or wants no more.
     send.whole = true;
     Ok(body)
 }
 
-/// The head of a transfer: the length, and the request's own body.
+/// Builds the first frame of a transfer, which holds the length followed by the request body.
 fn head_frame(request: Request, length: u64, limit: Duration) -> Frame {
     let mut body = BytesMut::with_capacity(8 + request.body.len());
     body.put_u64(length);
@@ -163,10 +164,11 @@ fn head_frame(request: Request, length: u64, limit: Duration) -> Frame {
     frame
 }
 
-/// Writes until all bytes are out, while answers are read; ends with the answer.
+/// Runs the writer, the response reader and the stall watchdog concurrently until the response
+/// arrives or one of them fails.
 ///
-/// Each part is polled only when it was woken itself. quinn holds the lock of a connection while it
-/// sends, and a part that is polled for nothing waits for it, with its thread.
+/// Each is polled only when it has been woken. quinn holds the connection lock while sending, so a
+/// needless poll could block the thread on that lock.
 async fn drive(
     writer: impl Future<Output = Result<(), Failure>> + Send,
     answer: impl Future<Output = Result<Bytes, Failure>> + Send,
@@ -179,10 +181,10 @@ async fn drive(
     loop {
         match parts.next().await {
             Some(Ok(Some(answer))) => return Ok(answer),
-            // All bytes are out; the answer is still to come.
+            // All bytes are written, but the response has not arrived yet.
             Some(Ok(None)) => {}
             Some(Err(failure)) => return Err(failure),
-            // The answer is one of them, and it ends the loop.
+            // Unreachable, because the response future ends the loop first.
             None => std::future::pending().await,
         }
     }
@@ -200,32 +202,32 @@ async fn write_all(
     while left > 0 {
         if given.is_empty() {
             given = next_chunk(source, stall_limit).await?;
-            // What is behind the announced length is not sent.
+            // Do not send anything beyond the announced length.
             given.truncate(usize::try_from(left).unwrap_or(usize::MAX));
             continue;
         }
         let chunk = given.split_to(given.len().min(rate.piece()));
         let size = chunk.len();
         left -= size as u64;
-        // Other transfers may hold the budget for as long as one of them moves; and the node's rate
-        // is a wait of its own making, however long.
+        // Keep waiting for the budget as long as any transfer makes progress. Waiting for this
+        // node's own rate limit never times out.
         let share = flow.budget.take_while_moving(size, stall_limit).await;
         let share = share.ok_or(Failure::Timeout)?;
         rate.turn(size).await;
         flow.sent(size, share);
         match send.write_chunk(chunk).await {
             Ok(()) => link.counters().sent(Lane::Snapshot, 0, size),
-            // The receiver wants no more: its answer, which is read beside this, says why.
+            // The receiver wants no more bytes. Its response, read concurrently, gives the reason.
             Err(WriteError::Stopped(_)) => return Ok(()),
             Err(error) => return Err(link.cut(&error)),
         }
     }
-    // A stream that the receiver has stopped needs no end.
+    // Finishing fails harmlessly if the receiver has stopped the stream.
     drop(send.finish());
     Ok(())
 }
 
-/// The next bytes of a source that gives some within each limit.
+/// Reads the next chunk from `source`, failing if none arrives within `stall_limit`.
 async fn next_chunk(source: Source<'_>, stall_limit: Duration) -> Result<Bytes, Failure> {
     let next = timeout(stall_limit, source.next()).await;
     match next.map_err(|_| Failure::Timeout)? {
@@ -254,27 +256,27 @@ async fn read_answer(
             FrameKind::Reply | FrameKind::Refusal => {
                 return answer_in(frame).map_err(Failure::Refused);
             }
-            _ => return Err(link.cut(&"the peer broke the protocol of a transfer")),
+            _ => return Err(link.cut(&"the peer sent an unexpected frame during a transfer")),
         }
     }
 }
 
-/// Ends with a failure when the peer has not moved for the stall limit although it has something to
-/// do.
+/// Returns a timeout once the peer has had work to do but made no progress for `stall_limit`.
 ///
-/// Gives the `places` of the transfer back when the peer has worked for half of the limit on all bytes: a state
-/// machine that hangs moves for ever, and others wait for a place no longer than the limit. Not at once, because
-/// the places are also what bounds the snapshots that a peer has received and not yet installed.
-async fn watch_progress(flow: &Flow, stall_limit: Duration, places: impl Send) -> Failure {
-    let (mut places, mut changes) = (Some(places), flow.state.subscribe());
+/// Releases the transfer's `permits` once the peer has been installing for half of `stall_limit`. A
+/// hung state machine keeps reporting progress forever, while other transfers wait at most
+/// `stall_limit` for a permit. The permits are not released sooner, because they also limit how
+/// many snapshots a peer has received but not installed.
+async fn watch_progress(flow: &Flow, stall_limit: Duration, permits: impl Send) -> Failure {
+    let (mut permits, mut changes) = (Some(permits), flow.state.subscribe());
     loop {
         let (since, installs_since) = {
             let state = changes.borrow_and_update();
             (state.since, state.installs_since)
         };
-        // Behind the last byte each report of the peer comes by here.
+        // After the last byte, every progress report from the peer triggers this check.
         if installs_since.is_some_and(|since| since.elapsed() >= stall_limit / 2) {
-            drop(places.take());
+            drop(permits.take());
         }
         tokio::select! {
             biased;
@@ -291,7 +293,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_source_is_given_up_when_it_gives_nothing() {
+    async fn stalled_source_times_out() {
         let limit = Duration::from_secs(1);
         let mut source = stream::iter([Ok(Bytes::from_static(b"last"))]).chain(stream::pending());
         let chunk = next_chunk(&mut source, limit).await.unwrap();
@@ -303,15 +305,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_source_that_fails_or_ends_early_says_so() {
+    async fn failing_or_short_source_is_reported() {
         let failing = Err(io::Error::other("a bad disk"));
         let mut source = stream::iter([failing]);
-        for says in ["a bad disk", "it ended before"] {
+        for expected in ["a bad disk", "it ended before"] {
             let failed = next_chunk(&mut source, Duration::MAX).await;
             let Err(Failure::Source(text)) = failed else {
                 panic!("{failed:?}");
             };
-            assert!(text.contains(says), "{text}");
+            assert!(text.contains(expected), "{text}");
         }
     }
 
@@ -321,25 +323,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_share_comes_back_only_for_bytes_that_were_sent() {
+    async fn budget_is_released_only_for_stored_chunks() {
         let budget = Budget::new(100);
         let flow = Flow::new(200, budget.clone());
         sent(&flow, 40).await;
         sent(&flow, 60).await;
         assert_eq!(budget.left(), 0);
         flow.stored(39);
-        assert_eq!(budget.left(), 0, "a chunk is stored whole or not");
+        assert_eq!(budget.left(), 0, "a partly stored chunk keeps its budget");
         flow.stored(40);
         assert_eq!(budget.left(), 40);
-        // A receiver that claims more than it was sent gets no more than all of it back.
+        // Claiming more than was sent releases no more than the bytes sent.
         flow.stored(u64::MAX);
         assert_eq!(budget.left(), 100);
         assert_eq!(flow.state.borrow().stored, 100);
     }
 
-    /// L8: what is movement, and when the peer is waited for at all.
+    /// L8: the stall timer runs only while the receiver has work to do, and only progress resets
+    /// it.
     #[tokio::test(start_paused = true)]
-    async fn the_peer_is_waited_for_only_while_it_has_something_to_do() {
+    async fn stall_timer_runs_only_while_the_receiver_has_work() {
         let second = Duration::from_secs(1);
         let flow = Flow::new(200, Budget::new(100));
         assert_eq!(flow.state.borrow().since, None, "nothing was sent");
@@ -351,7 +354,7 @@ mod tests {
         assert_eq!(
             flow.state.borrow().since,
             Some(first),
-            "sending more is no sign of machine"
+            "sending more does not reset the stall timer"
         );
         flow.stored(50);
         assert_eq!(flow.state.borrow().since, Some(Instant::now()));
@@ -361,13 +364,13 @@ mod tests {
         assert_eq!(
             flow.state.borrow().since,
             Some(first + second),
-            "nothing new is no last_progress"
+            "a repeated offset is not progress"
         );
         flow.stored(100);
         assert_eq!(
             flow.state.borrow().since,
             None,
-            "it has stored all that it was sent"
+            "the receiver has stored everything that was sent"
         );
         sent(&flow, 100).await;
         flow.stored(200);
@@ -376,7 +379,7 @@ mod tests {
         assert_eq!(
             flow.state.borrow().since,
             Some(Instant::now()),
-            "it installs"
+            "reports during installation count as progress"
         );
     }
 }

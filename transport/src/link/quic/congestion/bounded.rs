@@ -1,5 +1,5 @@
-//! CUBIC between two bounds: quinn's controller, and what it is held to. On short ways packets are not
-//! spaced.
+//! quinn's CUBIC controller with an upper and a lower bound on its window. Pacing is disabled on
+//! paths with a short round-trip time.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use quinn_proto::RttEstimator;
 use super::window_cap::{Limit, WindowCap};
 use crate::limits::UDP_PAYLOAD_BYTES_MAX;
 
-/// Makes controllers.
+/// A factory for bounded CUBIC controllers.
 #[derive(Clone, Debug)]
 pub(crate) struct BoundedCubic {
     cubic: Arc<CubicConfig>,
@@ -36,32 +36,34 @@ impl ControllerFactory for BoundedCubic {
             cubic: Cubic::new(Arc::clone(&self.cubic), now, current_mtu),
             floor: Floor::new(self.initial_window),
             cap: WindowCap::new(self.initial_window),
-            on_way: 0,
+            in_flight: 0,
         })
     }
 }
 
-/// quinn does not space the packets of a larger window than fits 32 bits.
-const WITHOUT_SPACES: u64 = 1 << 32;
+/// A window that disables pacing. quinn does not pace a window that exceeds 32 bits.
+const UNPACED_WINDOW: u64 = 1 << 32;
 
-/// For a lost byte the floor falls by one, and for so many that arrived it rises by one: it stays where
-/// it is while one of 17 is lost.
+/// The number of acknowledged bytes that raise the floor by one byte. Each lost byte lowers it by
+/// one, so the floor is stable at a loss rate of 1 in 17.
 const ARRIVED_PER_LOST: u64 = 16;
 
-/// The window that single losses leave in any case.
+/// The lower bound on the window, which isolated packet losses do not reduce for long.
 ///
-/// CUBIC alone takes a lost packet for a queue that has overflowed. On a path that loses one of a
-/// hundred it ends at a dozen packets for all groups together, and those that lost nothing wait for
-/// room: 2.7 times the commit of a path without loss. What may be sent into an unknown path at the
-/// start of a link may also be sent once in a round trip later: a window, not a rate, so a queue that
-/// grows slows it down, and CUBIC's own window still answers each loss above it. A path that is full
-/// loses more than single packets, and there the floor falls with what is lost until at most one of 17
-/// is; everything lost for three timeouts takes it away, as RFC 9002 (7.6.2) asks for.
+/// CUBIC treats every loss as a queue overflow. On a path with 1% random loss, it settles at about
+/// a dozen packets for all groups together, so even groups that lost nothing must wait.
+///
+/// The floor starts at the initial window: what is safe to send into an unknown path is also safe
+/// to send once per round trip later. It is a window rather than a rate, so a growing queue still
+/// slows the sender, and CUBIC still reacts to every loss above the floor. A congested path loses
+/// more than isolated packets, which lowers the floor until at most 1 packet in 17 is lost.
+/// Persistent congestion, where everything is lost for three probe timeouts, resets the floor to
+/// zero as RFC 9002 (7.6.2) requires.
 #[derive(Clone, Copy, Debug)]
 struct Floor {
     full: u64,
     now: u64,
-    /// Bytes that arrived and have not raised it yet.
+    /// Acknowledged bytes that have not raised the floor yet.
     arrived: u64,
 }
 
@@ -90,23 +92,23 @@ impl Floor {
     }
 }
 
-/// The controller of one path.
+/// The congestion controller for one path.
 #[derive(Clone)]
 struct Bounded {
     cubic: Cubic,
     floor: Floor,
     cap: WindowCap,
-    /// Bytes on their way: those at the last acknowledgement, and what has left since.
-    on_way: u64,
+    /// Bytes in flight: the number at the last acknowledgement plus the bytes sent since.
+    in_flight: u64,
 }
 
 impl Bounded {
-    /// What is left by losses.
+    /// Returns the loss-based window, which is CUBIC's window or the floor, whichever is larger.
     fn left(&self) -> u64 {
         self.cubic.window().max(self.floor.now)
     }
 
-    /// What holds the sender back, if it has more to send.
+    /// Returns the factor that currently limits the sender.
     fn limit(&self, app_limited: bool) -> Limit {
         if app_limited {
             Limit::Nothing
@@ -117,7 +119,7 @@ impl Bounded {
         }
     }
 
-    /// Bytes that may be on their way.
+    /// Returns the number of bytes that may be in flight.
     fn allowed(&self) -> u64 {
         self.left().min(self.cap.bytes())
     }
@@ -127,7 +129,7 @@ impl Controller for Bounded {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         self.cubic.on_sent(now, bytes, last_packet_number);
         self.cap.sent(last_packet_number);
-        self.on_way = self.on_way.saturating_add(bytes);
+        self.in_flight = self.in_flight.saturating_add(bytes);
     }
 
     fn on_ack(
@@ -138,7 +140,7 @@ impl Controller for Bounded {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        // A window that is not used does not grow.
+        // Do not let CUBIC grow a window that the cap prevents it from using.
         let unused = self.cubic.window() > self.cap.bytes();
         self.cubic
             .on_ack(now, sent, bytes, app_limited || unused, rtt);
@@ -153,7 +155,7 @@ impl Controller for Bounded {
         app_limited: bool,
         largest_packet_num_acked: Option<u64>,
     ) {
-        self.on_way = in_flight;
+        self.in_flight = in_flight;
         self.cubic
             .on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
         if let Some(packet) = largest_packet_num_acked {
@@ -178,7 +180,8 @@ impl Controller for Bounded {
             self.floor.collapsed();
         }
         if after < before {
-            // CUBIC may have been far above what was used, and its cut without effect.
+            // CUBIC's window may be far above the cap, so apply the same relative reduction to the
+            // window in use.
             let left = u128::from(used) * u128::from(after) / u128::from(before);
             let left = u64::try_from(left).unwrap_or(used);
             self.cap.lost(sent, left);
@@ -189,13 +192,14 @@ impl Controller for Bounded {
         self.cubic.on_mtu_update(new_mtu);
     }
 
-    /// What may be on its way, to the byte where it matters: quinn asks before each packet, and hears of
-    /// what has left only behind a whole send.
+    /// Returns the window, or a value that disables pacing if the path is short and a full send
+    /// still fits. The margin is needed because quinn asks before each packet, but reports sent
+    /// bytes only after a whole send.
     fn window(&self) -> u64 {
         let allowed = self.allowed();
-        let after_a_send = self.on_way.saturating_add(UDP_PAYLOAD_BYTES_MAX as u64);
-        if after_a_send < allowed && !self.cap.spaced() {
-            WITHOUT_SPACES
+        let after_a_send = self.in_flight.saturating_add(UDP_PAYLOAD_BYTES_MAX as u64);
+        if after_a_send < allowed && !self.cap.paced() {
+            UNPACED_WINDOW
         } else {
             allowed
         }
@@ -224,7 +228,7 @@ impl Controller for Bounded {
 mod tests {
     use std::time::Duration;
 
-    use super::super::window_cap::SPACED_WAY_MIN;
+    use super::super::window_cap::PACED_RTT_MIN;
     use super::*;
 
     const INITIAL: u64 = 128 * 1024;
@@ -236,58 +240,62 @@ mod tests {
         (Arc::new(BoundedCubic::new(INITIAL)).build(now, MTU), now)
     }
 
-    /// A way that takes so long, on which nothing is at the moment.
-    fn empty(way: Duration) -> Box<Bounded> {
+    /// Returns a controller for an empty path with the given round-trip time.
+    fn empty(min_rtt: Duration) -> Box<Bounded> {
         let (controller, start) = controller();
-        assert_eq!(controller.window(), INITIAL, "nothing is known of the way");
+        assert_eq!(
+            controller.window(),
+            INITIAL,
+            "the round-trip time is unknown"
+        );
         let mut bounded: Box<Bounded> = controller.into_any().downcast().unwrap();
-        bounded.cap.acknowledged(start + way, start, 1);
-        bounded.on_end_acks(start + way, 0, false, Some(1));
+        bounded.cap.acknowledged(start + min_rtt, start, 1);
+        bounded.on_end_acks(start + min_rtt, 0, false, Some(1));
         bounded
     }
 
     #[test]
-    fn packets_are_spaced_on_long_ways_alone() {
-        assert_eq!(empty(SPACED_WAY_MIN).window(), INITIAL);
-        let short = empty(SPACED_WAY_MIN - Duration::from_nanos(1));
-        assert_eq!(short.window(), WITHOUT_SPACES);
+    fn packets_are_paced_only_on_long_paths() {
+        assert_eq!(empty(PACED_RTT_MIN).window(), INITIAL);
+        let short = empty(PACED_RTT_MIN - Duration::from_nanos(1));
+        assert_eq!(short.window(), UNPACED_WINDOW);
         assert_eq!(short.metrics().congestion_window, INITIAL);
     }
 
-    /// One send more is room enough, and not a byte less: the next one would pass the bound.
+    /// Pacing is disabled only while one more full send fits in the window.
     #[test]
-    fn without_spaces_no_more_is_on_its_way() {
+    fn window_is_enforced_without_pacing() {
         let mut short = empty(MS);
         let now = tokio::time::Instant::now().into_std();
         let room = INITIAL - UDP_PAYLOAD_BYTES_MAX as u64;
         short.on_sent(now, room - 1, 2);
-        assert_eq!(short.window(), WITHOUT_SPACES);
+        assert_eq!(short.window(), UNPACED_WINDOW);
         short.on_sent(now, 1, 3);
         assert_eq!(short.window(), INITIAL);
         short.on_end_acks(now, 0, false, Some(3));
-        assert_eq!(short.window(), WITHOUT_SPACES);
+        assert_eq!(short.window(), UNPACED_WINDOW);
     }
 
     #[test]
-    fn single_losses_leave_what_a_link_begins_with() {
+    fn isolated_losses_keep_the_initial_window() {
         let (mut controller, start) = controller();
         assert_eq!(controller.window(), INITIAL);
         for number in 1..=20 {
             let now = start + 100 * MS * number;
             controller.on_congestion_event(now, now - MS, false, u64::from(MTU));
         }
-        // Nothing has arrived in between, and each packet is lost once.
+        // Nothing was acknowledged in between, and each packet was lost once.
         assert_eq!(controller.window(), INITIAL - 20 * u64::from(MTU));
         let mut floor = Floor::new(INITIAL);
         for _ in 0..1_000 {
             floor.lost(3 * u64::from(MTU));
             floor.acknowledged(97 * u64::from(MTU));
-            assert_eq!(floor.now, INITIAL, "three of a hundred");
+            assert_eq!(floor.now, INITIAL, "3% loss");
         }
     }
 
     #[test]
-    fn a_path_that_is_full_takes_the_floor_away() {
+    fn heavy_loss_removes_the_floor() {
         let mut floor = Floor::new(INITIAL);
         for _ in 0..1_000 {
             floor.lost(10 * u64::from(MTU));
@@ -297,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_collapse_leaves_two_packets_and_what_arrives_brings_the_floor_back() {
+    fn persistent_congestion_resets_the_floor_and_acks_restore_it() {
         let (mut controller, start) = controller();
         controller.on_congestion_event(start + MS, start, true, INITIAL);
         assert_eq!(controller.window(), 2 * u64::from(MTU));

@@ -1,11 +1,11 @@
-//! How many bytes of a link may be on their way.
+//! Congestion control, which limits the bytes in flight on a link.
 //!
-//! What is on its way stands before everything that is written next, whatever its priority: quinn
-//! orders only what has not left. So CUBIC's window is held to what the path carries and a little more
-//! (`window_cap`), and it does not fall below what a link may begin with (`bounded`).
+//! Data in flight delays everything sent after it regardless of priority, because quinn can only
+//! reorder unsent data. CUBIC's window is therefore capped at slightly more than the path holds
+//! (`window_cap`). It is also kept at or above the initial window while fewer than 1 packet in 17
+//! is lost (`bounded`).
 //!
-//! Packets are not spaced on round trips under 2 ms, for which quinn's timers are too coarse. Single losses leave
-//! the window that a link begins with while fewer than one packet of 17 is lost.
+//! Packets are not paced at round-trip times below 2 ms, where quinn's timers are too coarse.
 
 mod bounded;
 mod window_cap;

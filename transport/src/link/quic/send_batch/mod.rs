@@ -1,9 +1,9 @@
-//! Transmits of a busy connection, joined into one system call.
+//! Combines the transmits of a busy connection into one system call.
 //!
-//! quinn gives the socket ten datagrams at once at most, and seven where it looks for jumbo frames; segmentation
-//! offload takes 45 of ordinary size for little more than the same price, at both ends. So a full transmit is kept
-//! until the poll of its connection ends, and what follows it joins. No datagram waits for a later poll, unless the
-//! socket is full.
+//! quinn passes at most ten datagrams to the socket at a time, or seven if jumbo frames are
+//! enabled. Segmentation offload can handle 45 ordinary datagrams at almost the same cost, on both
+//! sides. A full transmit is therefore held until the connection's current poll ends, and later
+//! transmits are appended to it. No datagram waits for a later poll unless the socket is full.
 
 use std::cell::RefCell;
 use std::io;
@@ -18,23 +18,24 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::limits::UDP_PAYLOAD_BYTES_MAX;
 
-/// Polls of a connection in a row while its batch has room. quinn ends each after 20 datagrams.
+/// The maximum number of consecutive polls of a connection while its batch has room. quinn ends
+/// each poll after 20 datagrams.
 const POLLS_MAX: usize = 2;
 
 tokio::task_local! {
-    /// The batch of the task of quinn that is being polled.
+    /// The batch of the quinn task that is currently being polled.
     static BATCH: RefCell<Option<Batch>>;
 }
 
-/// A socket of the system. A node that stops waits until nothing holds it.
+/// An open socket. A node that is shutting down waits until all references to it are dropped.
 #[derive(Debug)]
 pub(super) struct OpenSocket {
     pub(super) inner: Arc<dyn AsyncUdpSocket>,
-    /// Dropped behind the socket.
+    /// Declared last, so that it is dropped after the socket.
     pub(super) held: TaskTrackerToken,
 }
 
-/// Datagrams of one size that take the same way; the last may be shorter.
+/// Datagrams with the same size and destination. The last one may be shorter.
 struct Batch {
     socket: Arc<OpenSocket>,
     destination: SocketAddr,
@@ -46,7 +47,8 @@ struct Batch {
 }
 
 impl Batch {
-    /// Begins with a transmit of whole segments, if the socket takes as much again with it.
+    /// Starts a batch from a transmit of full segments, if another transmit of that size would also
+    /// fit.
     fn begin(socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> Option<Self> {
         let (segment_size, bytes) = (transmit.segment_size?, transmit.contents.len());
         let bytes_max = segment_size.saturating_mul(socket.inner.max_transmit_segments());
@@ -66,13 +68,14 @@ impl Batch {
         })
     }
 
-    /// Whether so many more bytes may follow.
+    /// Returns whether `bytes` more bytes can be appended.
     fn has_room(&self, bytes: usize) -> bool {
         let held = self.contents.len();
         held.is_multiple_of(self.segment_size) && held + bytes <= self.bytes_max
     }
 
-    /// Takes a transmit if each of its datagrams would arrive as it is.
+    /// Appends a transmit if all its datagrams would be sent unchanged. Returns whether it was
+    /// appended.
     fn join(&mut self, transmit: &Transmit<'_>) -> bool {
         let bytes = transmit.contents.len();
         let way = (transmit.destination, transmit.ecn, transmit.src_ip);
@@ -100,15 +103,16 @@ impl Batch {
     }
 }
 
-/// Sends a transmit behind those that the running task has sent before: now, or when its poll ends.
+/// Sends a transmit, either now or when the current task's poll ends. The task's transmits stay in
+/// order.
 ///
 /// # Errors
 ///
-/// Those of the socket; the transmit was not taken then.
+/// Returns the socket's error, in which case the transmit was not accepted.
 pub(super) fn try_send(socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> io::Result<()> {
     let kept = BATCH.try_with(|batch| {
         let mut batch = batch.borrow_mut();
-        // One for a socket that the node has left is lost, as on a path that has ended.
+        // A batch for the socket used before a rebind is discarded, like packets on a dead path.
         if let Some(open) = batch.as_mut().filter(|it| Arc::ptr_eq(&it.socket, socket)) {
             if open.join(transmit) {
                 return Ok(true);
@@ -124,12 +128,12 @@ pub(super) fn try_send(socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> io:
     socket.inner.try_send(transmit)
 }
 
-/// Polls a task of quinn, and sends what that has left in its batch.
+/// Polls a quinn task and then sends whatever remains in its batch.
 #[derive(Default)]
 pub(super) struct SendBatching {
-    /// A batch that the socket has had no room for.
+    /// A batch that could not be sent because the socket was full.
     unsent: Option<Batch>,
-    /// Wakes the task when it has.
+    /// Wakes the task when the socket becomes writable.
     poller: Option<Pin<Box<dyn UdpPoller>>>,
 }
 
@@ -157,7 +161,8 @@ impl SendBatching {
         polled
     }
 
-    /// An error is a loss of packets, which quinn finds by itself.
+    /// Sends a batch once the socket is writable. Errors amount to packet loss, which quinn detects
+    /// by itself.
     fn poll_send(&mut self, context: &mut Context<'_>, batch: &Batch) -> Poll<io::Result<()>> {
         loop {
             match batch.try_send() {

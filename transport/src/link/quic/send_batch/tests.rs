@@ -1,4 +1,4 @@
-//! Batches on a socket that notes what it is given, and can be full.
+//! Tests of send batching, using a fake socket that records its sends and can be made full.
 
 use std::io::IoSliceMut;
 use std::net::Ipv4Addr;
@@ -15,7 +15,7 @@ use super::*;
 const SEGMENT: usize = 1_452;
 const SEGMENTS_MAX: usize = 64;
 
-/// What a receiver sees of a datagram: its port and its bytes.
+/// A datagram as the receiver sees it: its destination port and its bytes.
 type Datagram = (u16, Vec<u8>);
 
 #[derive(Debug, Default)]
@@ -116,7 +116,7 @@ fn open(segments_max: usize) -> (Arc<OpenSocket>, Arc<Mutex<State>>) {
     (Arc::new(OpenSocket { inner, held }), state)
 }
 
-/// Polls a task that is never done, and has nobody to wake.
+/// Polls a task that never completes, using a no-op waker.
 fn poll(batching: &mut SendBatching, mut task: impl FnMut()) {
     let polled = batching.poll(&mut Context::from_waker(Waker::noop()), |_| {
         task();
@@ -133,7 +133,8 @@ fn sent(state: &Mutex<State>) -> Vec<usize> {
     state.lock().unwrap().sends.iter().map(Vec::len).collect()
 }
 
-/// The datagrams of each system call, when a task sends these transmits in its first poll.
+/// Returns the number of datagrams in each system call when a task sends `transmits` in its first
+/// poll.
 fn system_calls(segments_max: usize, transmits: &[usize]) -> Vec<usize> {
     let ((socket, state), mut transmits) = (open(segments_max), transmits.iter());
     poll(&mut SendBatching::default(), || {
@@ -145,7 +146,7 @@ fn system_calls(segments_max: usize, transmits: &[usize]) -> Vec<usize> {
 }
 
 #[test]
-fn a_busy_connection_sends_the_transmits_of_two_polls_at_once() {
+fn busy_connection_sends_two_polls_in_one_system_call() {
     let (socket, state) = open(SEGMENTS_MAX);
     poll(&mut SendBatching::default(), || {
         send(&socket, 10).unwrap();
@@ -167,14 +168,14 @@ fn a_connection_is_polled_again_only_for_a_batch_and_no_more_than_the_limit() {
 }
 
 #[test]
-fn a_batch_has_what_one_system_call_takes_and_not_one_datagram_more() {
+fn batch_never_exceeds_one_system_call() {
     assert_eq!(system_calls(SEGMENTS_MAX, &[10, 10, 10, 10, 5, 1]), [45, 1]);
     assert_eq!(system_calls(20, &[10, 10, 1]), [20, 1]);
     assert_eq!(system_calls(19, &[10, 9]), [10, 9]);
 }
 
 #[test]
-fn outside_a_task_of_quinn_a_transmit_leaves_at_once() {
+fn transmit_outside_a_quinn_task_is_sent_immediately() {
     let (socket, state) = open(SEGMENTS_MAX);
     send(&socket, 10).unwrap();
     assert_eq!(sent(&state), [10]);
@@ -202,9 +203,9 @@ fn a_batch_waits_for_a_full_socket_and_nothing_overtakes_it() {
     assert_eq!(Arc::strong_count(&socket), 1, "nothing holds the socket");
 }
 
-/// quinn would wait for the new socket, which has room, and ask again without end.
+/// Otherwise quinn would wait on the new socket, find it writable, and retry forever.
 #[test]
-fn a_full_socket_that_the_node_has_left_holds_up_nothing() {
+fn full_old_socket_does_not_block_sends_after_a_rebind() {
     let ((old, full), (new, state)) = (open(SEGMENTS_MAX), open(SEGMENTS_MAX));
     let mut batching = SendBatching::default();
     full.lock().unwrap().is_full = true;
@@ -215,7 +216,7 @@ fn a_full_socket_that_the_node_has_left_holds_up_nothing() {
 
 proptest! {
     #[test]
-    fn every_datagram_arrives_as_quinn_made_it_and_in_its_order(
+    fn datagrams_are_sent_unchanged_and_in_order(
         transmits in proptest::collection::vec(
             (
                 prop_oneof![9 => Just(1_u16), 1 => Just(2)],

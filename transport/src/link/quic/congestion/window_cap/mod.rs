@@ -1,153 +1,159 @@
-//! How many bytes may be on their way, so that nothing waits long behind them. A pure machine.
+//! A delay-based cap on the bytes in flight, so that urgent data does not wait behind a long queue.
 //!
-//! It knows what a path carries from what was acknowledged in the past seconds, and how long its empty
-//! way is from the shortest round trip of the past seconds. More than the product of both is a queue;
-//! it allows a queue of 0.5 or 2 ms and a little more on long paths, and as many bytes as a link
-//! begins with in any case. Before it has seen a queue it allows everything. When it has become slower
-//! for a queue that stands all the same, it empties its own for a round, and what is late then is
-//! from now on no sign of a queue: others share the path, or its delay varies. This room must not
-//! know packets, streams or clocks.
+//! The cap estimates the path's bandwidth from recent acknowledgements, and its base delay from the
+//! recent minimum round-trip time (RTT). Any data in flight beyond the product of the two is
+//! queued. The cap allows a queue of 0.5 or 2 ms, or slightly more on long paths, and never falls
+//! below the initial window. There is no cap until a queue has been observed.
+//!
+//! If a queue persists even though the sender has slowed down, the sender drains its own share for
+//! one round. Any delay that remains is treated as noise from then on, because it comes from other
+//! senders or from jitter.
 
 use std::time::{Duration, Instant};
 
-/// The queue that is allowed: 2 ms, which is one burst of quinn. A shorter one runs empty while the
-/// sender sleeps between two of them.
+/// The queueing delay allowed on a paced path. 2 ms is one of quinn's bursts. A shorter queue would
+/// run empty while the sender sleeps between bursts.
 pub(super) const QUEUE_MIN: Duration = Duration::from_millis(2);
 
-/// Packets are spaced only on ways that take at least this long.
+/// The lowest minimum RTT at which packets are paced.
 ///
-/// quinn sends bursts of 2 ms and sleeps in between, with timers that wake up to a millisecond late. On a
-/// shorter way a burst is the whole window, and it has arrived long before: of 0.78 s of a snapshot over a
-/// loopback, 0.47 s were such sleep of one of two workers. There the acknowledgements alone say when to
-/// go on.
-pub(super) const SPACED_WAY_MIN: Duration = Duration::from_millis(2);
+/// quinn sends 2 ms bursts and sleeps in between, using timers that fire up to a millisecond late.
+/// On a shorter path, one burst is the whole window and arrives long before the timer fires, so the
+/// sender would spend much of its time asleep. On such paths, acknowledgements alone drive sending.
+pub(super) const PACED_RTT_MIN: Duration = Duration::from_millis(2);
 
-/// The queue that is allowed where packets are not spaced. Heartbeats beside a snapshot and beside large
-/// appends over a loopback then have a 99th percentile of 4.1 and 4.2 ms, with 1 ms of 5.2 and 5.2, and with
-/// 2 ms of 7.1 and 8.9; the bytes a second are the same (`quicraft-bench mixed` and `bulk`).
-const QUEUE_UNSPACED: Duration = Duration::from_micros(500);
+/// The queueing delay allowed on an unpaced path. A longer queue delays heartbeats without
+/// improving throughput.
+const QUEUE_UNPACED: Duration = Duration::from_micros(500);
 
-/// On long paths this part of the round trip, if it is more: 3 ms of 100. The timers that space
-/// packets have a resolution of a millisecond, and their bursts must not look like a queue.
+/// On long paths, the allowed queueing delay is the RTT divided by this, such as 3 ms at 100 ms.
+/// Pacing timers have millisecond resolution, and their bursts must not be mistaken for a queue.
 const QUEUE_PART: u32 = 32;
 
-/// So many acknowledgements in a row have to come late until it is a queue: 80 packets at 10 to one
-/// acknowledgement. One alone is a thread that waited.
+/// The number of consecutive late acknowledgements that indicate a queue. At 10 packets per
+/// acknowledgement, this is 80 packets. A single late one may just be a scheduling delay.
 const LATE_MAX: u32 = 8;
 
-/// What a path carries is taken over a round trip, and over 10 ms at least: threads that wait for a
-/// processor take in bursts what has come meanwhile, which is more than the path carries.
+/// The minimum duration of a round, over which bandwidth is measured. A thread that had to wait for
+/// a CPU processes its backlog in a burst, which would inflate a shorter measurement.
 const ROUND_MIN: Duration = Duration::from_millis(10);
 
-/// For how long what a path has carried is taken for what it can carry; twice at most.
+/// The period of the bandwidth estimate. A sample expires after one to two periods.
 const RATE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The same for the shortest round trip. When it ends, the queue is drained for one round trip, or a
-/// queue that always stands would be taken for a longer way.
-const WAY_PERIOD: Duration = Duration::from_secs(10);
+/// The period of the minimum RTT estimate. At the end of each period, the queue is drained for one
+/// round trip, so that a standing queue is not mistaken for a longer path.
+const RTT_PERIOD: Duration = Duration::from_secs(10);
 
-/// Without a queue this part more is allowed after each round: 0.8 ms of 100, less than a queue.
+/// After each round without a queue, the cap grows by at least itself divided by this. At an RTT of
+/// 100 ms, that adds 0.8 ms, which is less than the allowed queue.
 const STEP_PART: u64 = 128;
 
-/// The part doubles after so many rounds without a queue: twenty for a bandwidth that has doubled.
+/// The growth step doubles after this many rounds without a queue. Adapting to twice the bandwidth
+/// then takes twenty rounds.
 const DOUBLED_EVERY: u32 = 4;
 
-/// A round may have met the bound and still not have filled it: a receiver that is slower than the path
-/// gives its credit in bursts. Unless so much of the bound was carried in a round, more of it is not
-/// room but a queue, which delayed single heartbeats by up to 40 ms on a way of 100.
+/// The fraction of the cap that a round must deliver for the cap to grow.
+///
+/// A round can reach the cap without filling it, because a receiver that is slower than the path
+/// grants credit in bursts. Growing the cap then would only add a queue and delay heartbeats.
 const FILLED_PART: (u64, u64) = (3, 4);
 
-/// A cut that is no mistake shortens the queue and not the rate. When less than 9/10 of the best rate
-/// is carried and the queue still stands, it is looked whether the queue is ours.
+/// The fraction of the best rate below which a persistent queue is investigated. A correct
+/// reduction shortens the queue without lowering the rate, so a lower rate suggests that this
+/// sender is not causing the queue.
 const BEST_PART: (u64, u64) = (9, 10);
 
-/// quinn paces packets at 5/4 of a window in a round trip (RFC 9002, 7.7). A burst that is shorter than the window
-/// meets no other bound, so it would leave faster than a path carries whose window fits. A sender of such bursts has
-/// a window that is so much smaller.
+/// quinn paces packets at 5/4 of a window per round trip (RFC 9002, 7.7). A burst smaller than the
+/// window is limited only by pacing, so it would exceed the path's rate. The cap of a bursty sender
+/// is therefore divided by this factor.
 const PACING_GAIN: (u64, u64) = (5, 4);
 
-/// On a shorter way the queue of such a burst, a fifth of the way at most, is no longer than [`QUEUE_MIN`].
-const BURSTS_WAY_MIN: Duration = Duration::from_millis(10);
+/// The lowest minimum RTT at which bursts get special treatment. A burst queues for at most a fifth
+/// of the RTT, which on shorter paths is within [`QUEUE_MIN`].
+const BURSTS_RTT_MIN: Duration = Duration::from_millis(10);
 
-/// Whether late acknowledgements are looked into: it may be others who queue, or the path may be one
-/// whose delay varies. To wait for that would make the sender slower, round by round, without end.
+/// The phase of the check for whether this sender causes the delay. The delay may instead come from
+/// other senders or from jitter, and reacting to that would slow the sender down indefinitely.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Look {
     #[default]
     No,
-    /// For this round so many bytes may be on their way, less than the path holds, so that a queue of
-    /// ours is gone.
+    /// For this round, the bytes in flight are limited to the given number, which is less than the
+    /// path holds, so that this sender's queue drains.
     Draining(u64),
-    /// What is late in this one is not late because of us.
+    /// Any delay measured in this round is not caused by this sender.
     Looking,
 }
 
-/// What holds the sender back.
+/// The factor that currently limits the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Limit {
-    /// It has nothing more to send.
+    /// The sender has nothing more to send.
     Nothing,
-    /// Another bound.
+    /// A limit other than the cap.
     Other,
     WindowCap,
 }
 
-/// Decides it.
+/// Computes the cap on the bytes in flight for one path.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WindowCap {
-    /// What is allowed in any case.
+    /// The lowest value that the cap can have.
     floor: u64,
-    /// The shortest round trips of this period and of the one before.
-    way: [Duration; 2],
-    way_since: Option<Instant>,
-    /// The highest rates of this period and of the one before, bytes a second.
+    /// The minimum RTT of the current and the previous period.
+    min_rtt: [Duration; 2],
+    min_rtt_since: Option<Instant>,
+    /// The highest rate of the current and the previous period, in bytes per second.
     rate: [u64; 2],
     rate_since: Option<Instant>,
     round: Round,
-    /// Whether the round before was [`Round::full`].
+    /// Whether the previous round was [`Round::full`].
     was_full: bool,
-    /// Whether the sender has lately both paused and had more to send than it might.
+    /// Whether the sender has recently been both idle and limited, which means that it sends in
+    /// bursts.
     in_bursts: bool,
-    /// The last packet that left.
+    /// The number of the last packet sent.
     sent: u64,
-    /// The newest packet of the acknowledgement that is being read: its round trip.
+    /// The RTT of the newest packet in the acknowledgement being processed.
     newest: Option<Duration>,
-    /// Acknowledgements in a row that came late.
+    /// The number of consecutive late acknowledgements.
     late: u32,
-    /// No further cut before this packet is acknowledged: the last one has no effect until then.
+    /// The packet that must be acknowledged before the next reduction, because the last one has no
+    /// visible effect until then.
     cut_at: u64,
-    /// When that was.
+    /// The time of the last reduction.
     cut_since: Option<Instant>,
-    /// `None` until a queue was seen.
+    /// The cap in bytes, or `None` until a queue has been observed.
     allowed: Option<u64>,
-    /// What is allowed more at the end of the next round.
+    /// The number of bytes by which the cap grows at the end of a round.
     step: u64,
-    /// Rounds since there was a queue.
+    /// The number of rounds since a queue was last observed.
     clean: u32,
-    /// How late acknowledgements were without a queue of ours, when it was last looked.
+    /// The extra delay last measured while this sender's own queue was drained.
     noise: Duration,
-    /// The highest rate since then.
+    /// The highest rate since `noise` was measured.
     best: u64,
     look: Look,
-    /// To be looked at the end of this round, because a period has ended.
+    /// Whether to drain the queue at the end of this round, because an RTT period has ended.
     due: bool,
 }
 
-/// A round trip, and [`ROUND_MIN`] at least.
+/// A measurement interval that lasts one round trip, and at least [`ROUND_MIN`].
 #[derive(Clone, Debug, Default)]
 struct Round {
     since: Option<Instant>,
-    /// Its last packet.
+    /// The packet whose acknowledgement ends the round.
     end: u64,
     acknowledged: u64,
-    /// Of its acknowledgements.
+    /// The sum of the round's RTT samples.
     trips: Duration,
     count: u32,
-    /// Whether the sender had more to send than it might.
+    /// Whether the sender had more to send than it was allowed to.
     full: bool,
-    /// Whether the sender had nothing to send while half of a long path was empty.
+    /// Whether the sender had nothing to send while a long path was half empty.
     idle: bool,
-    /// Whether it was the allowance that has held it back, and not another bound.
+    /// Whether the cap, rather than another limit, held the sender back.
     held: bool,
     queued: bool,
 }
@@ -156,12 +162,13 @@ impl WindowCap {
     pub(super) fn new(floor: u64) -> Self {
         Self {
             floor,
-            way: [Duration::MAX; 2],
+            min_rtt: [Duration::MAX; 2],
             ..Self::default()
         }
     }
 
-    /// Bytes that may be on their way; `u64::MAX` as long as nothing speaks against it.
+    /// Returns the number of bytes that may be in flight, or `u64::MAX` if no queue has been
+    /// observed.
     pub(super) fn bytes(&self) -> u64 {
         let Some(allowed) = self.allowed else {
             return u64::MAX;
@@ -177,32 +184,33 @@ impl WindowCap {
         bytes.max(self.floor)
     }
 
-    /// Packets up to `packet` have left.
+    /// Records that all packets up to `packet` have been sent.
     pub(super) const fn sent(&mut self, packet: u64) {
         self.sent = packet;
     }
 
-    /// Bytes are acknowledged that had left at `sent`.
+    /// Records the acknowledgement of `bytes` bytes that were sent at `sent`.
     pub(super) fn acknowledged(&mut self, now: Instant, sent: Instant, bytes: u64) {
         self.round.acknowledged = self.round.acknowledged.saturating_add(bytes);
         let trip = now.saturating_duration_since(sent);
         self.newest = Some(self.newest.map_or(trip, |newest| newest.min(trip)));
     }
 
-    /// The acknowledgement ends. `in_flight` bytes are still on their way; `packet` is the last one
-    /// that was acknowledged; `limit` is what the sender waits for.
+    /// Finishes processing an acknowledgement. `in_flight` is the number of bytes still in flight,
+    /// `packet` is the highest acknowledged packet, and `limit` is what limits the sender.
     pub(super) fn ended(&mut self, now: Instant, in_flight: u64, packet: u64, limit: Limit) {
         let waits = limit != Limit::Nothing;
         let Some(trip) = self.newest.take() else {
             return;
         };
-        self.due |= self.note_way(now, trip) && waits;
+        self.due |= self.note_rtt(now, trip) && waits;
         self.round.trips = self.round.trips.saturating_add(trip);
         self.round.count = self.round.count.saturating_add(1);
-        let queued = trip > self.way().saturating_add(self.queue()) && in_flight >= self.floor;
+        let queued = trip > self.min_rtt().saturating_add(self.queue()) && in_flight >= self.floor;
         self.late = if queued { self.late + 1 } else { 0 };
         let Some(since) = self.round.since else {
-            // The first one only starts the clock: what it acknowledges has left before.
+            // The first acknowledgement only starts the clock, because its packets were sent
+            // earlier.
             return self.begin(now);
         };
         let elapsed = now.saturating_duration_since(since);
@@ -210,7 +218,8 @@ impl WindowCap {
             self.round.queued = true;
             if packet >= self.cut_at && elapsed >= self.queue_min() {
                 if self.allowed.is_none() {
-                    // The rounds of slow start have carried less than the path does.
+                    // Sample the current round, because earlier slow start rounds underestimate the
+                    // bandwidth.
                     self.note_rate(now, elapsed, true);
                 }
                 self.cut(now);
@@ -230,10 +239,10 @@ impl WindowCap {
         }
     }
 
-    /// Whether a long path holds twice as much, although it was not drained.
+    /// Returns whether a long path is less than half full without having been drained on purpose.
     fn is_half_empty(&self, in_flight: u64) -> bool {
         let is_known = self.allowed.is_some() && self.look == Look::No;
-        is_known && self.way() >= BURSTS_WAY_MIN && in_flight < self.carried(Duration::ZERO) / 2
+        is_known && self.min_rtt() >= BURSTS_RTT_MIN && in_flight < self.carried(Duration::ZERO) / 2
     }
 
     fn begin(&mut self, now: Instant) {
@@ -246,7 +255,8 @@ impl WindowCap {
         };
     }
 
-    /// Looks, at the end of a round, whether cuts have only made the sender slower.
+    /// Checks, at the end of a round, whether reductions have slowed the sender without removing
+    /// the queue.
     fn look(&mut self, elapsed: Duration) {
         let rate = self.rate();
         self.best = self.best.max(rate);
@@ -255,7 +265,7 @@ impl WindowCap {
             Look::Looking => {
                 let mean = self.round.trips / self.round.count.max(1);
                 self.noise = if self.round.queued {
-                    mean.saturating_sub(self.way())
+                    mean.saturating_sub(self.min_rtt())
                 } else {
                     Duration::ZERO
                 };
@@ -267,13 +277,13 @@ impl WindowCap {
                 let carried = per_second(self.round.acknowledged, elapsed);
                 let (part, whole) = BEST_PART;
                 let slow = self.round.queued && carried < self.best / whole * part;
-                // A sender that pauses is slow by itself, and its queue drains by itself. A window of what it has
-                // carried would hold every heartbeat behind its next burst.
+                // A sender that pauses is slow by choice, and its queue drains anyway. Limiting it
+                // to its recent rate would delay every heartbeat behind its next burst.
                 let is_due = !self.round.idle && (self.due || slow && self.round.full);
                 if self.allowed.is_some() && is_due {
                     self.due = false;
-                    // Of what it carries now: what it has carried before may be more.
-                    let held = u128::from(carried) * self.way().as_micros() / 1_000_000;
+                    // Use the current rate, because earlier rates may have been higher.
+                    let held = u128::from(carried) * self.min_rtt().as_micros() / 1_000_000;
                     Look::Draining(u64::try_from(held / 4 * 3).unwrap_or(u64::MAX))
                 } else {
                     Look::No
@@ -282,12 +292,13 @@ impl WindowCap {
         };
     }
 
-    /// Packets are lost, the last of which had left at `sent`, and the sender may use no more than
-    /// `window` of what it did.
+    /// Lowers the cap to `window` after a packet loss. `sent` is the send time of the last lost
+    /// packet.
     ///
-    /// Where the last cut came later, it has answered them already: a start overflows the queue of a path
-    /// a round trip after it is seen. To answer twice leaves a third of the path empty, and the steps that
-    /// fill it again have become so long by then that the last one is a queue of 10 ms.
+    /// Packets sent before the last reduction are ignored, because that reduction already covers
+    /// them: slow start overflows the path's queue one round trip after the queue is detected.
+    /// Reacting twice would leave a third of the path unused, and the growing steps that refill it
+    /// would then overshoot.
     pub(super) fn lost(&mut self, sent: Instant, window: u64) {
         let answered = self.cut_since.is_some_and(|cut| sent <= cut);
         if !answered && self.allowed.is_some_and(|allowed| allowed > window) {
@@ -296,58 +307,58 @@ impl WindowCap {
         }
     }
 
-    /// The shortest round trip of late.
-    fn way(&self) -> Duration {
-        self.way[0].min(self.way[1])
+    /// Returns the recent minimum RTT.
+    fn min_rtt(&self) -> Duration {
+        self.min_rtt[0].min(self.min_rtt[1])
     }
 
-    /// The highest rate of late, bytes a second.
+    /// Returns the highest recent rate in bytes per second.
     fn rate(&self) -> u64 {
         self.rate[0].max(self.rate[1])
     }
 
-    /// Whether the way is long enough for packets to be spaced.
-    pub(super) fn spaced(&self) -> bool {
-        self.way() >= SPACED_WAY_MIN
+    /// Returns whether the RTT is long enough for packets to be paced.
+    pub(super) fn paced(&self) -> bool {
+        self.min_rtt() >= PACED_RTT_MIN
     }
 
     fn queue_min(&self) -> Duration {
-        if self.spaced() {
+        if self.paced() {
             QUEUE_MIN
         } else {
-            QUEUE_UNSPACED
+            QUEUE_UNPACED
         }
     }
 
     fn queue(&self) -> Duration {
-        self.queue_min().max(self.way() / QUEUE_PART) + self.noise
+        self.queue_min().max(self.min_rtt() / QUEUE_PART) + self.noise
     }
 
-    /// What the path carries in a round trip and so much longer.
+    /// Returns the number of bytes that the path delivers in the minimum RTT plus `longer`.
     fn carried(&self, longer: Duration) -> u64 {
-        let time = self.way().saturating_add(longer);
+        let time = self.min_rtt().saturating_add(longer);
         let bytes = u128::from(self.rate()) * time.as_micros() / 1_000_000;
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Takes a round trip; `true` when a period has ended.
-    fn note_way(&mut self, now: Instant, trip: Duration) -> bool {
-        let since = *self.way_since.get_or_insert(now);
-        let over = now.saturating_duration_since(since) >= WAY_PERIOD;
+    /// Records an RTT sample. Returns `true` if a period has ended.
+    fn note_rtt(&mut self, now: Instant, trip: Duration) -> bool {
+        let since = *self.min_rtt_since.get_or_insert(now);
+        let over = now.saturating_duration_since(since) >= RTT_PERIOD;
         if over {
-            self.way = [Duration::MAX, self.way[0]];
-            self.way_since = Some(now);
+            self.min_rtt = [Duration::MAX, self.min_rtt[0]];
+            self.min_rtt_since = Some(now);
         }
-        self.way[0] = self.way[0].min(trip);
+        self.min_rtt[0] = self.min_rtt[0].min(trip);
         over
     }
 
-    /// Takes what this round has carried. Only rounds that the path has limited make older ones
-    /// forgotten: what an idle link carries says nothing about the path.
+    /// Records the rate of the current round. Only rounds in which the sender was `limited` expire
+    /// older samples, because an idle link's rate says nothing about the path.
     fn note_rate(&mut self, now: Instant, elapsed: Duration, limited: bool) {
         let rate = per_second(self.round.acknowledged, elapsed);
         let since = *self.rate_since.get_or_insert(now);
-        let period = RATE_PERIOD.max(self.way().saturating_mul(4));
+        let period = RATE_PERIOD.max(self.min_rtt().saturating_mul(4));
         if limited && now.saturating_duration_since(since) >= period {
             self.rate = [0, self.rate[0]];
             self.rate_since = Some(now);
@@ -363,8 +374,9 @@ impl WindowCap {
         (self.cut_at, self.cut_since) = (self.sent, Some(now));
     }
 
-    /// A round without a queue: there may be room. Little at first, and twice as much each time. What
-    /// is not used does not grow: it would allow any queue once the other bound is gone.
+    /// Raises the cap after a round without a queue, using steps that start small and double. An
+    /// unused cap does not grow, because it would allow an arbitrarily long queue once the other
+    /// limit is lifted.
     fn grow(&mut self) {
         let Some(allowed) = self.allowed else { return };
         let (part, whole) = FILLED_PART;

@@ -1,5 +1,5 @@
-//! What is allowed on paths of any kind: a bottleneck with a queue without end, and a sender that has
-//! always more to send.
+//! Tests of the window cap on a simulated path: a bottleneck with an unlimited queue, and a sender
+//! that always has more to send.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 
 const PACKET: u64 = 1_400;
-/// Packets to one acknowledgement.
+/// The number of packets per acknowledgement.
 const TOGETHER: usize = 10;
 const FLOOR: u64 = 128 * 1024;
 const MS: Duration = Duration::from_millis(1);
@@ -17,37 +17,38 @@ fn start() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// A bottleneck, and a sender in front of it.
+/// A simulated bottleneck and its sender.
 struct Path {
-    /// Bytes a second.
+    /// The bandwidth in bytes per second.
     rate: u64,
     round_trip: Duration,
-    /// Each packet comes later by up to so much, in order.
+    /// The maximum random delay per packet. Packets stay in order.
     jitter: Duration,
     random: u64,
-    /// What the sender may have on its way at most, whatever is allowed.
+    /// The sender's own limit on bytes in flight, regardless of the cap.
     ceiling: u64,
     now: Instant,
     free_at: Instant,
-    /// When the next burst may leave, and what the present one has used.
+    /// The time at which the next burst may be sent. `credit` is the pacing time that the current
+    /// burst has used.
     next_at: Instant,
     credit: Duration,
-    /// Packets on their way: when they left, and when their acknowledgement comes.
+    /// The packets in flight, each with its send time and acknowledgement time.
     flying: VecDeque<(Instant, Instant)>,
     sent: u64,
     acknowledged: u64,
-    /// Of a slow start that ends at the ceiling.
+    /// The loss-based window, which grows by slow start up to the ceiling.
     window: u64,
-    /// Losses leave the window where it is.
+    /// Whether simulated losses keep `window` from growing.
     losing: bool,
     cap: WindowCap,
 }
 
-/// What was seen in some time.
+/// The measurements from one simulation interval.
 #[derive(Debug)]
 struct Seen {
     bytes: u64,
-    /// How long the last packet of each acknowledgement waited for the bottleneck.
+    /// The queueing delay of the last packet of each acknowledgement.
     queues: Vec<Duration>,
 }
 
@@ -56,7 +57,7 @@ impl Seen {
         self.queues.iter().copied().max().unwrap_or_default()
     }
 
-    /// The queue that 99 of 100 acknowledgements stayed below.
+    /// Returns the 99th percentile of the queueing delay.
     fn p99(&self) -> Duration {
         let mut queues = self.queues.clone();
         queues.sort_unstable();
@@ -98,7 +99,7 @@ impl Path {
         window.min(self.ceiling)
     }
 
-    /// A part of the jitter, from a linear congruential generator.
+    /// Returns a random delay of up to `jitter`, from a linear congruential generator.
     fn noise(&mut self) -> Duration {
         self.random = self
             .random
@@ -108,8 +109,9 @@ impl Path {
             .mul_f64((self.random >> 40) as f64 / f64::from(1 << 24))
     }
 
-    /// Sends what may leave now. On long ways packets are spaced as quinn does it: a quarter faster than
-    /// a window in a round trip, in bursts of 2 ms. Returns when the next one may leave.
+    /// Sends all packets that may be sent now, and returns the next send time if pacing is the
+    /// limit. Long paths are paced like quinn does: at 5/4 of a window per round trip, in bursts of
+    /// 2 ms.
     fn fill(&mut self) -> Option<Instant> {
         while self.in_flight() + PACKET <= self.may() {
             if self.now < self.next_at {
@@ -127,7 +129,7 @@ impl Path {
                 .round_trip
                 .mul_f64(PACKET as f64 / self.may() as f64 / 1.25);
             self.credit += spaced;
-            if self.credit > 2 * MS && self.round_trip >= SPACED_WAY_MIN {
+            if self.credit > 2 * MS && self.round_trip >= PACED_RTT_MIN {
                 self.next_at = self.now + self.credit;
                 self.credit = Duration::ZERO;
             }
@@ -135,7 +137,7 @@ impl Path {
         None
     }
 
-    /// Runs it for so long.
+    /// Runs the simulation for `time`.
     fn run(&mut self, time: Duration) -> Seen {
         let (end, mut seen) = (
             self.now + time,
@@ -186,7 +188,8 @@ impl Path {
     }
 }
 
-/// The path of a loopback, of a gigabit in one house, of two continents, and a slow one.
+/// The bandwidth and round-trip time of a loopback, a gigabit LAN, a slow intercontinental path and
+/// a fast WAN.
 const PATHS: [(u64, Duration); 4] = [
     (400_000_000, Duration::from_micros(100)),
     (125_000_000, Duration::from_micros(500)),
@@ -195,14 +198,14 @@ const PATHS: [(u64, Duration); 4] = [
 ];
 
 #[test]
-fn a_sender_that_never_stops_makes_no_long_queue_and_fills_the_path() {
+fn bulk_sender_fills_the_path_without_a_long_queue() {
     for (rate, round_trip) in PATHS {
         let mut path = Path::new(rate, round_trip, 16 << 20);
         // Slow start.
         path.run(round_trip * 20 + 200 * MS);
-        // On the longest path beyond the time at which the queue is drained.
+        // On the longest path, run past the periodic queue drain.
         let long = round_trip > 100 * MS;
-        let time = if long { WAY_PERIOD } else { 500 * MS } + 2_000 * MS;
+        let time = if long { RTT_PERIOD } else { 500 * MS } + 2_000 * MS;
         let seen = path.run(time);
         let share = seen.bytes as f64 / time.as_secs_f64() / rate as f64;
         let p99 = seen.p99();
@@ -212,9 +215,10 @@ fn a_sender_that_never_stops_makes_no_long_queue_and_fills_the_path() {
     }
 }
 
-/// Too little is on its way for a queue of its own, however late it comes.
+/// A sender that stays below the initial window is never capped, however late its acknowledgements
+/// are.
 #[test]
-fn as_much_as_a_link_begins_with_is_always_allowed() {
+fn initial_window_is_always_allowed() {
     let mut path = Path::new(1_000_000, 20 * MS, FLOOR - PACKET);
     let seen = path.run(Duration::from_secs(5));
     assert!(seen.worst() > 100 * MS, "{:?}", seen.worst());
@@ -224,9 +228,9 @@ fn as_much_as_a_link_begins_with_is_always_allowed() {
     assert!(path.cap.bytes() < FLOOR * 5 / 4);
 }
 
-/// Twice the bandwidth is used soon, and half of it makes no long queue for long.
+/// Doubled bandwidth is soon used, and halved bandwidth causes no lasting queue.
 #[test]
-fn a_path_that_changes_is_followed() {
+fn cap_adapts_to_path_changes() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
     path.run(Duration::from_secs(5));
     path.rate = 25_000_000;
@@ -238,15 +242,16 @@ fn a_path_that_changes_is_followed() {
     let seen = path.run(Duration::from_secs(3));
     assert!(seen.p99() < 20 * MS, "{:?}", seen.p99());
     assert!(seen.bytes > 35_000_000, "{}", seen.bytes);
-    // A longer way is no queue, once the shorter one is forgotten.
+    // A longer round-trip time stops counting as a queue once the old minimum expires.
     path.round_trip = 100 * MS;
     path.run(Duration::from_secs(30));
     let seen = path.run(Duration::from_secs(3));
     assert!(seen.bytes > 34_000_000, "{}", seen.bytes);
 }
 
-/// Noise is no queue of ours: what it delays is not held back, without end, for it. The longest one
-/// here is longer than the way itself, and no sender can tell it from a queue for sure.
+/// Jitter is not a queue caused by this sender, so it must not slow the sender indefinitely. The
+/// largest jitter here exceeds the round-trip time, and no sender can reliably tell it from a
+/// queue.
 #[test]
 fn a_path_whose_delay_varies_keeps_its_speed() {
     for (jitter, least) in [(2, 0.8), (5, 0.8), (20, 0.8), (60, 0.45)] {
@@ -259,9 +264,9 @@ fn a_path_whose_delay_varies_keeps_its_speed() {
     }
 }
 
-/// Others fill a queue in front of ours, which ours cannot shorten.
+/// Other senders fill a queue that this sender cannot shorten by slowing down.
 #[test]
-fn a_queue_of_others_is_not_waited_for() {
+fn queue_of_other_senders_does_not_reduce_throughput() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
     path.run(Duration::from_secs(5));
     path.round_trip = 90 * MS;
@@ -271,23 +276,23 @@ fn a_queue_of_others_is_not_waited_for() {
     assert!(share > 0.9, "{share}");
 }
 
-/// Where losses hold the sender back, the allowance is not used, and does not grow.
+/// While losses limit the sender, the cap is not reached and does not grow.
 #[test]
-fn what_is_not_used_does_not_grow() {
+fn unused_cap_does_not_grow() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
     path.run(Duration::from_secs(5));
     let before = path.cap.bytes();
     (path.losing, path.window) = (true, before / 2);
-    // Of 50 ms each: a step that doubles every four rounds would have passed 64 bits.
+    // 300 rounds of 50 ms. A step that doubles every four rounds would overflow 64 bits.
     path.run(300 * 50 * MS);
     let after = path.cap.bytes();
     assert!(after < before * 5 / 4, "{after} of {before}");
 }
 
-/// A receiver that is slower than the path gives credit in bursts. Each meets the bound for a moment, and
-/// half of it is carried in a round.
+/// A receiver that is slower than the path grants credit in bursts. Each burst briefly reaches the
+/// cap, but only half of the cap is delivered per round.
 #[test]
-fn a_bound_that_is_met_in_bursts_does_not_grow() {
+fn cap_reached_only_in_bursts_does_not_grow() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
     path.run(Duration::from_secs(5));
     let mut cap = path.cap;
@@ -299,11 +304,12 @@ fn a_bound_that_is_met_in_bursts_does_not_grow() {
         cap.ended(path.now, 0, packet, Limit::WindowCap);
     }
     let after = cap.bytes();
-    // The first round is still one of the sender before.
+    // The first round still includes traffic from before the bursts.
     assert!(after < before * 21 / 20, "{after} of {before}");
 }
 
-/// The bound on a path that was full, and the least of it in five rounds of short bursts behind a queue of 8 ms.
+/// Returns the cap on a saturated path, and its minimum over five rounds of short bursts with an 8
+/// ms queue.
 fn behind_bursts() -> (u64, u64) {
     let mut path = Path::new(12_500_000, 100 * MS, 16 << 20);
     path.run(Duration::from_secs(5));
@@ -323,8 +329,8 @@ fn behind_bursts() -> (u64, u64) {
     (before, least)
 }
 
-/// A receiver that is slower than the path. Its bursts are paced at what the path carries, and no slower: a window
-/// below what is in flight would hold heartbeats back.
+/// With a receiver that is slower than the path, bursts are paced at the path's rate and no slower.
+/// A window below the bytes in flight would delay heartbeats.
 #[test]
 fn bursts_that_make_a_queue_are_paced_at_the_rate_of_the_path() {
     let (before, least) = behind_bursts();
@@ -333,23 +339,24 @@ fn bursts_that_make_a_queue_are_paced_at_the_rate_of_the_path() {
 }
 
 #[test]
-fn a_path_counts_as_half_empty_from_a_way_at_the_limit_on() {
-    let is_half_empty = |way| {
+fn only_a_long_enough_path_counts_as_half_empty() {
+    let is_half_empty = |min_rtt| {
         let cap = WindowCap {
-            way: [way; 2],
+            min_rtt: [min_rtt; 2],
             rate: [12_500_000; 2],
             allowed: Some(FLOOR),
             ..WindowCap::new(FLOOR)
         };
         cap.is_half_empty(0)
     };
-    assert!(is_half_empty(BURSTS_WAY_MIN));
-    assert!(!is_half_empty(BURSTS_WAY_MIN - Duration::from_nanos(1)));
+    assert!(is_half_empty(BURSTS_RTT_MIN));
+    assert!(!is_half_empty(BURSTS_RTT_MIN - Duration::from_nanos(1)));
 }
 
-/// What had left before a cut is lost behind the queue that the cut is for.
+/// Losses of packets sent before a reduction come from the queue that the reduction already
+/// handled.
 #[test]
-fn a_queue_is_answered_once() {
+fn one_queue_causes_only_one_reduction() {
     let mut path = Path::new(12_500_000, 100 * MS, 16 << 20);
     while path.cap.allowed.is_none() {
         path.run(MS);
@@ -361,9 +368,9 @@ fn a_queue_is_answered_once() {
     assert_eq!(path.cap.bytes(), before / 2);
 }
 
-/// An idle second changes nothing.
+/// An idle second does not lower the cap.
 #[test]
-fn an_idle_path_keeps_what_it_knows() {
+fn idle_path_keeps_its_cap() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
     path.run(Duration::from_secs(5));
     let before = path.cap.bytes();
@@ -378,10 +385,10 @@ fn an_idle_path_keeps_what_it_knows() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
-    /// Whatever the path, and whatever limits the sender: never less than the floor, no queue that
-    /// stays, and the bandwidth is used.
+    /// On any path, the cap stays at or above the floor, no queue persists, and the bandwidth is
+    /// used.
     #[test]
-    fn any_path(
+    fn any_path_is_filled_without_a_lasting_queue(
         megabits in 20_u64..4_000,
         round_trip_us in 50_u64..150_000,
     ) {
@@ -393,8 +400,8 @@ proptest! {
         let floor = Duration::from_secs_f64(FLOOR as f64 / rate as f64);
         let most = (QUEUE_MIN.max(round_trip / QUEUE_PART)) * 2 + 5 * MS + floor;
         prop_assert!(soon.p99() < most, "{:?} of {most:?}", soon.p99());
-        // A path that the ceiling just fills is found slowly: of 2,416 Mbit/s at 52 ms 0.897 in the
-        // first ten rounds, 0.934 in forty.
+        // Measure over a longer time, because the cap converges slowly on a path that the ceiling
+        // only just fills.
         let time = round_trip * 30 + 600 * MS;
         let later = path.run(time);
         let time = time + round_trip * 10 + 200 * MS;
@@ -404,9 +411,9 @@ proptest! {
         prop_assert!(share > 0.9, "{share}");
     }
 
-    /// Whatever comes in, in whatever order: no panic, never below the floor.
+    /// Arbitrary input never causes a panic or a cap below the floor.
     #[test]
-    fn any_input(events in prop::collection::vec((0_u64..50_000, 0_u64..50_000, any::<u64>(), any::<u64>(), any::<bool>()), 0..200)) {
+    fn arbitrary_input_keeps_the_cap_above_the_floor(events in prop::collection::vec((0_u64..50_000, 0_u64..50_000, any::<u64>(), any::<u64>(), any::<bool>()), 0..200)) {
         let mut cap = WindowCap::new(FLOOR);
         let mut now = start();
         let origin = now;
