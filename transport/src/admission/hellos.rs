@@ -1,22 +1,23 @@
-//! Connections that have shown a certificate of the cluster and owe their hello: how many there may
-//! be, and how many of one node, so that whoever has one node's key cannot keep all others out.
+//! Limits the connections that have presented a valid certificate but not yet sent their `Hello`.
+//! There is a per-node limit as well as a total, so that one node's key is not enough to lock out
+//! all other nodes.
 
 use std::collections::HashMap;
 
 use quicraft_identity::NodeId;
 
-/// Who owes a hello.
+/// Counts the connections whose `Hello` is pending.
 #[derive(Debug)]
 pub struct Hellos {
     max: usize,
     of_node_max: usize,
     all: usize,
-    /// Of each node that owes one; at most `max`.
+    /// The count for each node with a pending `Hello`. Has at most `max` entries.
     of_node: HashMap<NodeId, usize>,
 }
 
 impl Hellos {
-    /// At most `max`, and at most `of_node_max` of one node.
+    /// Creates a counter that allows `max` pending connections in total and `of_node_max` per node.
     pub fn new(max: usize, of_node_max: usize) -> Self {
         Self {
             max,
@@ -26,8 +27,9 @@ impl Hellos {
         }
     }
 
-    /// One more, of the node that the certificate names. `false` if it may not be.
-    #[must_use = "one that was not taken is not given back"]
+    /// Counts one more pending connection from `node`. Returns `false` if that would exceed a
+    /// limit.
+    #[must_use = "call `give_back` only if this returned `true`"]
     pub fn take(&mut self, node: NodeId) -> bool {
         let of_node = self.of_node.get(&node).copied().unwrap_or(0);
         let fits = self.all < self.max && of_node < self.of_node_max;
@@ -38,7 +40,7 @@ impl Hellos {
         fits
     }
 
-    /// One that was taken has been judged, or is gone.
+    /// Releases a pending connection of `node`, after it has been checked or has ended.
     pub fn give_back(&mut self, node: NodeId) {
         let Some(of_node) = self.of_node.get_mut(&node) else {
             return;
@@ -60,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn both_limits_hold_at_the_limit_and_one_past_it() {
+    fn total_and_per_node_limits_are_enforced() {
         let mut hellos = Hellos::new(5, 2);
         for (node, fits) in [
             (1, true),
@@ -74,7 +76,7 @@ mod tests {
             assert_eq!(hellos.take(id(node)), fits, "{node}");
         }
         hellos.give_back(id(1));
-        // One that was never taken changes nothing.
+        // Releasing a node with no pending connection has no effect.
         hellos.give_back(id(4));
         assert!(!hellos.take(id(2)));
         assert!(hellos.take(id(1)));

@@ -1,23 +1,23 @@
-//! Where known peers are, by IP address: what the roster lists, what its names resolved to, and
-//! where a link came from.
+//! The IP addresses of known peers: those in the roster, those that its names resolved to, and
+//! those that links came from.
 //!
-//! An address here proves nothing; it only decides whose first packet may have a place of the
-//! reserve. Ports do not count: a node behind a NAT comes from another one each time.
+//! A known address authenticates nothing. It only allows a connection attempt to use a reserved
+//! handshake slot. Ports are ignored, because a NAT may change them each time.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 
 use quicraft_identity::NodeId;
 
-/// How an address was learned. Each kind replaces what was learned in the same way before.
+/// The way an address was learned. New addresses replace those previously learned the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Learned {
-    /// The roster lists it.
+    /// The roster lists the address.
     Listed,
-    /// A name of the roster resolved to it at the last dial.
+    /// A name in the roster resolved to the address during the last dial.
     Resolved,
-    /// The last link that the peer has dialled came from it.
+    /// The peer's last incoming link came from the address.
     Linked,
 }
 
@@ -25,20 +25,20 @@ impl Learned {
     const ALL: [Self; 3] = [Self::Listed, Self::Resolved, Self::Linked];
 }
 
-/// The addresses of known peers.
+/// The IP addresses of known peers.
 ///
-/// Bounded by its users: a peer has at most
+/// The callers bound its size: each peer has at most
 /// [`ADDRESSES_MAX`](crate::limits::ADDRESSES_MAX) listed addresses,
-/// [`DIAL_TARGETS_MAX`](crate::limits::DIAL_TARGETS_MAX) resolved ones, and one of a link.
+/// [`DIAL_TARGETS_MAX`](crate::limits::DIAL_TARGETS_MAX) resolved addresses and one link address.
 #[derive(Debug, Default)]
 pub struct KnownAddresses {
     of: HashMap<(NodeId, Learned), Vec<IpAddr>>,
-    /// How often each address is above.
+    /// The number of times each address appears in `of`.
     count: HashMap<IpAddr, usize>,
 }
 
 impl KnownAddresses {
-    /// A peer is at these addresses, and where it was before it is not any more.
+    /// Sets a peer's addresses, replacing those previously learned the same way.
     pub fn learn(
         &mut self,
         node: NodeId,
@@ -62,14 +62,14 @@ impl KnownAddresses {
         }
     }
 
-    /// A peer may not enter any more, wherever it is.
+    /// Removes all addresses of a peer that is no longer admitted.
     pub fn forget(&mut self, node: NodeId) {
         for learned in Learned::ALL {
             self.learn(node, learned, []);
         }
     }
 
-    /// Whether a peer is known to be there.
+    /// Returns whether `address` belongs to a known peer.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.count.contains_key(&address.to_canonical())
     }
@@ -97,26 +97,26 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_known_as_long_as_somebody_is_there() {
+    fn address_is_known_while_any_peer_has_it() {
         let mut known = KnownAddresses::default();
         let (a, b) = (ip("10.0.0.1"), ip("10.0.0.2"));
         known.learn(id(1), Learned::Listed, [a, b]);
         known.learn(id(1), Learned::Linked, [a]);
         known.learn(id(2), Learned::Resolved, [b, b]);
-        // Where it is now, it is not where it was.
+        // New addresses replace the old ones.
         known.learn(id(1), Learned::Listed, [b]);
-        assert!(known.contains(a), "its link came from there");
+        assert!(known.contains(a), "the link came from this address");
         known.learn(id(1), Learned::Linked, []);
         assert!(!known.contains(a));
         known.forget(id(1));
-        assert!(known.contains(b), "another is there");
+        assert!(known.contains(b), "another peer still has this address");
         known.forget(id(2));
         assert!(!known.contains(b));
         assert!(known.of.is_empty() && known.count.is_empty());
     }
 
     #[test]
-    fn a_mapped_address_is_the_one_of_ipv4() {
+    fn ipv4_mapped_address_equals_the_ipv4_address() {
         let mut known = KnownAddresses::default();
         known.learn(id(1), Learned::Linked, [ip("::ffff:10.0.0.1")]);
         assert!(known.contains(ip("10.0.0.1")));

@@ -1,7 +1,8 @@
-//! Who may enter: pure decisions on what a handshake said, with one record for each peer.
+//! Decides which connections to admit, based on their handshakes and a record kept for each peer.
 //!
-//! Nothing here is async, reads a clock, or names quinn. Time and facts come in as arguments and
-//! verdicts go out; the link's tasks act on them. Only this room can make a [`AuthenticatedNode`].
+//! This module performs no I/O and reads no clock. It takes the time and the facts as arguments and
+//! returns verdicts, which the link's tasks act on. It is the only module that can create an
+//! [`AuthenticatedNode`].
 
 #![expect(
     clippy::exhaustive_enums,
@@ -17,7 +18,7 @@ mod record;
 mod release;
 mod screen;
 
-#[expect(deprecated, reason = "it is handed on under its former name, too")]
+#[expect(deprecated, reason = "re-exported under its former name")]
 pub use crate::renamed::ProvenNode;
 pub use hellos::Hellos;
 pub use known::{KnownAddresses, Learned};

@@ -4,9 +4,10 @@ use std::fmt;
 
 use quicraft_identity::NodeId;
 
-/// A node whose certificate and handshake were judged by admission.
+/// A node whose certificate and handshake have passed admission.
 ///
-/// Only admission makes one, so whoever holds it need not ask again who is at the other end.
+/// Only admission can create this type, so code that holds one does not need to verify the peer's
+/// identity again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AuthenticatedNode {
     node: NodeId,
@@ -17,13 +18,13 @@ impl AuthenticatedNode {
         Self { node }
     }
 
-    /// A proof without a handshake, for tests of what stands behind admission.
+    /// Creates a value without a handshake, for testing the layers above admission.
     #[cfg(test)]
     pub(crate) const fn for_tests(node: NodeId) -> Self {
         Self { node }
     }
 
-    /// Its id.
+    /// Returns the node's ID.
     pub const fn node(self) -> NodeId {
         self.node
     }

@@ -1,8 +1,7 @@
-//! The lowest release of the host that runs in a cluster, from what each node has said of itself.
-//!
-//! It must not know how long ago that was.
+//! Computes the lowest application release in a cluster from what each node last reported, however
+//! long ago that was.
 
-/// The lowest of this node's release and those of the others; `None` if one of them was not heard of.
+/// Returns the lowest of `own` and `others`, or `None` if any node's release is unknown.
 pub(crate) fn lowest_release(
     own: u64,
     others: impl IntoIterator<Item = Option<u64>>,
@@ -17,12 +16,12 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_lowest_counts_and_whoever_is_not_heard_of_makes_it_unknown() {
+    fn lowest_release_is_unknown_if_any_release_is_unknown() {
         let lowest = |others: &[Option<u64>]| lowest_release(7, others.iter().copied());
         assert_eq!(lowest(&[]), Some(7));
         assert_eq!(lowest(&[Some(7), Some(9)]), Some(7));
         assert_eq!(lowest(&[Some(9), Some(3)]), Some(3));
-        // A peer of a release that says nothing.
+        // A peer that reports no release counts as release 0.
         assert_eq!(lowest(&[Some(0)]), Some(0));
         assert_eq!(lowest(&[Some(9), None]), None);
         assert_eq!(lowest(&[None, Some(0)]), None);
@@ -30,7 +29,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nobody_is_below_it(own: u64, others: Vec<Option<u64>>) {
+        fn result_is_the_minimum_of_all_releases(own: u64, others: Vec<Option<u64>>) {
             let found = lowest_release(own, others.iter().copied());
             prop_assert_eq!(found.is_some(), others.iter().all(Option::is_some));
             if let Some(found) = found {

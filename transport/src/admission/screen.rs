@@ -1,6 +1,7 @@
-//! Rules 1 to 3: what a handshake says about itself, held against what we know.
+//! Admission rules 1 to 3, which check a peer's introduction against the local configuration and
+//! the roster.
 //!
-//! The same rules run on a Hello and on a Welcome.
+//! The same rules apply to a `Hello` and to a `Welcome`.
 
 use std::time::Duration;
 
@@ -11,25 +12,25 @@ use crate::close::CloseCode;
 use crate::frame::{Introduction, Versions};
 use crate::limits::RETRY_AFTER;
 
-/// What the roster says about a node.
+/// A node's membership state in the roster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Standing {
-    /// It may enter. With a pin, only with that key.
+    /// The node may connect. If it has a pin, it must use that key.
     Member {
         /// SHA-256 of the subject public key info, if the roster pins it.
         pin: Option<[u8; 32]>,
     },
-    /// It was removed and may never come back under this id.
+    /// The node was removed and may never connect with this ID again.
     Removed,
-    /// The roster does not know it.
+    /// The node is not in the roster.
     Unknown,
-    /// Its operator suspended it, for a drill.
+    /// An operator has suspended the node for failure testing.
     Suspended,
 }
 
 impl Standing {
-    /// The code for a node that may not enter, whatever its key.
+    /// Returns the close code if the node may not connect, regardless of its key.
     pub const fn bars(self) -> Option<CloseCode> {
         match self {
             Self::Member { .. } => None,
@@ -39,7 +40,7 @@ impl Standing {
         }
     }
 
-    /// The code for a node that may not enter with this key.
+    /// Returns the close code if the node may not connect with the given key.
     pub fn refuses(self, key_hash: [u8; 32]) -> Option<CloseCode> {
         match self {
             Self::Member { pin: Some(pin) } if pin != key_hash => Some(CloseCode::KeyNotPinned),
@@ -48,51 +49,52 @@ impl Standing {
     }
 }
 
-/// What this node is, as far as admission compares it.
+/// The local values that admission compares with a peer's.
 #[derive(Clone, Debug)]
 pub struct LocalFacts {
-    /// This node.
+    /// This node's ID.
     pub node: NodeId,
-    /// Its cluster.
+    /// The name of this node's cluster.
     pub cluster: ClusterName,
-    /// The uid of the founding; 0 before it.
+    /// The cluster's unique ID, or 0 before the cluster is bootstrapped.
     pub cluster_uid: u128,
-    /// The versions that it speaks.
+    /// The protocol versions that this node supports.
     pub versions: Versions,
-    /// The codec of its bodies, in the version for which the peer has named its own: the lowest of a
-    /// Hello, the one of a Welcome.
+    /// This node's codec for the protocol version that the peer's codec refers to: the lowest
+    /// version in a `Hello`, or the chosen version in a `Welcome`.
     pub codec: u8,
-    /// The version of its Raft messages, in the same version.
+    /// This node's Raft message version, for the same protocol version as `codec`.
     pub raft_wire: u16,
 }
 
-/// What a handshake said, and what the certificate proved.
+/// The facts about a peer, from its certificate and its handshake message.
 #[derive(Clone, Debug)]
 pub struct PeerFacts<'a> {
-    /// The node id in the certificate.
+    /// The node ID in the certificate.
     pub certified: NodeId,
     /// SHA-256 of the certificate's subject public key info.
     pub key_hash: [u8; 32],
-    /// Whom the peer speaks to: `to` of a Hello, `you` of a Welcome.
+    /// The node that the peer addresses: `to` in a `Hello`, or `you` in a `Welcome`.
     pub addressed: NodeId,
-    /// Whom we dialled; nothing where the peer dialled us.
+    /// The node that this node dialled, or `None` for an incoming connection.
     pub wanted: Option<NodeId>,
-    /// The versions that it speaks; both the same in a Welcome.
+    /// The lowest and highest protocol versions that the peer supports. They are equal in a
+    /// `Welcome`.
     pub versions: (u16, u16),
-    /// Everything else that it said about itself.
+    /// The rest of the peer's handshake message.
     pub introduction: &'a Introduction,
 }
 
-/// No, and what the other end is told.
+/// The reason admission refused a connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {detail}")]
 #[non_exhaustive]
 pub struct AdmissionRefusal {
-    /// The code that travels.
+    /// The close code to send to the peer.
     pub code: CloseCode,
-    /// When it may ask again, where the code's class is retry-after.
+    /// The delay before the peer may retry, if the code's class is retry-after.
     pub retry_after: Duration,
-    /// For the local log only.
+    /// Details for the local log. They are not sent to the peer.
     pub detail: String,
 }
 
@@ -106,21 +108,22 @@ impl AdmissionRefusal {
     }
 }
 
-/// A peer that rules 1 to 3 have let pass.
+/// A peer that has passed rules 1 to 3.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Screened {
-    /// Who it is.
+    /// The peer's authenticated identity.
     pub proven: AuthenticatedNode,
-    /// The version that both speak from here on.
+    /// The negotiated protocol version.
     pub version: u16,
 }
 
-/// Judges everything about a peer that needs no record of earlier connections.
+/// Applies the admission rules that do not depend on earlier connections.
 ///
 /// # Errors
 ///
-/// The first rule that is broken, in the order of the design.
+/// Returns the refusal for the first rule that fails, checking the protocol, then addressing, then
+/// membership.
 pub fn screen(
     me: &LocalFacts,
     peer: &PeerFacts<'_>,
@@ -133,7 +136,7 @@ pub fn screen(
     Ok(Screened { proven, version })
 }
 
-/// Refuses a peer unless a rule holds.
+/// Returns a refusal with `code` unless `holds` is true.
 fn require(
     holds: bool,
     code: CloseCode,
@@ -145,63 +148,71 @@ fn require(
     }
 }
 
-/// Rule 1, first half: do both speak of the same thing in the same words? Then in those of this
-/// version.
+/// Rule 1, first half: checks that both sides belong to the same cluster and use compatible
+/// formats. Returns the negotiated protocol version.
 fn protocol(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<u16, AdmissionRefusal> {
-    let said = peer.introduction;
+    let intro = peer.introduction;
     let ((low, high), ours) = (peer.versions, me.versions);
     let version = ours.common(low, high).ok_or_else(|| {
-        let detail = format!("it speaks versions {low} to {high}, we speak {ours}");
+        let detail =
+            format!("the peer supports versions {low} to {high}, but this node supports {ours}");
         AdmissionRefusal::new(CloseCode::VersionMismatch, detail)
     })?;
-    let (theirs, ours) = (&said.cluster, &me.cluster);
+    let (theirs, ours) = (&intro.cluster, &me.cluster);
     require(theirs == ours, CloseCode::WrongCluster, || {
-        format!("it is of cluster {theirs}, we are of {ours}")
+        format!("the peer belongs to cluster {theirs}, but this node belongs to {ours}")
     })?;
-    let (theirs, ours) = (said.cluster_uid, me.cluster_uid);
-    let founded = theirs != 0 && ours != 0;
-    require(!founded || theirs == ours, CloseCode::WrongCluster, || {
-        format!("it is of the founding {theirs:032x} of the cluster, we are of {ours:032x}")
-    })?;
-    // V3: they are those of its lowest version. Who does not speak that one cannot judge them in a
-    // hello; the dialer judges those of the welcome, whose only version is the common one.
+    let (theirs, ours) = (intro.cluster_uid, me.cluster_uid);
+    let bootstrapped = theirs != 0 && ours != 0;
+    require(
+        !bootstrapped || theirs == ours,
+        CloseCode::WrongCluster,
+        || format!("the peer's cluster uid is {theirs:032x}, but this node's is {ours:032x}"),
+    )?;
+    // V3: the peer's codec and Raft message version are those of its lowest protocol version. An
+    // acceptor that does not support that version cannot check them. The dialer then checks those
+    // in the `Welcome`, which refer to the negotiated version.
     if me.versions.contains(low) {
-        require(said.codec == me.codec, CloseCode::CodecMismatch, || {
-            format!("its codec is {}, ours is {}", said.codec, me.codec)
+        require(intro.codec == me.codec, CloseCode::CodecMismatch, || {
+            format!(
+                "the peer's codec is {}, but this node's is {}",
+                intro.codec, me.codec
+            )
         })?;
-        let (theirs, ours) = (said.raft_wire, me.raft_wire);
+        let (theirs, ours) = (intro.raft_wire, me.raft_wire);
         require(theirs == ours, CloseCode::RaftWireMismatch, || {
-            format!("its Raft wire is {theirs}, ours is {ours}")
+            format!("the peer's Raft message version is {theirs}, but this node's is {ours}")
         })?;
     }
     Ok(version)
 }
 
-/// Rule 1, second half, and the first of rule 2: who speaks to whom?
+/// Rule 1, second half, and the start of rule 2: checks that both node IDs are as expected.
 fn addressing(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<(), AdmissionRefusal> {
-    let (certified, said) = (peer.certified, peer.introduction.from);
+    let (certified, claimed) = (peer.certified, peer.introduction.from);
     require(certified != me.node, CloseCode::SelfId, || {
-        format!("it shows our own id {}", me.node)
+        format!("the peer presented this node's own ID {}", me.node)
     })?;
-    require(said == certified, CloseCode::IdMismatch, || {
-        format!("it says that it is node {said}, its certificate says {certified}")
+    require(claimed == certified, CloseCode::IdMismatch, || {
+        format!("the peer claims to be node {claimed}, but its certificate says {certified}")
     })?;
     let wanted = peer.wanted.unwrap_or(certified);
     require(wanted == certified, CloseCode::WrongTarget, || {
-        format!("we dialled node {wanted}, node {certified} answered")
+        format!("dialled node {wanted}, but node {certified} answered")
     })?;
-    // A wrong echo of our own certificate means that the acceptor never asked for it.
+    // If a `Welcome` echoes the wrong ID, the acceptor did not read it from this node's
+    // certificate.
     let code = match peer.wanted {
         Some(_) => CloseCode::IdMismatch,
         None => CloseCode::WrongTarget,
     };
     let (addressed, node) = (peer.addressed, me.node);
     require(addressed == node, code, || {
-        format!("it speaks to node {addressed}, we are node {node}")
+        format!("the peer addressed node {addressed}, but this is node {node}")
     })
 }
 
-/// Rules 2 and 3: may this node enter, and with this key?
+/// Rules 2 and 3: checks that the roster admits this node with this key.
 fn membership(
     me: &LocalFacts,
     peer: &PeerFacts<'_>,
@@ -214,7 +225,7 @@ fn membership(
     let detail = match standing {
         Standing::Member { .. } => format!("the roster pins another key for node {node}"),
         Standing::Removed => format!("node {node} was removed from cluster {}", me.cluster),
-        Standing::Unknown => format!("the roster of node {} does not know node {node}", me.node),
+        Standing::Unknown => format!("the roster of node {} does not list node {node}", me.node),
         Standing::Suspended => format!("node {node} is suspended here"),
     };
     Err(AdmissionRefusal::new(code, detail))
@@ -265,7 +276,7 @@ mod tests {
         change: impl FnOnce(&mut PeerFacts<'_>, &mut Introduction),
     ) -> Result<AuthenticatedNode, CloseCode> {
         let template = introduction();
-        let mut said = introduction();
+        let mut intro = introduction();
         let mut facts = PeerFacts {
             certified: id(2),
             key_hash: [9; 32],
@@ -274,9 +285,9 @@ mod tests {
             versions: (PROTOCOL_VERSION, PROTOCOL_VERSION),
             introduction: &template,
         };
-        change(&mut facts, &mut said);
+        change(&mut facts, &mut intro);
         let facts = PeerFacts {
-            introduction: &said,
+            introduction: &intro,
             ..facts
         };
         let screened = screen(&me(), &facts, standing);
@@ -285,7 +296,7 @@ mod tests {
             .map_err(|refusal| refusal.code)
     }
 
-    /// A1 to A3, H3: each rule and its code.
+    /// A1 to A3, H3: each rule refuses with its own close code.
     #[test]
     fn each_rule_has_its_code() {
         let pinned = |pin| Standing::Member { pin: Some(pin) };
@@ -359,21 +370,20 @@ mod tests {
         }
     }
 
-    /// A cluster that is not founded yet has no uid, and meets one that is.
-    /// A1: a uid of 0 is none.
+    /// A1: a node that has no cluster ID yet sends 0, and can connect to a bootstrapped cluster.
     #[test]
-    fn an_unfounded_end_is_not_another_cluster() {
-        assert!(verdict(MEMBER, |_, said| said.cluster_uid = 0).is_ok());
+    fn node_without_a_cluster_uid_is_admitted() {
+        assert!(verdict(MEMBER, |_, intro| intro.cluster_uid = 0).is_ok());
     }
 
-    /// V3: the highest common version is spoken, and a hello is judged by the codec and the Raft wire
-    /// of its lowest version where that is spoken here.
+    /// V3: the highest common version is chosen. The codec and Raft message version in a `Hello`
+    /// are checked only if this node supports the peer's lowest version.
     #[test]
-    fn releases_that_overlap_find_their_version() {
+    fn overlapping_ranges_negotiate_the_highest_version() {
         let mut me = me();
         me.versions = Versions::new(4, 5).unwrap();
         let verdict = |versions: (u16, u16), codec: u8, raft_wire: u16| {
-            let said = Introduction {
+            let intro = Introduction {
                 codec,
                 raft_wire,
                 ..introduction()
@@ -384,7 +394,7 @@ mod tests {
                 addressed: id(1),
                 wanted: None,
                 versions,
-                introduction: &said,
+                introduction: &intro,
             };
             screen(&me, &facts, MEMBER)
                 .map(|screened| screened.version)
@@ -394,15 +404,15 @@ mod tests {
             ((4, 5), 1, 1, Ok(5)),
             ((5, 6), 1, 1, Ok(5)),
             ((4, 4), 1, 1, Ok(4)),
-            // The release before: what its lowest version has is not known here.
+            // An older peer: this node does not know the formats of its lowest version.
             ((3, 4), 1, 1, Ok(4)),
             ((3, 4), 2, 9, Ok(4)),
             ((4, 5), 2, 1, Err(CloseCode::CodecMismatch)),
             ((4, 5), 1, 9, Err(CloseCode::RaftWireMismatch)),
-            // A welcome names one version.
+            // A `Welcome` names a single version.
             ((4, 4), 1, 9, Err(CloseCode::RaftWireMismatch)),
             ((5, 5), 2, 1, Err(CloseCode::CodecMismatch)),
-            // Two releases apart, both ways.
+            // Two releases apart, in each direction.
             ((2, 3), 1, 1, Err(CloseCode::VersionMismatch)),
             ((6, 7), 1, 1, Err(CloseCode::VersionMismatch)),
         ];
@@ -412,24 +422,25 @@ mod tests {
         }
     }
 
-    /// A1: what only this end's log tells names both ranges.
+    /// A1: the locally logged detail names both version ranges.
     #[test]
-    fn a_refused_version_is_told_with_both_ranges() {
+    fn version_mismatch_reports_both_ranges() {
         let mut me = me();
         me.versions = Versions::new(4, 5).unwrap();
-        let said = introduction();
+        let intro = introduction();
         let facts = PeerFacts {
             certified: id(2),
             key_hash: [9; 32],
             addressed: id(1),
             wanted: None,
             versions: (2, 3),
-            introduction: &said,
+            introduction: &intro,
         };
         let refused = screen(&me, &facts, MEMBER).unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "VERSION_MISMATCH: it speaks versions 2 to 3, we speak versions 4 to 5"
+            "VERSION_MISMATCH: the peer supports versions 2 to 3, but this node supports versions \
+             4 to 5"
         );
     }
 }

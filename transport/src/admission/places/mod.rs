@@ -1,77 +1,80 @@
-//! Who may begin a handshake: the places of peers that are not proven yet, and who gets one.
+//! Limits on handshakes with unauthenticated peers. Each such handshake occupies a slot, called a
+//! [`Place`].
 //!
-//! Anyone can write any source address into a first packet. So what is counted against such an
-//! address is only what an attacker may exhaust at no cost to others, and everything that is kept
-//! for somebody (a share of one source, the reserve of known peers) goes by addresses that have
-//! proven, with a Retry token, that they receive what is sent to them.
+//! The source address of a first packet can be spoofed. An unvalidated address can therefore only
+//! use up slots whose exhaustion harms no one else. The per-source limit and the slots reserved for
+//! known peers apply only to addresses validated with a Retry token.
 //!
-//! A known peer is asked for a Retry token even when strangers get no answer, or it could not reach its reserve. It
-//! is known by its IP address, because behind a NAT its port is new each time.
+//! A known peer is sent a Retry even when unknown addresses are ignored, because it could not
+//! otherwise use the reserve. Peers are recognized by IP address alone, because a NAT may change
+//! the port each time.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// How many handshakes of unproven peers may be under way. See the fields of the same names in
-/// [`TransportConfig`](crate::TransportConfig), which checks how they fit together.
+/// The limits on concurrent unauthenticated handshakes. See the corresponding fields of
+/// [`TransportConfig`](crate::TransportConfig), which validates them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlaceLimits {
-    /// From this many places taken on, an address has to be validated first.
+    /// The number of occupied slots at which addresses must be validated first.
     pub soft: usize,
-    /// All places.
+    /// The total number of slots.
     pub max: usize,
-    /// Those of `max` that only validated addresses of known peers may take.
+    /// The number of slots, out of `max`, that only known peers at validated addresses may use.
     pub reserved: usize,
-    /// Places of one validated source.
+    /// The maximum number of slots for one validated source.
     pub per_source: usize,
 }
 
-/// The places that are taken when somebody knocks.
+/// The numbers of occupied slots when a connection attempt arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlacesTaken {
-    /// By all.
+    /// All occupied slots.
     pub all: usize,
-    /// By all but known peers at validated addresses.
+    /// Slots occupied by anyone other than a known peer at a validated address.
     pub strangers: usize,
-    /// By the source that knocks, since it was validated.
+    /// Slots occupied by validated attempts from the same source.
     pub of_source: usize,
 }
 
-/// A first packet.
+/// An incoming connection attempt, as described by its first packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Knock {
-    /// Where it says that it comes from.
+    /// The claimed source address.
     pub address: IpAddr,
-    /// Whether it brought a token that was sent to that address.
+    /// Whether the packet carries a Retry token that was sent to that address.
     pub validated: bool,
-    /// Whether a peer is known to be there.
+    /// Whether the address belongs to a known peer.
     pub known: bool,
 }
 
-/// What is done with a first packet.
+/// The decision about an incoming connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reception {
-    /// It takes a place, and TLS begins.
+    /// Give the attempt a slot and start TLS.
     Accept,
-    /// It is asked to come again with a token. Nothing is kept of it, and the answer is smaller than
-    /// the question.
+    /// Ask the sender to retry with a token. This keeps no state, and the response is smaller than
+    /// the request.
     Retry,
-    /// It gets no answer, and costs nothing more.
+    /// Drop the packet without a response.
     Ignore,
-    /// It is told that there is no room. Only validated addresses are, so nobody else is sent this.
+    /// Refuse the connection. Used only for validated addresses, so a refusal never goes to a
+    /// spoofed one.
     Refuse,
 }
 
-/// What is done with a first packet while so many places are taken.
+/// Decides how to handle a connection attempt, given the currently occupied slots.
 pub const fn receive(limits: &PlaceLimits, taken: PlacesTaken, knock: &Knock) -> Reception {
-    // T6: who may not even have an answer, and who proves its address first.
+    // T6: decide whether the attempt is ignored or must validate its address first.
     let room_for_strangers = taken.strangers < limits.max - limits.reserved;
     if !knock.validated {
         if taken.all < limits.soft {
             return Reception::Accept;
         }
-        // A known peer has to prove its address before it may have a place of the reserve. Others may
-        // claim to be it, and get what they get below the hard limit: a packet smaller than theirs.
+        // A known peer must validate its address before it can use the reserve. Anyone spoofing
+        // that address gets only what they would get below the hard limit: a packet smaller than
+        // their own.
         return if room_for_strangers || knock.known {
             Reception::Retry
         } else {
@@ -88,9 +91,11 @@ pub const fn receive(limits: &PlaceLimits, taken: PlacesTaken, knock: &Knock) ->
     }
 }
 
-/// Whom a validated address is counted as, and whether that is a known peer. A peer is its address: nodes of a
-/// cluster are often neighbours. Anybody else is the least that one customer of a network is given: an address of
-/// IPv4, and of IPv6 the 64 bits of a subnet, in which a host takes as many addresses as it wants.
+/// The key for the per-source limit, and whether it is a known peer.
+///
+/// A known peer is keyed by its full address, because a cluster's nodes often share a subnet.
+/// Anyone else is keyed by the smallest allocation that a network customer gets: an IPv4 address or
+/// an IPv6 /64, within which a host can use any number of addresses.
 type Source = (IpAddr, bool);
 
 const fn source(knock: &Knock) -> Source {
@@ -103,26 +108,26 @@ const fn source(knock: &Knock) -> Source {
     }
 }
 
-/// A place that was taken. It is given back with [`Places::give_back`].
+/// An occupied handshake slot. Release it with [`Places::give_back`].
 #[derive(Debug)]
-#[must_use = "a place that is not given back is lost"]
+#[must_use = "the slot leaks unless it is passed to `give_back`"]
 pub struct Place {
     stranger: bool,
     source: Option<Source>,
 }
 
-/// All places, and who has them.
+/// Tracks the occupied handshake slots.
 #[derive(Debug)]
 pub struct Places {
     limits: PlaceLimits,
     all: usize,
     strangers: usize,
-    /// Places of each validated source that has one; at most as many as there are places.
+    /// The number of slots held by each validated source. Has at most one entry per slot.
     of_source: HashMap<Source, usize>,
 }
 
 impl Places {
-    /// No place is taken.
+    /// Creates a tracker with all slots free.
     pub fn new(limits: PlaceLimits) -> Self {
         Self {
             limits,
@@ -132,7 +137,7 @@ impl Places {
         }
     }
 
-    /// What is taken, as one who knocks meets it.
+    /// Returns the slot counts that apply to a connection attempt.
     pub fn taken(&self, knock: &Knock) -> PlacesTaken {
         let of_source = self.of_source.get(&source(knock));
         PlacesTaken {
@@ -142,7 +147,7 @@ impl Places {
         }
     }
 
-    /// What is done with one who knocks, and its place if it is accepted.
+    /// Decides how to handle a connection attempt, and allocates a slot if the attempt is accepted.
     pub fn receive(&mut self, knock: &Knock) -> (Reception, Option<Place>) {
         let reception = receive(&self.limits, self.taken(knock), knock);
         let place = (reception == Reception::Accept).then(|| self.take(knock));
@@ -162,7 +167,7 @@ impl Places {
         place
     }
 
-    /// Gives a place back: its peer is proven to TLS, or gone.
+    /// Releases a slot, after the peer has completed TLS or the connection has ended.
     pub fn give_back(&mut self, place: Place) {
         self.all = self.all.saturating_sub(1);
         self.strangers = self.strangers.saturating_sub(usize::from(place.stranger));

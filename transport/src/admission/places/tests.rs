@@ -1,4 +1,5 @@
-//! Each limit of the places at the limit and one past it, and what holds whoever knocks.
+//! Tests of the handshake slot limits: boundary cases, and invariants under arbitrary connection
+//! attempts.
 
 use proptest::prelude::*;
 
@@ -11,7 +12,7 @@ const LIMITS: PlaceLimits = PlaceLimits {
     per_source: 3,
 };
 
-fn knock(address: &str, validated: bool, known: bool) -> Knock {
+fn attempt(address: &str, validated: bool, known: bool) -> Knock {
     Knock {
         address: address.parse().unwrap(),
         validated,
@@ -27,34 +28,34 @@ fn taken(all: usize, strangers: usize, of_source: usize) -> PlacesTaken {
     }
 }
 
-/// T6: each limit, at it and one past it.
+/// T6: each limit is checked on both sides of its boundary.
 #[test]
-fn each_limit_holds_at_the_limit_and_one_past_it() {
+fn each_limit_is_enforced_at_its_boundary() {
     use Reception::{Accept, Ignore, Refuse, Retry};
-    let plain = knock("10.0.0.1", false, false);
-    let claims = knock("10.0.0.1", false, true);
-    let stranger = knock("10.0.0.1", true, false);
-    let peer = knock("10.0.0.1", true, true);
-    for (counts, who, expected) in [
-        // The soft limit, whoever it says that it is.
+    let plain = attempt("10.0.0.1", false, false);
+    let claims = attempt("10.0.0.1", false, true);
+    let stranger = attempt("10.0.0.1", true, false);
+    let peer = attempt("10.0.0.1", true, true);
+    for (counts, incoming, expected) in [
+        // The soft limit applies whether or not the claimed address is known.
         (taken(3, 3, 0), plain, Accept),
         (taken(4, 4, 0), plain, Retry),
         (taken(3, 0, 0), claims, Accept),
         (taken(4, 0, 0), claims, Retry),
         (taken(4, 4, 0), stranger, Accept),
-        // The places of strangers.
+        // The slots for unknown addresses.
         (taken(7, 7, 0), plain, Retry),
         (taken(8, 8, 0), plain, Ignore),
         (taken(7, 7, 0), stranger, Accept),
         (taken(8, 8, 0), stranger, Ignore),
-        // The reserve.
+        // The reserved slots.
         (taken(8, 8, 0), peer, Accept),
         (taken(11, 8, 0), peer, Accept),
         (taken(12, 8, 0), peer, Ignore),
         (taken(12, 8, 0), claims, Retry),
         (taken(11, 7, 0), stranger, Accept),
         (taken(12, 7, 0), stranger, Ignore),
-        // The share of a source.
+        // The per-source limit.
         (taken(3, 3, 2), stranger, Accept),
         (taken(3, 3, 3), stranger, Refuse),
         (taken(3, 0, 2), peer, Accept),
@@ -62,32 +63,32 @@ fn each_limit_holds_at_the_limit_and_one_past_it() {
         (taken(3, 3, 3), plain, Accept),
     ] {
         assert_eq!(
-            receive(&LIMITS, counts, &who),
+            receive(&LIMITS, counts, &incoming),
             expected,
-            "{counts:?} {who:?}"
+            "{counts:?} {incoming:?}"
         );
     }
 }
 
 #[test]
 fn a_source_is_a_subnet_or_the_address_of_a_peer() {
-    let of = |address: &str, known| source(&knock(address, true, known));
+    let of = |address: &str, known| source(&attempt(address, true, known));
     assert_ne!(of("10.0.0.1", false), of("10.0.0.2", false));
     assert_eq!(of("fd00::1", false), of("fd00::ffff:2", false));
     assert_ne!(of("fd00::1", false), of("fd00:0:0:1::1", false));
     assert_ne!(of("fd00::1", true), of("fd00::2", true));
-    // A stranger next door takes nothing of a peer's share.
+    // An unknown host in the same subnet does not count against a peer's limit.
     assert_ne!(of("fd00::1", true), of("fd00::1", false));
 }
 
 #[test]
-fn an_address_that_is_not_validated_is_counted_for_nobody() {
+fn unvalidated_address_does_not_count_against_its_source() {
     let mut places = Places::new(LIMITS);
-    let plain = knock("10.0.0.1", false, true);
+    let plain = attempt("10.0.0.1", false, true);
     let held: Vec<_> = (0..LIMITS.soft)
         .map(|_| places.receive(&plain).1.unwrap())
         .collect();
-    let validated = knock("10.0.0.1", true, true);
+    let validated = attempt("10.0.0.1", true, true);
     assert_eq!(places.taken(&validated), taken(4, 4, 0));
     for place in held {
         places.give_back(place);
@@ -101,9 +102,10 @@ enum Step {
     GiveBack(prop::sample::Index),
 }
 
-/// Few addresses, so that shares fill; which of them are known is part of the address.
+/// Generates steps with few addresses, so that per-source limits are reached. The first four
+/// addresses are known.
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let knock = (0_u8..12, any::<bool>()).prop_map(|(host, validated)| {
+    let attempt = (0_u8..12, any::<bool>()).prop_map(|(host, validated)| {
         Step::Knock(Knock {
             address: IpAddr::from([10, 0, 0, host]),
             validated,
@@ -111,7 +113,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         })
     });
     let give_back = any::<prop::sample::Index>().prop_map(Step::GiveBack);
-    prop::collection::vec(prop_oneof![4 => knock, 1 => give_back], 0..200)
+    prop::collection::vec(prop_oneof![4 => attempt, 1 => give_back], 0..200)
 }
 
 fn limits() -> impl Strategy<Value = PlaceLimits> {
@@ -128,11 +130,12 @@ fn limits() -> impl Strategy<Value = PlaceLimits> {
         })
 }
 
-/// Runs the steps, and shows every knock with what was taken before it.
+/// Runs the steps and calls `check` for every attempt, with the slot counts from before the
+/// attempt.
 fn run(
     limits: PlaceLimits,
     steps: Vec<Step>,
-    mut shown: impl FnMut(PlacesTaken, &Knock, Reception, &[(Knock, Place)]),
+    mut check: impl FnMut(PlacesTaken, &Knock, Reception, &[(Knock, Place)]),
 ) -> (Places, Vec<(Knock, Place)>) {
     let mut places = Places::new(limits);
     let mut held: Vec<(Knock, Place)> = Vec::new();
@@ -143,12 +146,12 @@ fn run(
                 let (_, place) = held.swap_remove(index.index(held.len()));
                 places.give_back(place);
             }
-            Step::Knock(knock) => {
-                let before = places.taken(&knock);
-                let (reception, place) = places.receive(&knock);
+            Step::Knock(attempt) => {
+                let before = places.taken(&attempt);
+                let (reception, place) = places.receive(&attempt);
                 assert_eq!(place.is_some(), reception == Reception::Accept);
-                held.extend(place.map(|place| (knock, place)));
-                shown(before, &knock, reception, &held);
+                held.extend(place.map(|place| (attempt, place)));
+                check(before, &attempt, reception, &held);
             }
         }
     }
@@ -156,45 +159,45 @@ fn run(
 }
 
 proptest! {
-    /// T6: no bound is passed, in any order of knocks.
+    /// T6: no limit is exceeded, in any order of attempts.
     #[test]
-    fn no_bound_is_passed(limits in limits(), steps in steps()) {
-        run(limits, steps, |_, knock, _, held| {
+    fn no_limit_is_exceeded(limits in limits(), steps in steps()) {
+        run(limits, steps, |_, attempt, _, held| {
             let count = |counts: &dyn Fn(&Knock) -> bool| {
-                held.iter().filter(|(knock, _)| counts(knock)).count()
+                held.iter().filter(|(attempt, _)| counts(attempt)).count()
             };
             assert!(held.len() <= limits.max);
             assert!(count(&|other| !(other.known && other.validated)) <= limits.max - limits.reserved);
             assert!(count(&|other| !other.validated) <= limits.soft);
-            let of_source = count(&|other| other.validated && other.address == knock.address);
+            let of_source = count(&|other| other.validated && other.address == attempt.address);
             assert!(of_source <= limits.per_source);
         });
     }
 
-    /// Whatever strangers do, and whoever claims to be a known peer, a known peer that has proven its
-    /// address has a place of the reserve, unless known peers have them or it has its own share.
+    /// A known peer with a validated address always gets a slot, whatever others do, unless known
+    /// peers have filled the reserve or it has reached its per-source limit.
     #[test]
-    fn the_reserve_is_there_for_known_peers(limits in limits(), steps in steps()) {
-        run(limits, steps, |before, knock, reception, _| {
+    fn known_peers_can_always_use_the_reserve(limits in limits(), steps in steps()) {
+        run(limits, steps, |before, attempt, reception, _| {
             let known_has = before.all - before.strangers;
-            if knock.known && knock.validated
+            if attempt.known && attempt.validated
                 && known_has < limits.reserved && before.of_source < limits.per_source
             {
                 assert_eq!(reception, Reception::Accept);
             }
-            // And it is never left without the way to prove it.
-            if knock.known && !knock.validated {
+            // A known peer can always validate its address.
+            if attempt.known && !attempt.validated {
                 assert!(matches!(reception, Reception::Accept | Reception::Retry));
             }
         });
     }
 
-    /// Nobody is told anything but a Retry at an address that is not proven, so that nobody can make
-    /// this node talk to others; and a Retry is never asked for twice.
+    /// An unvalidated address is never sent a refusal, so that a spoofed packet cannot make this
+    /// node send one to a third party. A validated address is never asked to retry.
     #[test]
-    fn who_has_proven_nothing_is_told_nothing(limits in limits(), steps in steps()) {
-        run(limits, steps, |_, knock, reception, _| {
-            if knock.validated {
+    fn unvalidated_is_never_refused_and_validated_is_never_retried(limits in limits(), steps in steps()) {
+        run(limits, steps, |_, attempt, reception, _| {
+            if attempt.validated {
                 assert_ne!(reception, Reception::Retry);
             } else {
                 assert_ne!(reception, Reception::Refuse);
@@ -203,7 +206,7 @@ proptest! {
     }
 
     #[test]
-    fn all_places_come_back(limits in limits(), steps in steps()) {
+    fn releasing_all_slots_resets_the_counts(limits in limits(), steps in steps()) {
         let (mut places, held) = run(limits, steps, |_, _, _, _| {});
         for (_, place) in held {
             places.give_back(place);

@@ -1,4 +1,4 @@
-//! Rules 4 to 7, case by case, and their promises under any order of events.
+//! Tests of admission rules 4 to 7: individual cases, and invariants under any order of events.
 
 use std::collections::BTreeSet;
 
@@ -28,13 +28,13 @@ fn admitted(record: &mut PeerRecord, candidate: Candidate) -> Option<ConnectionI
 fn code(verdict: Verdict) -> CloseCode {
     match verdict {
         Verdict::Refuse(refusal) => refusal.code,
-        other => panic!("{other:?} is no refusal"),
+        other => panic!("{other:?} is not a refusal"),
     }
 }
 
-/// A4, A10: an older epoch, until it is forgotten.
+/// A4, A10: an older epoch is refused until the recorded epoch is forgotten.
 #[test]
-fn rule_4_an_older_epoch_is_stale_and_zero_too_once_there_was_one() {
+fn rule_4_lower_epoch_including_zero_is_stale() {
     let now = Instant::now();
     let mut record = PeerRecord::new();
     admitted(&mut record, candidate(1, 1, 5, 1));
@@ -53,15 +53,15 @@ fn rule_4_an_older_epoch_is_stale_and_zero_too_once_there_was_one() {
     assert_eq!(record.judge(&candidate(2, 2, 4, 1), now), Verdict::Admit);
 }
 
-/// A5: nobody is there.
+/// A5: a candidate is admitted if the peer has no connection.
 #[test]
-fn rule_5_nobody_there_is_admitted() {
+fn rule_5_candidate_is_admitted_without_an_incumbent() {
     let mut record = PeerRecord::new();
     assert_eq!(admitted(&mut record, candidate(1, 1, 0, 1)), None);
     assert_eq!(record.link(), Some(ConnectionId::new(1)));
 }
 
-/// A6, A8: the order decides.
+/// A6, A8: between connections of the same boot, the higher rank wins.
 #[test]
 fn rule_6_only_a_higher_rank_wins_and_the_former_link_drains() {
     let now = Instant::now();
@@ -80,7 +80,7 @@ fn rule_6_only_a_higher_rank_wins_and_the_former_link_drains() {
         record.draining().collect::<Vec<_>>(),
         [ConnectionId::new(1)]
     );
-    // The floor stays when the link is gone, so that a late packet of an old dial is refused.
+    // The floor outlives the link, so that a delayed packet from an old dial is refused.
     record.lost(ConnectionId::new(3));
     assert_eq!(
         code(record.judge(&candidate(4, 1, 1, 6), now)),
@@ -89,7 +89,7 @@ fn rule_6_only_a_higher_rank_wins_and_the_former_link_drains() {
     assert_eq!(record.next_generation(), 7);
 }
 
-/// A6: what was seen of a boot on any connection counts, and what was seen of another does not.
+/// A6: generations seen on any connection of the same boot count, but those of other boots do not.
 #[test]
 fn the_next_generation_is_above_all_that_were_seen_of_the_boot() {
     let mut record = PeerRecord::new();
@@ -106,7 +106,7 @@ fn the_next_generation_is_above_all_that_were_seen_of_the_boot() {
     assert_eq!(record.next_generation(), 14);
 }
 
-/// A7: one epoch, two boots.
+/// A7: two boots with the same epoch are duplicates.
 #[test]
 fn rule_7_the_same_epoch_is_a_duplicate_without_a_probe() {
     let now = Instant::now();
@@ -116,7 +116,7 @@ fn rule_7_the_same_epoch_is_a_duplicate_without_a_probe() {
         code(record.judge(&candidate(2, 2, 3, 1), now)),
         CloseCode::DuplicateNode
     );
-    // Without a persisted epoch nothing is the same: 0 has to be probed.
+    // Epoch 0 means that no epoch is persisted, so a probe must decide.
     let mut record = PeerRecord::new();
     admitted(&mut record, candidate(1, 1, 0, 1));
     let verdict = record.judge(&candidate(2, 2, 0, 1), now);
@@ -128,9 +128,9 @@ fn rule_7_the_same_epoch_is_a_duplicate_without_a_probe() {
     );
 }
 
-/// A7: an incumbent that answers.
+/// A7: an incumbent that responds to the probe keeps its link.
 #[test]
-fn rule_7_an_incumbent_that_answers_stays_and_is_left_alone_for_a_second() {
+fn rule_7_responsive_incumbent_stays_and_is_not_probed_for_a_second() {
     let start = Instant::now();
     let mut record = PeerRecord::new();
     admitted(&mut record, candidate(1, 1, 1, 1));
@@ -139,7 +139,7 @@ fn rule_7_an_incumbent_that_answers_stays_and_is_left_alone_for_a_second() {
         record.judge(&newcomer, start),
         Verdict::Probe { .. }
     ));
-    // A third boot meanwhile.
+    // A third boot connects during the probe.
     assert_eq!(
         code(record.judge(&candidate(3, 3, 3, 1), start)),
         CloseCode::Busy
@@ -161,7 +161,7 @@ fn rule_7_an_incumbent_that_answers_stays_and_is_left_alone_for_a_second() {
     assert!(matches!(verdict, Verdict::Probe { .. }));
 }
 
-/// A7: a probe says nothing of a connection that it did not ask.
+/// A7: a failed probe does not close a connection that was not probed.
 #[test]
 fn rule_7_a_connection_that_came_during_the_probe_outlives_it() {
     let now = Instant::now();
@@ -171,18 +171,18 @@ fn rule_7_a_connection_that_came_during_the_probe_outlives_it() {
     let verdict = record.judge(&newcomer, now);
     let incumbents = vec![ConnectionId::new(1)];
     assert_eq!(verdict, Verdict::Probe { incumbents });
-    // The incumbent, whose connection was cut, dials again while that one is asked.
+    // The incumbent lost its connection and redials while the old one is being probed.
     let cut = admitted(&mut record, candidate(3, 1, 1, 2));
     assert_eq!(cut, Some(ConnectionId::new(1)));
     let closed = record.probe_ended(ProbeOutcome::Silent, now);
     assert_eq!(closed, [ConnectionId::new(1)]);
     assert_eq!(record.link(), Some(ConnectionId::new(3)));
-    // Judged again, the newcomer meets the connection that was not asked.
+    // Checking the newcomer again triggers a probe of the new connection.
     let incumbents = vec![ConnectionId::new(3)];
     assert_eq!(record.judge(&newcomer, now), Verdict::Probe { incumbents });
 }
 
-/// A7: an incumbent that is silent.
+/// A7: an incumbent that does not respond is replaced.
 #[test]
 fn rule_7_a_silent_incumbent_is_closed_and_a_second_crash_within_the_second_is_admitted() {
     let now = Instant::now();
@@ -200,7 +200,7 @@ fn rule_7_a_silent_incumbent_is_closed_and_a_second_crash_within_the_second_is_a
     }
 }
 
-/// A8: at most four drain.
+/// A8: at most four connections drain at a time.
 #[test]
 fn draining_connections_are_bounded() {
     let mut record = PeerRecord::new();
@@ -214,7 +214,7 @@ fn draining_connections_are_bounded() {
     assert_eq!(record.overflow(), None);
 }
 
-/// What can happen to a record, in any order.
+/// An event that can happen to a record, in any order.
 #[derive(Clone, Debug)]
 enum Step {
     Dial { boot: u8, generation: u8 },
@@ -236,10 +236,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn promises_hold_in_any_order(steps in proptest::collection::vec(step(), 1..60)) {
+    fn invariants_hold_in_any_order(steps in proptest::collection::vec(step(), 1..60)) {
         let mut now = Instant::now();
         let mut record = PeerRecord::new();
-        // Connections that are alive, with the boot at their other end.
+        // The open connections, each with the peer's boot ID.
         let mut alive: BTreeSet<(ConnectionId, u128)> = BTreeSet::new();
         let mut probing = false;
         let mut epoch_max = 0;
@@ -248,12 +248,13 @@ proptest! {
             match step {
                 Step::Dial { boot, generation } => {
                     next += 1;
-                    // A boot has one epoch for its whole life.
+                    // A boot's epoch never changes.
                     let epoch = u64::from(boot / 2);
                     let newcomer = candidate(next, boot.into(), epoch, generation.into());
                     match record.judge(&newcomer, now) {
                         Verdict::Admit => {
-                            // No epoch goes back, and no live incumbent of another boot is passed over.
+                            // The epoch never decreases, and a live incumbent of another boot is
+                            // never bypassed.
                             prop_assert!(epoch >= epoch_max);
                             prop_assert!(alive.iter().all(|(_, known)| *known == newcomer.boot));
                             epoch_max = epoch_max.max(epoch);
@@ -265,12 +266,12 @@ proptest! {
                             prop_assert_eq!(record.link(), Some(newcomer.connection));
                         }
                         Verdict::Probe { incumbents } => {
-                            prop_assert!(!probing, "two probes at once");
+                            prop_assert!(!probing, "two concurrent probes");
                             prop_assert!(!incumbents.is_empty());
                             probing = true;
                         }
                         Verdict::Refuse(_) => {
-                            // A true restart is always admitted where nobody is.
+                            // A genuine restart is always admitted if the peer has no connection.
                             let fresh = epoch >= epoch_max && alive.is_empty();
                             let known = record.boot == Some(newcomer.boot);
                             prop_assert!(!fresh || known);
@@ -281,7 +282,7 @@ proptest! {
                     probing = false;
                     let outcome = if answered { ProbeOutcome::Answered } else { ProbeOutcome::Silent };
                     let closed = record.probe_ended(outcome, now);
-                    // An incumbent that answers is never displaced.
+                    // An incumbent that responds is never displaced.
                     prop_assert!(!answered || closed.is_empty());
                     for id in closed {
                         alive.retain(|(connection, _)| *connection != id);
@@ -295,7 +296,7 @@ proptest! {
                 }
                 Step::Pass { ms } => now += Duration::from_millis(ms.into()),
             }
-            // The record knows exactly the connections that are alive.
+            // The record tracks exactly the open connections.
             let known: BTreeSet<_> = record.link().into_iter().chain(record.draining()).collect();
             let living: BTreeSet<_> = alive.iter().map(|(connection, _)| *connection).collect();
             prop_assert_eq!(known, living);
@@ -304,8 +305,8 @@ proptest! {
     }
 }
 
-/// A record after any events, and the time there: candidates whose verdicts are followed, and
-/// probes, losses and time.
+/// Applies `steps` to a new record. Returns the record, the current time and the last connection
+/// number.
 fn after(steps: Vec<Step>) -> (PeerRecord, Instant, u64) {
     let (mut record, mut now, mut next) = (PeerRecord::new(), Instant::now(), 0);
     for step in steps {
@@ -334,19 +335,19 @@ fn after(steps: Vec<Step>) -> (PeerRecord, Instant, u64) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
-    /// A7: a node that has really started anew is let in, whatever was before: at once where nobody
-    /// is, and otherwise after one probe, for which it waits a second at most.
+    /// A7: a node that has really restarted is always admitted. This is immediate if it has no
+    /// connection, and otherwise takes one probe, which it waits at most a second to start.
     #[test]
     fn a_true_restart_is_always_admitted(
         steps in proptest::collection::vec(step(), 0..60),
         ordered in any::<bool>(),
     ) {
         let (mut record, mut now, next) = after(steps);
-        // Without a persisted epoch it comes as the last of those that have none.
+        // A node without a persisted epoch is admitted only if no non-zero epoch was seen.
         let epoch = if ordered { record.epoch_max() + 1 } else { 0 };
         prop_assume!(epoch >= record.epoch_max());
         let newcomer = candidate(next + 1, 1 << 100, epoch, 1);
-        // A probe for somebody else is over in its time; it finds nobody, because the node is new.
+        // Any probe in progress times out, because the old process is gone.
         if record.probing.is_some() {
             record.probe_ended(ProbeOutcome::Silent, now);
         }
@@ -360,7 +361,7 @@ proptest! {
                 }
                 Verdict::Refuse(refusal) => {
                     prop_assert_eq!(refusal.code, CloseCode::DuplicateNode);
-                    prop_assert!(!refusal.retry_after.is_zero(), "it would knock for ever");
+                    prop_assert!(!refusal.retry_after.is_zero(), "it would retry forever");
                     now += refusal.retry_after;
                 }
             }
@@ -370,19 +371,20 @@ proptest! {
         prop_assert_eq!(record.link(), Some(newcomer.connection));
     }
 
-    /// A7: of processes of one node that all live, the first one stays, however they knock and
-    /// redial; it is asked at most once a second, and each of the others learns why not.
+    /// A7: if several live processes claim one node ID, the first keeps the link however they
+    /// redial. It is probed at most once per second, and the others are told why they are refused.
     #[test]
-    fn duplicates_that_live_never_alternate(
-        knocks in proptest::collection::vec((0_u8..4, 0_u8..3, 0_u16..1_500), 1..80),
+    fn live_duplicates_never_take_over_the_link(
+        attempts in proptest::collection::vec((0_u8..4, 0_u8..3, 0_u16..1_500), 1..80),
         epochs in proptest::collection::vec(0_u64..4, 4),
     ) {
         let (mut record, mut now, mut next) = (PeerRecord::new(), Instant::now(), 0);
         let (mut first, mut asked) = (None, None::<Instant>);
-        for (boot, ahead, ms) in knocks {
+        for (boot, ahead, ms) in attempts {
             now += Duration::from_millis(ms.into());
             next += 1;
-            // A redial counts on from what it has seen; a duplicate cannot, and says anything.
+            // A redial continues from the highest generation seen. A duplicate may send any
+            // generation.
             let generation = record.generation_max + u64::from(ahead);
             let epoch = epochs[usize::from(boot)];
             let newcomer = candidate(next, boot.into(), epoch, generation);
@@ -390,7 +392,7 @@ proptest! {
                 Verdict::Admit => {
                     record.adopt(&newcomer);
                     record.overflow();
-                    prop_assert_eq!(*first.get_or_insert(boot), boot, "they alternate");
+                    prop_assert_eq!(*first.get_or_insert(boot), boot, "the duplicates alternate");
                 }
                 Verdict::Probe { .. } => {
                     prop_assert!(asked.is_none_or(|at| now - at >= PROBE_INTERVAL));
