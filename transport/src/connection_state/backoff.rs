@@ -1,13 +1,14 @@
-//! How long to wait before the next attempt: doubling, with jitter.
+//! Exponential backoff with jitter.
 //!
-//! Pure: the caller brings the random number.
+//! The caller supplies the random number, so the results are deterministic.
 
 use std::time::Duration;
 
-/// The waits between dials of one peer, or between attempts of one request.
+/// The delays between dials of one peer, or between attempts of one request.
 ///
-/// Each wait is drawn between half of a step and all of it, and the steps double from `min` to
-/// `max`, so that those who met the same outage do not come back in step ("equal jitter").
+/// The step doubles from `min` to `max`, and each delay is chosen randomly between half the step
+/// and the full step ("equal jitter"). This keeps nodes that saw the same outage from retrying in
+/// lockstep.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Backoff {
     min: Duration,
@@ -16,7 +17,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Waits from `min` up to `max`.
+    /// Creates a backoff whose step grows from `min` to `max`.
     pub const fn new(min: Duration, max: Duration) -> Self {
         Self {
             min,
@@ -25,14 +26,14 @@ impl Backoff {
         }
     }
 
-    /// The next wait; `random` is uniform in 0..1.
+    /// Returns the next delay. `random` must be uniform in 0..1.
     pub fn next_wait(&mut self, random: f64) -> Duration {
         let step = self.step.min(self.max);
         self.step = (step * 2).min(self.max);
         step / 2 + (step / 2).mul_f64(random.clamp(0.0, 1.0))
     }
 
-    /// Starts over, after a success.
+    /// Resets the step to its minimum. Call this after a success.
     pub const fn reset(&mut self) {
         self.step = self.min;
     }

@@ -1,11 +1,12 @@
-//! When to dial: how this end stands to the peer, apart from which connection is which.
+//! The part of the state machine that decides when to dial.
 //!
-//! Both ends dial, the one with the smaller id first: one direction in which packets can open a path is enough, and
-//! a node that comes back reaches its peers by itself. Where dials cross, the order of connections decides
-//! (PROTOCOL.md, A6); the grace of the larger id only makes that rare.
+//! Both nodes dial, starting with the one that has the smaller ID. It is therefore enough for one
+//! direction to be reachable, and a restarted node reconnects by itself. If both dial
+//! simultaneously, the connections' ranks decide (PROTOCOL.md, A6). The grace period of the larger
+//! ID only makes that rare.
 //!
-//! A link that did not stand, because it lived for less than the longest wait, does not start the backoff over. Two
-//! ends that admit a connection and lose it at once would otherwise dial each other without a pause.
+//! A link that lasts less than the maximum backoff does not reset the backoff. Otherwise, two nodes
+//! that lose every connection right after admitting it would redial in a tight loop.
 
 use std::mem::{replace, take};
 use std::time::Duration;
@@ -17,49 +18,50 @@ use crate::admission::ConnectionId;
 use crate::close::{CloseClass, CloseCode};
 use crate::limits::{FORGEABLE_RETRY, RETRY_AFTER};
 
-/// How this end stands to the peer.
+/// The state of this node's link to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ConnectionState {
-    /// No link, and nobody needs one; the first call dials.
+    /// There is no link and none is needed. The next call triggers a dial.
     Idle,
-    /// The peer is about to dial; this end does when its grace is over.
+    /// The peer is expected to dial. This node dials if the grace period ends first.
     Grace {
-        /// When.
+        /// The end of the grace period.
         due: Instant,
     },
-    /// The first dial since there was a link, or since something changed: worth waiting for.
+    /// The first dial since the link was lost or something changed is in progress. Calls wait for
+    /// it.
     Dialling,
-    /// A dial after one that failed. Calls fail at once.
+    /// A retry after a failed dial is in progress. Calls fail immediately.
     Redialling,
-    /// There is a link.
+    /// The link is established.
     Up {
-        /// Since when.
+        /// The time at which the link was established.
         since: Instant,
-        /// When its use is looked at.
+        /// The time of the next idle check, if any.
         check: Option<Instant>,
     },
-    /// There is a link, and the peer is about to close it.
+    /// The link is established, but the peer is about to close it.
     Leaving,
-    /// No link before the next dial. Calls fail at once.
+    /// There is no link, and the next dial is not due yet. Calls fail immediately.
     Down {
-        /// When that is.
+        /// The time of the next dial.
         due: Instant,
     },
-    /// The peer said that dialling cannot help; it is tried rarely.
+    /// The peer sent a fatal close code, so it is dialled only rarely.
     Parked {
-        /// The next time.
+        /// The time of the next dial.
         due: Instant,
-        /// What it said.
+        /// The close code that the peer sent.
         code: CloseCode,
     },
-    /// The roster does not let the peer in.
+    /// The roster does not admit the peer.
     Barred,
-    /// This node stops.
+    /// This node is stopping.
     Stopped,
 }
 
 impl ConnectionState {
-    /// When it ends by itself, or is looked at.
+    /// Returns the time at which this state's timer fires, if it has one.
     pub(super) const fn due(&self) -> Option<Instant> {
         match *self {
             Self::Grace { due } | Self::Down { due } | Self::Parked { due, .. } => Some(due),
@@ -69,10 +71,11 @@ impl ConnectionState {
     }
 }
 
-/// What the events that concern no single connection do; where a state is not named, nothing.
+/// Handlers for the events that affect dialling. An event has no effect in states that its handler
+/// does not match.
 impl ConnectionStateMachine {
     pub(super) fn wanted(&mut self) {
-        // Who needs a peer that the other end may not need has to dial, whatever its id.
+        // Dial regardless of ID order, because the peer may have no reason to dial.
         if self.state == ConnectionState::Idle {
             self.dial(ConnectionState::Dialling);
         }
@@ -105,7 +108,7 @@ impl ConnectionStateMachine {
                 self.backoff.reset();
                 self.dial(ConnectionState::Dialling);
             }
-            // The dial under way may be to where the peer was.
+            // The dial in progress may be using an outdated address.
             ConnectionState::Dialling | ConnectionState::Redialling => self.retry = true,
             _ => {}
         }
@@ -133,11 +136,11 @@ impl ConnectionStateMachine {
                 self.dial(ConnectionState::Dialling);
             }
             ConnectionState::Dialling | ConnectionState::Redialling => match end {
-                // What was adopted is gone already; it did not stand.
+                // The adopted connection has already been lost.
                 DialEnd::Linked => self.down(Duration::ZERO, now, random),
                 DialEnd::Failed(error) => self.dial_failed(error, now, random),
             },
-            // A renewal under way was to be followed by another.
+            // Another renewal was requested during this dial.
             ConnectionState::Up { .. } | ConnectionState::Leaving if again => self.renew(),
             _ => {}
         }
@@ -160,7 +163,7 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// The link is gone.
+    /// Handles the loss of the link.
     pub(super) fn link_lost(&mut self, ending: Ending, now: Instant, random: f64) {
         self.handover = None;
         let left = self.state == ConnectionState::Leaving;
@@ -187,7 +190,7 @@ impl ConnectionStateMachine {
                 self.down(RETRY_AFTER, now, random);
             }
             _ if !self.eager => {}
-            // It said that it goes; it is not there before it comes back.
+            // The peer has shut down, so dialling immediately would fail.
             Some(CloseCode::Shutdown) => self.down(Duration::ZERO, now, random),
             _ if left || !stood => self.down(Duration::ZERO, now, random),
             // The peer needs no link, so it will not dial.
@@ -196,14 +199,14 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// The link drains and nothing has taken its place.
+    /// Handles the link starting to drain without a replacement.
     pub(super) fn retired(&mut self, now: Instant, random: f64) {
         match self.state {
             ConnectionState::Up { .. } | ConnectionState::Leaving if !self.eager => {
                 self.state = ConnectionState::Idle;
             }
             ConnectionState::Up { .. } => self.begin(now),
-            // It said that it goes; it is not there before it comes back.
+            // The peer is shutting down, so dialling immediately would fail.
             ConnectionState::Leaving => {
                 self.backoff.reset();
                 self.down(Duration::ZERO, now, random);
@@ -219,7 +222,7 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// A connection was adopted.
+    /// Handles the adoption of a connection as the link.
     pub(super) fn up(&mut self, now: Instant) {
         if self.state != ConnectionState::Stopped {
             let (since, check) = (now, None);
@@ -228,11 +231,11 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// The time of the state has come.
+    /// Handles the expiry of the current state's timer.
     pub(super) fn state_due(&mut self, now: Instant) {
         match self.state {
             ConnectionState::Grace { .. } => self.dial(ConnectionState::Dialling),
-            // Nobody needs it any more; the next call finds out whether the peer is back.
+            // The peer is not needed now. The next call will trigger a dial.
             ConnectionState::Down { .. } | ConnectionState::Parked { .. } if !self.eager => {
                 self.state = ConnectionState::Idle;
             }
@@ -247,16 +250,18 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// Sets when the use of the link is looked at, where it may be given up.
+    /// Schedules the next idle check, if the link may be closed when idle.
     pub(super) fn check_later(&mut self, now: Instant) {
         if let ConnectionState::Up { check, .. } = &mut self.state {
-            // Four looks in the time: it is closed at most a quarter of it too late.
+            // Check four times per idle timeout, so the link is closed at most a quarter of it
+            // late.
             let idle = self.settings.idle.filter(|_| !self.eager);
             *check = idle.map(|idle| now + idle / 4);
         }
     }
 
-    /// The first dial: at once, or after a grace where the peer's own dial is near or comes first.
+    /// Starts the first dial. Waits for a grace period first if the peer has the smaller ID or is
+    /// already dialling.
     fn begin(&mut self, now: Instant) {
         if self.settings.dials_first && self.approaching == 0 {
             self.dial(ConnectionState::Dialling);
@@ -273,7 +278,7 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// No dial before the backoff, and not before `at_least`.
+    /// Schedules the next dial after the backoff delay or `at_least`, whichever is longer.
     fn down(&mut self, at_least: Duration, now: Instant, random: f64) {
         let wait = self.backoff.next_wait(random).max(at_least);
         self.state = ConnectionState::Down { due: now + wait };

@@ -1,4 +1,4 @@
-//! What can happen to the link to a peer, and what is to be done about it.
+//! The events that the connection state machine handles, and the actions that it returns.
 
 use std::time::Duration;
 
@@ -7,92 +7,96 @@ use tokio::time::Instant;
 use crate::admission::ConnectionId;
 use crate::close::CloseCode;
 
-/// Something that happened. Adopting and judging are functions of their own, because their callers
-/// need an answer.
+/// An input to the state machine. Adoption and admission checks are separate methods instead,
+/// because their callers need a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ConnectionEvent {
     /// A call needs the link.
     Wanted,
-    /// Whether a link is kept also while no call needs it.
+    /// Sets whether to keep a link open even when no call needs it.
     Eager(bool),
-    /// The roster lets the peer in.
+    /// The roster admits the peer.
     Admitted,
-    /// The roster does not let the peer in any more; what it still has is closed with this code.
+    /// The roster no longer admits the peer. Its connections are closed with this code.
     Barred(CloseCode),
-    /// An address, a pin, our credentials or an operator's word changed: dialling may help now.
+    /// An address, a pin or the local credentials changed, or an operator requested a retry, so a
+    /// dial may succeed now.
     Changed,
-    /// A new connection is wanted in the place of the link, which lives on until then.
+    /// The link should be replaced by a new connection. It stays in use until then.
     Renew,
     /// A dial has ended.
     DialEnded(DialEnd),
-    /// An adopted connection is gone.
+    /// An adopted connection has ended.
     Lost {
-        /// Which.
+        /// The connection that ended.
         connection: ConnectionId,
-        /// How it ended.
+        /// The way in which it ended.
         ending: Ending,
     },
-    /// A dial of the peer has come to its Hello: a link may be near, and ours would only cross it.
+    /// An incoming handshake has reached its `Hello`. A link may be up soon, so a dial would only
+    /// race with it.
     Approached,
-    /// That dial has ended, whatever became of it.
+    /// The incoming handshake announced by `Approached` has ended, successfully or not.
     Receded,
-    /// The peer said `GoingAway`.
+    /// The peer sent `GoingAway`.
     Leaving(ConnectionId),
-    /// The peer said `Done`.
+    /// The peer sent `Done`.
     PeerDone(ConnectionId),
-    /// No call of this end is in flight on a draining connection any more.
+    /// A draining connection has no more outgoing calls in flight.
     Rested(ConnectionId),
-    /// The answer to [`ConnectionAction::CheckUse`]: the link carries no call now, and has carried none
-    /// since then.
+    /// The response to [`ConnectionAction::CheckUse`], which reports when the link last carried a
+    /// call.
     Quiet {
-        /// The link.
+        /// The link that was checked.
         connection: ConnectionId,
-        /// When it was used last.
+        /// The time at which the link was last used.
         since: Instant,
     },
-    /// The time of [`ConnectionStateMachine::next_due`](super::ConnectionStateMachine::next_due) has come.
+    /// The time returned by
+    /// [`ConnectionStateMachine::next_due`](super::ConnectionStateMachine::next_due) has been
+    /// reached.
     Due,
-    /// This node stops: nothing is dialled any more.
+    /// This node is stopping, so nothing more is dialled.
     Stop,
 }
 
-/// How a dial ended.
+/// The outcome of a dial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DialEnd {
     /// A connection was adopted.
     Linked,
-    /// Nothing came of it.
+    /// The dial failed.
     Failed(DialError),
 }
 
-/// What a failed dial means for the next one.
+/// A dial failure, classified by its effect on the next dial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DialError {
-    /// Nobody answered, or the path broke.
+    /// The peer did not respond, or the path failed.
     Retry,
-    /// The peer holds a connection of a higher rank, which reaches us soon if it lives.
+    /// The peer has a higher-ranked connection, which will arrive soon if it is still alive.
     Superseded,
-    /// The peer asked for a wait.
+    /// The peer requested this delay before the next dial.
     RetryAfter(Duration),
-    /// TLS or the transport refused; anyone on the path can forge that.
+    /// TLS or QUIC rejected the connection. Anyone on the path can forge such an error.
     Forgeable,
-    /// The peer said that dialling again cannot help.
+    /// The peer sent a fatal close code, so dialling again cannot help.
     Fatal(CloseCode),
 }
 
-/// How a connection ended.
+/// The way in which a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ending {
-    /// It was silent, was reset, or broke.
+    /// The connection timed out, was reset or failed.
     Lost,
-    /// The peer closed it.
+    /// The peer closed the connection.
     ByPeer(CloseCode),
-    /// This end closed it.
+    /// This node closed the connection.
     Ours(CloseCode),
 }
 
 impl Ending {
-    /// The code, where one of the two ends gave one.
+    /// Returns the close code, if either side sent one.
     pub(crate) const fn code(self) -> Option<CloseCode> {
         match self {
             Self::ByPeer(code) | Self::Ours(code) => Some(code),
@@ -101,24 +105,24 @@ impl Ending {
     }
 }
 
-/// What is to be done, in the order given.
+/// An action for the state machine's driver. Actions must be performed in the order returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ConnectionAction {
-    /// Dial the peer, all its addresses; then feed [`ConnectionEvent::DialEnded`].
+    /// Dial each of the peer's addresses, then feed [`ConnectionEvent::DialEnded`].
     Dial,
-    /// Start no new call on the connection; when no call of this end is in flight on it, feed
-    /// [`ConnectionEvent::Rested`].
+    /// Start no new calls on the connection, and feed [`ConnectionEvent::Rested`] once no outgoing
+    /// call is in flight.
     Drain(ConnectionId),
-    /// Say `Done` on the connection.
+    /// Send `Done` on the connection.
     SayDone(ConnectionId),
     /// Close the connection.
     Close(ConnectionId, CloseCode),
-    /// Find out when the link was used last; then feed [`ConnectionEvent::Quiet`].
+    /// Determine when the link was last used, then feed [`ConnectionEvent::Quiet`].
     CheckUse(ConnectionId),
 }
 
 impl ConnectionAction {
-    /// The connection that it is about.
+    /// Returns the connection that the action applies to, if any.
     pub(crate) const fn connection(self) -> Option<ConnectionId> {
         match self {
             Self::Dial => None,

@@ -1,14 +1,16 @@
-//! The link to one peer as one state machine: when to dial, which connection is the
-//! link, when a connection drains and when it is closed.
+//! The state machine for the link to one peer. It decides when to dial, which connection is the
+//! link, and when a connection drains or is closed.
 //!
-//! Pure: events and times come in, actions come out, and the tasks of `link/` do them. It must not
-//! know sockets, tasks, clocks or what a call is. `tests/tests/connection_state` explores it.
+//! The machine performs no I/O. It takes events and times and returns actions, which the tasks in
+//! `link/` perform. Keeping all decisions in one place lets `tests/tests/connection_state` explore
+//! them exhaustively.
 //!
-//! What is decided in several tasks cannot be explored; what is decided in one place is explored exhaustively. So
-//! an idle link is drained and not closed, which would cut a call that left at the same moment; and a connection
-//! that loses at `Confirm` drains too, because its dialer may have sent a call on it.
+//! An idle link is drained rather than closed, because closing it could abort a call sent at the
+//! same moment. A connection that loses at `Confirm` is also drained, because its dialer may
+//! already have sent a call on it.
 //!
-//! The states of a peer that is needed, at the end with the smaller id (an empty cell changes nothing and does nothing):
+//! This table shows the transitions for a peer that is needed, on the node with the smaller ID. An
+//! empty cell means no state change and no action.
 //!
 //! | event | Barred | Idle | Grace | Dialling | Redialling | Up | Leaving | Down | Parked | Stopped |
 //! | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |
@@ -27,11 +29,16 @@
 //! | fatal code |  |  |  |  |  | Parked | Parked |  |  |  |
 //! | going away |  |  |  |  |  | Leaving |  |  |  |  |
 //!
-//! What the table does not show: the larger id, and an end that the peer's own dial has reached, go to Grace where
-//! the table says Dialling for a first dial; a link that did not stand goes to Down when it is lost; a peer that
-//! nobody needs goes to Idle instead of being dialled. Due in Up looks at the use of a link that may be idle. A
-//! drain ends when both ends are done, or at its limit, in every state. The shell looks at the roster and at the
-//! stop once more before it adopts, under the lock of the machine, so Barred and Stopped adopt nothing.
+//! The table omits these cases:
+//!
+//! - For a first dial, a node goes to Grace instead of Dialling if it has the larger ID or the
+//!   peer's own dial is in progress.
+//! - A link that is lost soon after being established goes to Down.
+//! - A peer that is not needed goes to Idle instead of being dialled.
+//! - In Up, `Due` checks whether the link is idle.
+//! - In every state, a drain ends when both sides are done or its timeout expires.
+//! - Barred and Stopped never adopt a connection in practice, because the driver rechecks the
+//!   roster and the stop flag under the machine's lock first.
 
 #![expect(
     clippy::exhaustive_enums,
@@ -58,7 +65,7 @@ use crate::admission::{
 };
 use crate::close::CloseCode;
 
-/// A connection that takes no new calls and ends when both of its ends are done.
+/// A connection that accepts no new calls and is closed once both sides are done.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Drain {
     connection: ConnectionId,
@@ -68,46 +75,50 @@ struct Drain {
     code: CloseCode,
 }
 
-/// What became of a candidate that asked to be adopted.
+/// The outcome of adopting a candidate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Adoption {
-    /// It is the link.
+    /// The candidate is now the link.
     Link(Vec<ConnectionAction>),
-    /// It lost to another connection of the same boot while its handshake ran. Its dialer may have
-    /// sent a call already, so it drains.
+    /// The candidate lost to another connection of the same boot during its handshake. It drains,
+    /// because its dialer may already have sent a call.
     Loser(Vec<ConnectionAction>),
-    /// It is closed.
+    /// The candidate is refused and must be closed.
     Refused(AdmissionRefusal),
 }
 
-/// Everything that this end remembers and plans about one peer.
+/// The connection state of one peer, including its admission record and timers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConnectionStateMachine {
     settings: ConnectionSettings,
     record: PeerRecord,
     state: ConnectionState,
     backoff: Backoff,
-    /// Whether a link is kept also while no call needs it.
+    /// Whether to keep a link open even when no call needs it.
     eager: bool,
-    /// A dial is under way, whatever the state: a link may come in while it is.
+    /// Whether a dial is in progress. This is independent of the state, because an incoming link
+    /// can arrive during a dial.
     in_flight: bool,
-    /// Dials of the peer that have come to their Hello.
+    /// The number of incoming handshakes in progress whose `Hello` has been received.
     approaching: u32,
-    /// If the dial under way fails, another follows at once: what it dialled may have changed.
+    /// Whether to dial again immediately if the current dial fails, because the peer's address may
+    /// have changed.
     retry: bool,
-    /// Another dial follows the one under way, whatever becomes of it: it may show what was replaced.
+    /// Whether to dial again after the current dial regardless of its outcome, because it may be
+    /// using replaced credentials.
     again: bool,
     drains: Vec<Drain>,
-    /// When the link drains although nothing took its place: its peer has said `Done` on it.
+    /// The time at which to drain the link if no replacement arrives. Set when the peer sends
+    /// `Done` on it.
     handover: Option<Instant>,
-    /// Whether this end dialled the link.
+    /// Whether this node dialled the link.
     dialled: bool,
-    /// What follows from the event at hand; empty between two of them.
+    /// The actions collected for the current event. Empty between events.
     actions: Vec<ConnectionAction>,
 }
 
 impl ConnectionStateMachine {
-    /// A peer that was never met.
+    /// Creates the state machine for a peer that has never been seen.
     pub fn new(settings: ConnectionSettings) -> Self {
         Self {
             record: PeerRecord::new(),
@@ -126,44 +137,48 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// How this end stands to the peer.
+    /// Returns the current state.
     pub const fn state(&self) -> &ConnectionState {
         &self.state
     }
 
-    /// What admission remembers.
+    /// Returns the peer's admission record.
     pub const fn record(&self) -> &PeerRecord {
         &self.record
     }
 
-    /// Whether a dial is under way.
+    /// Returns whether a dial is in progress.
     pub const fn is_dialling(&self) -> bool {
         self.in_flight
     }
 
-    /// When [`ConnectionEvent::Due`] is to be fed, if nothing else happens before.
+    /// Returns the time at which to feed [`ConnectionEvent::Due`], unless another event changes it
+    /// first.
     pub fn next_due(&self) -> Option<Instant> {
         let drains = self.drains.iter().map(|drain| drain.due);
         let single = [self.state.due(), self.handover];
         drains.chain(single.into_iter().flatten()).min()
     }
 
-    /// The generation of the next dial of one address: one more than the highest that was seen.
+    /// Returns the generation for the next dial of an address, which is one more than the highest
+    /// seen.
     pub const fn next_generation(&mut self) -> u64 {
         self.record.next_generation()
     }
 
-    /// Remembers the generation of a hello, whatever becomes of it.
+    /// Records the generation of a `Hello`, whether or not the connection is admitted.
     pub fn observe(&mut self, boot: u128, generation: u64) {
         self.record.observe(boot, generation);
     }
 
-    /// Judges a candidate by rules 4 to 7. Nothing changes but the note that a probe has begun.
+    /// Applies admission rules 4 to 7 to a candidate. The only state change is to record that a
+    /// probe has started.
     pub fn judge(&mut self, candidate: &Candidate, now: Instant) -> Verdict {
         self.record.judge(candidate, now)
     }
 
-    /// Ends the probe that a judgement asked for.
+    /// Records the outcome of the probe that [`judge`](Self::judge) requested, and returns the
+    /// resulting actions.
     pub fn probe_ended(
         &mut self,
         outcome: ProbeOutcome,
@@ -182,9 +197,9 @@ impl ConnectionStateMachine {
         take(&mut self.actions)
     }
 
-    /// Adopts a candidate whose handshake has come to that point, if it may be: at Welcome where
-    /// this end `dialled`, at Confirm where it accepted. Only the latter may have been used
-    /// already when it loses.
+    /// Adopts a candidate if admission still allows it. The dialer calls this at `Welcome`, and the
+    /// acceptor at `Confirm`. Only an accepted connection can already carry calls when it loses, so
+    /// only that one is drained.
     pub fn adopt(&mut self, candidate: &Candidate, dialled: bool, now: Instant) -> Adoption {
         match self.record.judge(candidate, now) {
             Verdict::Admit => {}
@@ -195,10 +210,10 @@ impl ConnectionStateMachine {
             }
             Verdict::Refuse(refusal) => return Adoption::Refused(refusal),
             Verdict::Probe { .. } => {
-                // Another boot was adopted since this one was judged; it comes back and is probed
-                // for.
+                // Another boot was adopted since this candidate was checked. The candidate will
+                // redial, which then triggers a probe.
                 drop(self.record.probe_ended(ProbeOutcome::Answered, now));
-                let detail = "another boot came first";
+                let detail = "another process of this node connected first";
                 return Adoption::Refused(AdmissionRefusal::new(CloseCode::Busy, detail));
             }
         }
@@ -212,7 +227,7 @@ impl ConnectionStateMachine {
         Adoption::Link(take(&mut self.actions))
     }
 
-    /// Puts a connection, which the record counts as draining already, into draining.
+    /// Starts draining a connection that the record already lists as draining.
     fn drain(&mut self, connection: ConnectionId, peers_done: bool, code: CloseCode, now: Instant) {
         self.drains.push(Drain {
             connection,
@@ -229,8 +244,9 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// Takes an event. `random` is uniform in 0..1 and spreads the waits between dials.
-    #[must_use = "the actions are what happens"]
+    /// Handles an event and returns the actions to perform. `random` must be uniform in 0..1, and
+    /// adds jitter to the delays between dials.
+    #[must_use = "the returned actions must be performed"]
     pub fn handle(
         &mut self,
         event: ConnectionEvent,
@@ -265,13 +281,14 @@ impl ConnectionStateMachine {
         take(&mut self.actions)
     }
 
-    /// Forgets the epochs of the peer, so that one restored from a backup may enter.
+    /// Forgets the peer's highest epoch, so that the peer can connect after being restored from a
+    /// backup.
     pub const fn forget(&mut self) {
         self.record.forget();
     }
 
-    /// Closes everything at once: a link that is only about to be gone would be taken for one if the
-    /// peer is admitted again meanwhile.
+    /// Closes all connections and forgets them immediately. Otherwise, if the peer were admitted
+    /// again soon, a closing connection could be mistaken for a live link.
     fn barred(&mut self, code: CloseCode) {
         self.drains.clear();
         self.handover = None;
@@ -285,7 +302,8 @@ impl ConnectionStateMachine {
 
     fn peer_done(&mut self, connection: ConnectionId, now: Instant) {
         if self.record.link() == Some(connection) {
-            // The peer has another connection, which reaches us soon; or it needs none any more.
+            // Either the peer has a replacement connection that will arrive soon, or it no longer
+            // needs a link.
             let due = now + self.settings.handover;
             self.handover.get_or_insert(due);
         } else if let Some(drain) = self.draining(connection) {
@@ -307,18 +325,17 @@ impl ConnectionStateMachine {
         drains.find(|drain| drain.connection == connection)
     }
 
-    /// Closes the draining connections that are over.
+    /// Closes the draining connections for which `over` returns `true`.
     fn close_drained(&mut self, over: impl Fn(&Drain) -> bool) {
         for drain in self.drains.extract_if(.., |drain| over(drain)) {
-            // Closed from here on, so it takes no place; its end may be heard of much later.
+            // Free its draining slot now, because the `Lost` event may arrive much later.
             self.record.lost(drain.connection);
             let close = ConnectionAction::Close(drain.connection, drain.code);
             self.actions.push(close);
         }
     }
 
-    /// A link that carried nothing for a while, and that nobody here needs, is given up by the end
-    /// that dialled it.
+    /// Retires the link if it is idle, this node dialled it, and this node does not need it.
     fn quiet(&mut self, connection: ConnectionId, since: Instant, now: Instant, random: f64) {
         if self.record.link() != Some(connection) {
             return;
@@ -332,7 +349,7 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// Gives the link up without another one in its place.
+    /// Starts draining the link without a replacement.
     fn retire(&mut self, now: Instant, random: f64) {
         let peers_done = self.handover.take().is_some();
         if let Some(link) = self.record.retire() {
@@ -344,7 +361,7 @@ impl ConnectionStateMachine {
     fn due(&mut self, now: Instant, random: f64) {
         self.close_drained(|drain| drain.due <= now);
         if self.handover.is_some_and(|due| due <= now) {
-            // Nothing took its place: the peer needs no link any more.
+            // No replacement arrived, so the peer no longer needs a link.
             self.retire(now, random);
         }
         if self.state.due().is_some_and(|due| due <= now) {

@@ -1,34 +1,36 @@
-//! The times and the role with which the state machine of a link runs.
+//! The settings of the connection state machine.
 
 use std::time::Duration;
 
 use crate::config::TransportConfig;
 use crate::limits::{DRAIN_LIMIT, HANDOVER_LIMIT, PARKED_RETRY};
 
-/// The times and the role of this end.
+/// This node's timings and dialling role for one peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConnectionSettings {
-    /// Whether this end has the smaller id, and so dials without waiting for the other.
+    /// Whether this node has the smaller ID, and so dials without waiting for the peer.
     pub dials_first: bool,
-    /// How long the larger id leaves a dial to the smaller one.
+    /// How long the node with the larger ID waits for the other node to dial first.
     pub grace: Duration,
-    /// The first wait between two dials.
+    /// The initial delay between two dials.
     pub backoff_min: Duration,
-    /// The longest wait between two dials. A link that lived for less did not stand, and the waits
-    /// go on where they were.
+    /// The maximum delay between two dials. A link that lasts less than this is considered unstable
+    /// and does not reset the backoff.
     pub backoff_max: Duration,
-    /// How long a link without a call is kept that nobody needs; `None` is for ever.
+    /// How long to keep an unneeded link that carries no calls. `None` keeps it forever.
     pub idle: Option<Duration>,
     /// How long a connection may drain.
     pub drain: Duration,
-    /// How long a link on which the peer is done is kept, while another one may be on its way.
+    /// How long to keep using a link after the peer sends `Done`, while its replacement may still
+    /// be arriving.
     pub handover: Duration,
-    /// The wait between two dials of a parked peer.
+    /// The delay between two dials of a peer that was parked by a fatal close code.
     pub parked: Duration,
 }
 
 impl ConnectionSettings {
-    /// The settings of a transport, for a peer with a larger id (`dials_first`) or a smaller one.
+    /// Derives the settings from a transport's configuration. Set `dials_first` if the peer has the
+    /// larger ID.
     pub const fn of(config: &TransportConfig, dials_first: bool) -> Self {
         Self {
             dials_first,

@@ -1,6 +1,6 @@
-//! The machine's times, at the limit and one past it, and the ways of a draining connection.
+//! Tests of the state machine's timers at their boundaries, and of connection draining.
 //!
-//! What each state does with each event is shown by `tests/tests/connection_state/table.rs`.
+//! `tests/tests/connection_state/table.rs` covers every combination of state and event.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const IDLE: Duration = Duration::from_secs(40);
 
-/// A machine with its time. Every wait between dials is the longest of its step.
+/// A state machine with a manual clock. Jitter is fixed so that every backoff is at its maximum.
 struct Sample {
     machine: ConnectionStateMachine,
     now: Instant,
@@ -41,7 +41,7 @@ impl Sample {
         sample
     }
 
-    /// The peer is in the roster.
+    /// Creates a machine whose peer is in the roster.
     fn admitted(dials_first: bool, eager: bool) -> Self {
         let mut sample = Self::new(dials_first, eager);
         drop(sample.feed(ConnectionEvent::Admitted));
@@ -62,13 +62,13 @@ impl Sample {
         self.machine.adopt(&candidate, dialled, self.now)
     }
 
-    /// A newcomer of another boot asks for the incumbents' place.
+    /// Starts a probe by presenting a candidate from another boot.
     fn probe(&mut self) {
         let verdict = self.machine.judge(&candidate(100, 2), self.now);
         assert!(matches!(verdict, Verdict::Probe { .. }), "{verdict:?}");
     }
 
-    /// A link that was dialled or accepted, with the dial over.
+    /// Creates a machine with an established link and no dial in progress.
     fn up(number: u64, dialled: bool, eager: bool) -> Self {
         let mut sample = Self::admitted(true, eager);
         assert_eq!(sample.adopt(number, dialled), Adoption::Link(Vec::new()));
@@ -81,7 +81,7 @@ impl Sample {
         self.feed(ConnectionEvent::Lost { connection, ending })
     }
 
-    /// The wait is over at this time and not a moment before. Returns what it does then.
+    /// Asserts that the next timer fires after exactly `wait`, and returns its actions.
     fn waits(&mut self, wait: Duration) -> Vec<ConnectionAction> {
         assert_eq!(self.machine.next_due(), Some(self.now + wait));
         let due = self.now + wait;
@@ -94,7 +94,7 @@ impl Sample {
     }
 }
 
-/// A connection of one boot of the peer, with that boot's epoch.
+/// Returns a candidate whose epoch equals its boot ID.
 fn candidate(number: u64, boot: u64) -> Candidate {
     Candidate {
         connection: id(number),
@@ -112,7 +112,7 @@ fn id(number: u64) -> ConnectionId {
 }
 
 #[test]
-fn the_smaller_id_dials_at_once_and_the_larger_after_its_grace() {
+fn smaller_id_dials_immediately_and_larger_id_after_the_grace_period() {
     let mut smaller = Sample::new(true, true);
     let actions = smaller.feed(ConnectionEvent::Admitted);
     assert_eq!(actions, [ConnectionAction::Dial]);
@@ -122,7 +122,7 @@ fn the_smaller_id_dials_at_once_and_the_larger_after_its_grace() {
 }
 
 #[test]
-fn a_dial_of_the_peer_that_is_near_is_worth_a_grace_to_the_smaller_id_too() {
+fn smaller_id_waits_for_the_grace_period_during_an_incoming_dial() {
     let mut sample = Sample::new(true, true);
     assert_eq!(sample.feed(ConnectionEvent::Approached), []);
     assert_eq!(sample.feed(ConnectionEvent::Admitted), []);
@@ -131,7 +131,7 @@ fn a_dial_of_the_peer_that_is_near_is_worth_a_grace_to_the_smaller_id_too() {
 }
 
 #[test]
-fn a_grace_ends_without_a_dial_when_nobody_needs_the_peer_any_more() {
+fn grace_period_ends_without_a_dial_if_the_peer_is_no_longer_needed() {
     let mut sample = Sample::admitted(false, true);
     assert_eq!(sample.feed(ConnectionEvent::Eager(true)), []);
     assert!(matches!(
@@ -143,9 +143,9 @@ fn a_grace_ends_without_a_dial_when_nobody_needs_the_peer_any_more() {
     assert_eq!(*sample.machine.state(), ConnectionState::Idle);
 }
 
-/// A4, A6, A10: what is remembered of a peer, and what an operator makes it forget.
+/// A4, A6, A10: generations and epochs are remembered, and an operator can reset the epoch.
 #[test]
-fn a_dial_is_above_what_was_seen_and_a_forgotten_epoch_is_no_bar() {
+fn generation_exceeds_those_seen_and_forget_admits_an_older_epoch() {
     let mut sample = Sample::up(1, true, true);
     sample.machine.observe(1, 8);
     let dials = [
@@ -164,7 +164,7 @@ fn a_dial_is_above_what_was_seen_and_a_forgotten_epoch_is_no_bar() {
 }
 
 #[test]
-fn only_a_group_that_needs_the_peer_makes_an_idle_one_dial() {
+fn idle_peer_is_dialled_when_it_becomes_eager() {
     let mut sample = Sample::admitted(true, false);
     assert_eq!(sample.feed(ConnectionEvent::Eager(false)), []);
     assert_eq!(
@@ -174,7 +174,7 @@ fn only_a_group_that_needs_the_peer_makes_an_idle_one_dial() {
 }
 
 #[test]
-fn who_alone_needs_the_link_dials_when_the_other_gives_it_up() {
+fn eager_node_redials_when_the_peer_closes_an_idle_link() {
     let mut sample = Sample::admitted(false, true);
     assert_eq!(sample.adopt(1, false), Adoption::Link(Vec::new()));
     sample.now += BACKOFF_MAX;
@@ -183,7 +183,7 @@ fn who_alone_needs_the_link_dials_when_the_other_gives_it_up() {
 }
 
 #[test]
-fn a_dial_of_the_peer_that_came_to_nothing_is_worth_no_grace() {
+fn failed_incoming_dial_causes_no_grace_period() {
     let mut sample = Sample::new(true, true);
     assert_eq!(sample.feed(ConnectionEvent::Approached), []);
     assert_eq!(sample.feed(ConnectionEvent::Receded), []);
@@ -194,7 +194,7 @@ fn a_dial_of_the_peer_that_came_to_nothing_is_worth_no_grace() {
 }
 
 #[test]
-fn a_peer_that_nobody_needs_is_not_dialled_again() {
+fn unneeded_peer_is_not_redialled() {
     let mut sample = Sample::admitted(true, false);
     assert_eq!(
         sample.feed(ConnectionEvent::Wanted),
@@ -206,7 +206,7 @@ fn a_peer_that_nobody_needs_is_not_dialled_again() {
 }
 
 #[test]
-fn a_link_that_was_used_lately_is_looked_at_again() {
+fn recently_used_link_is_checked_again_later() {
     let mut sample = Sample::up(1, true, false);
     let (connection, since) = (id(1), sample.now);
     assert_eq!(
@@ -222,7 +222,7 @@ fn a_link_that_was_used_lately_is_looked_at_again() {
 }
 
 #[test]
-fn who_needs_the_peer_dials_whatever_its_id() {
+fn call_triggers_a_dial_regardless_of_id_order() {
     let mut sample = Sample::admitted(false, false);
     assert_eq!(*sample.machine.state(), ConnectionState::Idle);
     assert_eq!(
@@ -243,7 +243,7 @@ fn failed_dials_wait_longer_each_time() {
 }
 
 #[test]
-fn a_lost_link_that_nobody_needs_leaves_the_peer_idle() {
+fn losing_an_unneeded_link_leaves_the_peer_idle() {
     let mut sample = Sample::up(1, true, false);
     assert_eq!(sample.lose(1, Ending::Lost), []);
     assert_eq!(*sample.machine.state(), ConnectionState::Idle);
@@ -254,7 +254,7 @@ fn a_lost_link_that_nobody_needs_leaves_the_peer_idle() {
 }
 
 #[test]
-fn who_lost_to_the_other_dial_and_who_may_be_lied_to_waits_before_the_next() {
+fn superseded_and_forgeable_failures_delay_the_next_dial() {
     for (setback, wait) in [
         (DialError::Superseded, BACKOFF_MIN),
         (DialError::Forgeable, BACKOFF_MIN * 60),
@@ -266,12 +266,12 @@ fn who_lost_to_the_other_dial_and_who_may_be_lied_to_waits_before_the_next() {
 }
 
 #[test]
-fn a_peer_that_asks_for_a_wait_gets_it() {
+fn requested_retry_delay_is_honoured() {
     let mut sample = Sample::admitted(true, true);
     let wait = Duration::from_secs(7);
     sample.fail(DialError::RetryAfter(wait));
     assert_eq!(sample.waits(wait), [ConnectionAction::Dial]);
-    // A wait below the backoff is no way around it.
+    // A requested delay shorter than the backoff does not shorten it.
     sample.fail(DialError::RetryAfter(MS));
     assert_eq!(sample.waits(2 * BACKOFF_MIN), [ConnectionAction::Dial]);
 }
@@ -304,7 +304,7 @@ fn a_parked_peer_is_tried_every_five_minutes_and_at_a_change() {
 }
 
 #[test]
-fn a_link_stands_when_it_lived_for_the_longest_wait() {
+fn backoff_resets_only_if_the_link_lasted_the_maximum_backoff() {
     let lost_after = |age: Duration| {
         let mut sample = Sample::up(1, true, true);
         sample.now += age;
@@ -320,7 +320,7 @@ fn a_link_stands_when_it_lived_for_the_longest_wait() {
 }
 
 #[test]
-fn what_the_peer_said_at_the_end_decides_about_the_next_dial() {
+fn close_code_determines_the_next_dial() {
     let ended = |code| {
         let mut sample = Sample::up(1, true, true);
         sample.now += BACKOFF_MAX;
@@ -366,7 +366,11 @@ fn a_replaced_connection_closes_when_both_ends_are_done() {
     let mut sample = replaced();
     let rested = sample.feed(ConnectionEvent::Rested(id(1)));
     assert_eq!(rested, [ConnectionAction::SayDone(id(1))]);
-    assert_eq!(sample.feed(ConnectionEvent::Rested(id(1))), [], "said once");
+    assert_eq!(
+        sample.feed(ConnectionEvent::Rested(id(1))),
+        [],
+        "Done is sent only once"
+    );
     assert_eq!(sample.feed(ConnectionEvent::PeerDone(id(1))), [close]);
     let mut sample = replaced();
     assert_eq!(sample.feed(ConnectionEvent::PeerDone(id(1))), []);
@@ -376,19 +380,19 @@ fn a_replaced_connection_closes_when_both_ends_are_done() {
 }
 
 #[test]
-fn the_loser_of_a_handshake_drains_where_it_was_accepted_and_is_closed_where_it_was_dialled() {
+fn superseded_connection_drains_if_accepted_and_is_refused_if_dialled() {
     let mut sample = Sample::up(2, true, true);
     let drain = vec![ConnectionAction::Drain(id(1))];
     assert_eq!(sample.adopt(1, false), Adoption::Loser(drain));
     assert_eq!(sample.machine.record().link(), Some(id(2)));
     let Adoption::Refused(refusal) = sample.adopt(1, true) else {
-        panic!("it lost");
+        panic!("the lower-ranked connection must be refused");
     };
     assert_eq!(refusal.code, CloseCode::Superseded);
 }
 
 #[test]
-fn one_connection_more_than_may_drain_closes_the_oldest() {
+fn exceeding_the_draining_limit_closes_the_oldest() {
     let mut sample = Sample::up(1, true, true);
     let last = DRAINING_MAX as u64 + 2;
     for number in 2..=last {
@@ -401,7 +405,7 @@ fn one_connection_more_than_may_drain_closes_the_oldest() {
 }
 
 #[test]
-fn a_connection_that_both_ends_are_done_with_takes_no_place_of_those_that_drain() {
+fn drained_connection_does_not_count_towards_the_draining_limit() {
     let mut sample = Sample::up(1, true, true);
     let last = DRAINING_MAX as u64 + 2;
     for number in 2..last {
@@ -413,23 +417,24 @@ fn a_connection_that_both_ends_are_done_with_takes_no_place_of_those_that_drain(
     );
     let closed = [ConnectionAction::Close(id(2), CloseCode::Retired)];
     assert_eq!(sample.feed(ConnectionEvent::PeerDone(id(2))), closed);
-    // Its end is not heard of yet, and the oldest one goes on with its calls.
+    // The closed connection's `Lost` event has not arrived yet, but the oldest one keeps draining.
     let drained = vec![ConnectionAction::Drain(id(last - 1))];
     assert_eq!(sample.adopt(last, true), Adoption::Link(drained));
     let ours = Ending::Ours(CloseCode::Retired);
     assert_eq!(sample.lose(2, ours), []);
 }
 
-/// A8: what drains is closed once, at its time, whatever became of the others meanwhile.
+/// A8: each draining connection is closed once, at its own deadline, whatever happens to the
+/// others.
 #[test]
-fn a_connection_that_is_gone_is_not_closed_again_and_the_others_are() {
+fn each_draining_connection_is_closed_only_once() {
     let close = |number| ConnectionAction::Close(id(number), CloseCode::Retired);
     let mut lost = Sample::up(1, true, true);
     drop((lost.adopt(2, true), lost.adopt(3, true)));
     assert_eq!(lost.lose(1, Ending::Lost), []);
     assert_eq!(lost.waits(DRAIN_LIMIT), [close(2)]);
     assert_eq!(lost.feed(ConnectionEvent::Due), [], "at the same moment");
-    // The incumbent that was asked is silent; what drains since then was not asked.
+    // The probed connection does not respond. Connections adopted since then were not probed.
     let mut silent = Sample::up(1, true, true);
     silent.probe();
     drop((silent.adopt(2, true), silent.adopt(3, true)));
@@ -442,7 +447,7 @@ fn a_connection_that_is_gone_is_not_closed_again_and_the_others_are() {
         [ConnectionAction::Close(id(1), CloseCode::Replaced)]
     );
     assert_eq!(silent.waits(DRAIN_LIMIT), [close(2)]);
-    // One more than may drain.
+    // Exceed the limit on draining connections by one.
     let mut many = Sample::up(1, true, true);
     let last = DRAINING_MAX as u64 + 2;
     for number in 2..=last {
@@ -468,7 +473,7 @@ fn a_link_on_which_the_peer_is_done_waits_for_another_and_then_drains() {
     let close = ConnectionAction::Close(id(1), CloseCode::Idle);
     let rested = alone.feed(ConnectionEvent::Rested(id(1)));
     assert_eq!(rested, [ConnectionAction::SayDone(id(1)), close]);
-    // The other one comes in time, and the peer's Done counts for the drain.
+    // The replacement arrives in time, and the peer's earlier `Done` counts for the drain.
     let mut replaced = done();
     let drain = vec![ConnectionAction::Drain(id(1))];
     assert_eq!(replaced.adopt(2, false), Adoption::Link(drain));
@@ -478,7 +483,7 @@ fn a_link_on_which_the_peer_is_done_waits_for_another_and_then_drains() {
 }
 
 #[test]
-fn only_the_dialler_gives_up_a_link_that_nobody_needs_and_only_after_the_idle_time() {
+fn only_the_dialer_retires_an_unneeded_link_after_the_idle_timeout() {
     let quiet = |dialled: bool, eager: bool, since: Duration| {
         let mut sample = Sample::up(1, dialled, eager);
         let begun = sample.now;
@@ -497,7 +502,7 @@ fn only_the_dialler_gives_up_a_link_that_nobody_needs_and_only_after_the_idle_ti
 }
 
 #[test]
-fn a_silent_incumbent_is_closed_and_its_place_is_free() {
+fn unresponsive_incumbent_is_closed_and_the_peer_is_redialled() {
     let mut sample = Sample::up(1, true, true);
     drop(sample.adopt(2, true));
     sample.now += BACKOFF_MAX;
@@ -544,7 +549,7 @@ fn nothing_is_dialled_after_a_stop_or_while_the_roster_bars_the_peer() {
 }
 
 #[test]
-fn a_peer_that_leaves_behind_a_done_is_dialled_again() {
+fn peer_that_shuts_down_after_done_is_redialled() {
     let mut sample = Sample::up(1, true, true);
     assert_eq!(sample.feed(ConnectionEvent::PeerDone(id(1))), []);
     assert_eq!(sample.feed(ConnectionEvent::Leaving(id(1))), []);
@@ -564,7 +569,7 @@ fn a_peer_that_leaves_behind_a_done_is_dialled_again() {
 }
 
 #[test]
-fn who_is_barred_loses_everything_at_once_and_starts_anew_when_admitted() {
+fn barred_peer_loses_all_connections_and_is_redialled_when_admitted() {
     let mut sample = Sample::up(1, true, true);
     drop(sample.adopt(2, true));
     let close = |number| ConnectionAction::Close(id(number), CloseCode::Suspended);
@@ -573,7 +578,7 @@ fn who_is_barred_loses_everything_at_once_and_starts_anew_when_admitted() {
     assert_eq!(sample.feed(barred), []);
     assert_eq!(*sample.machine.state(), ConnectionState::Barred);
     assert_eq!(sample.machine.record().link(), None);
-    // Admitted again before the closed link is known to be gone: that it goes then changes nothing.
+    // The peer is readmitted before the closed link's `Lost` event, which then changes nothing.
     assert_eq!(
         sample.feed(ConnectionEvent::Admitted),
         [ConnectionAction::Dial]
@@ -596,7 +601,7 @@ fn a_change_during_a_dial_is_followed_by_another_only_if_it_fails() {
 }
 
 #[test]
-fn two_renewals_during_a_dial_make_one_more() {
+fn renewals_during_a_dial_coalesce_into_one_more_dial() {
     let mut sample = Sample::up(1, true, true);
     assert_eq!(
         sample.feed(ConnectionEvent::Renew),
