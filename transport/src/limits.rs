@@ -194,7 +194,7 @@ pub const SESSION_BYTES_MAX: usize = 16 * MIB;
 
 /// How long a Raft append stream may have no request in flight before it releases its QUIC stream.
 /// An application's own append stream releases it when
-/// [`AppendStreamSender::rest`](crate::link::AppendStreamSender::rest) is called.
+/// [`AppendStreamSender::release_idle`](crate::link::AppendStreamSender::release_idle) is called.
 pub const SESSION_IDLE: Duration = Duration::from_secs(10);
 
 /// Minimum interval between progress reports for a partly received request or snapshot. Half a

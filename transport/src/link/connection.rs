@@ -138,7 +138,7 @@ impl Connection {
         self.quic.congestion_state().metrics().congestion_window
     }
 
-    // --- Streams ----------------------------------------------------------------------------------
+    // --- Streams ---------------------------------------------------------------------------------
 
     /// Creates a frame reader for `stream`.
     pub(crate) fn reader(&self, stream: RecvStream) -> FrameReader {
@@ -161,7 +161,7 @@ impl Connection {
         Ok(())
     }
 
-    // --- Calls ------------------------------------------------------------------------------------
+    // --- Calls -----------------------------------------------------------------------------------
 
     /// Raises a `LaneFull` event and returns the matching failure for the caller.
     pub(crate) fn lane_full(&self, lane: Lane, limit: usize, unit: &'static str) -> Failure {

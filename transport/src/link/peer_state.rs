@@ -185,7 +185,7 @@ impl Peer {
         });
     }
 
-    // --- Refusals ---------------------------------------------------------------------------------
+    // --- Refusals --------------------------------------------------------------------------------
 
     /// Records that this node refused the peer, and raises the event.
     pub(crate) fn was_refused(&self, address: SocketAddr, refusal: &AdmissionRefusal) {
@@ -206,7 +206,7 @@ impl Peer {
         self.local.events.raise(event);
     }
 
-    // --- For callers ------------------------------------------------------------------------------
+    // --- For callers -----------------------------------------------------------------------------
 
     /// Converts a lane failure into the error for a call to `group`.
     pub(crate) fn error(&self, group: GroupId, failure: Failure, limit: Duration) -> CallError {
