@@ -1,5 +1,4 @@
-//! SECURITY.md and the code: its table of limits shows the values that the code has, and the tests that it names
-//! are there.
+//! Checks that the limits in SECURITY.md match the code, and that the tests it names exist.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +7,16 @@ use crate::source::{Source, read, tree};
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// The constants of a file of limits, with their values as the table writes them.
+/// Returns the constants in a limits file, with their values formatted as in SECURITY.md.
 fn limits(source: &Source) -> BTreeMap<String, String> {
     let code: Vec<_> = source.code().map(|(_, line)| line).collect();
     let code = code.join(" ");
     let mut numbers = BTreeMap::from([("KIB".to_owned(), KIB), ("MIB".to_owned(), MIB)]);
     let mut shown = BTreeMap::new();
     for declaration in code.split("pub const ").skip(1) {
-        let (declaration, _) = declaration.split_once(';').expect("a constant ends");
-        let (name, rest) = declaration.split_once(':').expect("a constant has a type");
-        let (kind, value) = rest.split_once('=').expect("a constant has a value");
+        let (declaration, _) = declaration.split_once(';').expect("missing semicolon");
+        let (name, rest) = declaration.split_once(':').expect("missing type");
+        let (kind, value) = rest.split_once('=').expect("missing value");
         let value = value.trim();
         let text = if kind.trim() == "Duration" {
             duration(value)
@@ -35,7 +34,7 @@ fn limits(source: &Source) -> BTreeMap<String, String> {
     shown
 }
 
-/// A sum of products of numbers and known names.
+/// Evaluates a sum of products of numbers and known constants.
 fn sum(text: &str, known: &BTreeMap<String, u64>) -> u64 {
     let product = |term: &str| -> u64 {
         let factors = term.split('*').map(|factor| {
@@ -43,7 +42,7 @@ fn sum(text: &str, known: &BTreeMap<String, u64>) -> u64 {
             let number = factor.replace('_', "").parse().ok();
             number
                 .or_else(|| known.get(factor).copied())
-                .unwrap_or_else(|| panic!("{factor} is not understood"))
+                .unwrap_or_else(|| panic!("cannot evaluate {factor}"))
         });
         factors.product()
     };
@@ -51,7 +50,7 @@ fn sum(text: &str, known: &BTreeMap<String, u64>) -> u64 {
 }
 
 fn duration(text: &str) -> String {
-    let inside = text.split(['(', ')']).nth(1).expect("a number in brackets");
+    let inside = text.split(['(', ')']).nth(1).expect("missing argument");
     let number = sum(inside, &BTreeMap::new());
     let milliseconds = if text.contains("from_secs") {
         number * 1_000
@@ -60,7 +59,7 @@ fn duration(text: &str) -> String {
     };
     assert!(
         text.contains("from_secs") || text.contains("from_millis"),
-        "{text} is not understood"
+        "cannot evaluate the duration {text}"
     );
     match milliseconds {
         minutes if minutes % 60_000 == 0 => format!("{} min", minutes / 60_000),
@@ -91,7 +90,7 @@ fn grouped(number: u64) -> String {
     text
 }
 
-/// The rows of a document that begin with the name of a constant.
+/// Returns the name and value from each table row that starts with the name of a constant.
 fn documented(text: &str) -> BTreeMap<String, String> {
     let rows = text.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| `")?.split('|');
@@ -104,7 +103,7 @@ fn documented(text: &str) -> BTreeMap<String, String> {
     rows.collect()
 }
 
-/// The tests that a text names, as `file::name_of_the_test`.
+/// Returns the tests that `text` cites in the form `file::name_of_the_test`.
 fn named_tests(text: &str) -> Vec<&str> {
     let words = text.split('`').skip(1).step_by(2);
     let named = words.filter_map(|word| {
@@ -119,7 +118,7 @@ fn named_tests(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn security_md_names_limits_and_tests_that_are_there() {
+fn security_md_limits_and_test_names_match_the_code() {
     let text = read("SECURITY.md").text;
     let actual = limits(&read("transport/src/limits.rs"));
     let shown = documented(&text);
@@ -140,14 +139,14 @@ fn security_md_names_limits_and_tests_that_are_there() {
     let gone: Vec<_> = tests.into_iter().filter(|test| !known(test)).collect();
     assert!(
         gone.is_empty(),
-        "SECURITY.md names tests that are gone: {gone:?}"
+        "SECURITY.md names tests that do not exist: {gone:?}"
     );
     let sample = "`a::one_test`, `B::two_tests`, three_tests, `a::four`";
     assert_eq!(named_tests(sample), ["one_test"]);
 }
 
 #[test]
-fn values_are_read_and_written_as_people_do() {
+fn limits_are_parsed_and_formatted_with_units() {
     let source = Source::new(
         "transport/src/limits.rs",
         "const KIB: usize = 1024;\n/// Bytes.\npub const A_BYTES: usize = 7 * MIB + 512 * KIB;\n\

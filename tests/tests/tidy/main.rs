@@ -1,8 +1,8 @@
-//! The walls of the design and the habits of the style, held by reading the sources.
+//! Checks the design rules, the style rules and the documentation by reading the source files.
 //!
-//! A rule is a function from a file to what is wrong with it. Its test applies it to the whole tree,
-//! and to samples that break it, so that a rule that sees nothing any more is noticed. What a
-//! compiler or clippy already holds does not stand here.
+//! A rule is a function that returns the violations in one file. Its test applies it to the whole
+//! repository, and also to samples that violate it, so that a rule that no longer detects anything
+//! fails too. Rules that the compiler or clippy already enforce are not repeated here.
 
 mod documents;
 mod metrics;

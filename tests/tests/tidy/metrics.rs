@@ -1,5 +1,5 @@
-//! manager/METRICS.md and the code: every metric with its kind, and every event with its level and
-//! target, stands in its tables, and nothing else does.
+//! Checks that manager/METRICS.md lists exactly the metrics and events that the code defines, and
+//! gives the right kind for each metric.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use crate::source::{read, tree};
 
 const KINDS: [&str; 3] = ["counter", "gauge", "histogram"];
 
-/// The names of the metrics in a text, with their kinds.
+/// Returns the name and kind of each metric that the source `text` records.
 fn metrics(text: &str) -> BTreeSet<(String, &'static str)> {
     let mut found = BTreeSet::new();
     for kind in KINDS {
@@ -21,12 +21,14 @@ fn metrics(text: &str) -> BTreeSet<(String, &'static str)> {
     found
 }
 
-/// The names that the function `name` of a closed list of events returns.
+/// Returns the event names that the `name` method in the source `text` can return.
 fn events(text: &str) -> BTreeSet<String> {
     let (_, after) = text
         .split_once("pub const fn name(&self)")
-        .expect("events have names");
-    let (body, _) = after.split_once("\n    }\n").expect("a function ends");
+        .expect("missing `name` method");
+    let (body, _) = after
+        .split_once("\n    }\n")
+        .expect("missing end of function");
     let named = body.split("=> \"").skip(1);
     named
         .filter_map(|after| after.split('"').next())
@@ -34,20 +36,20 @@ fn events(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// The cells of each row of the table under a heading, without backticks; the first cell is a name.
+/// Returns the rows of the table under `heading`, keyed by their first cell and without backticks.
 pub(crate) fn table(text: &str, heading: &str) -> BTreeMap<String, Vec<String>> {
     let (_, after) = text
         .split_once(&format!("## {heading}\n"))
-        .unwrap_or_else(|| panic!("METRICS.md has a part {heading}"));
+        .unwrap_or_else(|| panic!("METRICS.md has no section {heading}"));
     let part = after.split("\n## ").next().unwrap_or_default();
     let rows = part.lines().filter(|line| line.starts_with("| `"));
     let mut named = BTreeMap::new();
     for row in rows {
         let mut cells = row.trim_matches('|').split('|');
-        let name = cells.next().expect("a name").trim().trim_matches('`');
+        let name = cells.next().expect("empty row").trim().trim_matches('`');
         let rest = cells.map(|cell| cell.trim().replace('`', "")).collect();
-        let former = named.insert(name.to_owned(), rest);
-        assert_eq!(former, None, "{name} stands there twice");
+        let previous = named.insert(name.to_owned(), rest);
+        assert_eq!(previous, None, "{name} is listed twice");
     }
     named
 }
@@ -57,7 +59,7 @@ pub(crate) fn documented() -> String {
 }
 
 #[test]
-fn the_table_of_metrics_is_the_codes() {
+fn metrics_table_matches_the_code() {
     let library = [
         "identity/src/",
         "certs/src/",
@@ -65,7 +67,7 @@ fn the_table_of_metrics_is_the_codes() {
         "manager/src/",
     ];
     let sources = tree().iter().filter(|source| {
-        let is_library = library.iter().any(|place| source.path.starts_with(place));
+        let is_library = library.iter().any(|prefix| source.path.starts_with(prefix));
         is_library && source.is_rust() && !source.is_test
     });
     let actual: BTreeSet<_> = sources.flat_map(|source| metrics(&source.text)).collect();
@@ -74,14 +76,17 @@ fn the_table_of_metrics_is_the_codes() {
         .iter()
         .map(|(name, cells)| {
             let kind = KINDS.into_iter().find(|kind| *kind == cells[0]);
-            (name.clone(), kind.unwrap_or("no kind of metric"))
+            (name.clone(), kind.unwrap_or("invalid metric kind"))
         })
         .collect();
     assert!(actual.len() > 20, "{actual:?}");
     let missing: Vec<_> = actual.difference(&shown).collect();
     let gone: Vec<_> = shown.difference(&actual).collect();
     assert!(missing.is_empty(), "manager/METRICS.md lacks {missing:?}");
-    assert!(gone.is_empty(), "manager/METRICS.md still has {gone:?}");
+    assert!(
+        gone.is_empty(),
+        "manager/METRICS.md lists unknown metrics {gone:?}"
+    );
     for (name, kind) in &actual {
         assert!(name.starts_with("quicraft_"), "{name}");
         assert_eq!(
@@ -93,7 +98,7 @@ fn the_table_of_metrics_is_the_codes() {
 }
 
 #[test]
-fn the_tables_of_events_are_the_codes() {
+fn event_tables_match_the_code() {
     let mut all = BTreeSet::new();
     for (code, heading) in [
         (
@@ -109,16 +114,16 @@ fn the_tables_of_events_are_the_codes() {
         let gone: Vec<_> = shown.difference(&actual).collect();
         assert!(actual.len() > 10, "{actual:?}");
         assert!(missing.is_empty(), "{heading} lacks {missing:?}");
-        assert!(gone.is_empty(), "{heading} still has {gone:?}");
-        // One counter counts both.
+        assert!(gone.is_empty(), "{heading} lists unknown events {gone:?}");
+        // Both sets of events share one counter, so their names must be distinct.
         for event in actual {
-            assert!(all.insert(event.clone()), "{event} is a name of two events");
+            assert!(all.insert(event.clone()), "two events are named {event}");
         }
     }
 }
 
 #[test]
-fn metrics_and_events_are_found_where_they_are() {
+fn metrics_events_and_tables_are_parsed_from_samples() {
     let code = "metrics::counter!(\n  \"a_total\", \"b\" => c); metrics::gauge!(\"d\")";
     let found: Vec<_> = metrics(code).into_iter().collect();
     assert_eq!(

@@ -1,7 +1,8 @@
-//! examples/monitoring beside manager/METRICS.md and docs/operating.md: the alert rules and the dashboard use only metrics, labels
-//! and events that there are, and each alert has its tests and a row that says what to do.
+//! Checks examples/monitoring against manager/METRICS.md and docs/operating.md. The alert rules and
+//! the dashboard may use only documented metrics, labels and events. Each alert needs tests and a
+//! row in the operations guide.
 //!
-//! Whether the rules are valid and fire when they should, `make alerts` shows.
+//! `make alerts` checks that the rules are valid and fire when they should.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +11,12 @@ use serde_json::Value;
 use crate::metrics::{documented, table};
 use crate::source::{names, read};
 
-/// Labels that Prometheus gives to all series of a node.
+/// The labels that Prometheus adds to every series that it scrapes.
 const TARGET_LABELS: [&str; 2] = ["instance", "job"];
 
-/// What METRICS.md says.
+/// The metrics and events that METRICS.md documents.
 struct Known {
-    /// The cells of each metric: kind, labels, meaning.
+    /// The table cells of each metric: its kind, its labels and its description.
     metrics: BTreeMap<String, Vec<String>>,
     events: BTreeSet<String>,
 }
@@ -30,7 +31,8 @@ impl Known {
         }
     }
 
-    /// The cells of a metric; a histogram is also asked for by its parts.
+    /// Returns the table cells of a metric. The `_sum`, `_count` and `_bucket` series of a
+    /// histogram resolve to that histogram.
     fn metric(&self, name: &str) -> Option<&[String]> {
         let whole = ["_sum", "_count", "_bucket"]
             .iter()
@@ -39,15 +41,16 @@ impl Known {
         self.metrics.get(name).or(whole).map(Vec::as_slice)
     }
 
-    /// What a query, or the text shown with its result, names that there is not.
+    /// Reports the undocumented metrics, labels and label values in `query`, and in `shown`, the
+    /// text that is displayed with its result.
     fn unknown(&self, query: &str, shown: &str) -> Vec<String> {
         let mut labels: BTreeSet<_> = TARGET_LABELS.into();
         let mut wrong = Vec::new();
-        for (place, _) in query.match_indices("quicraft_") {
-            let rest = &query[place..];
+        for (start, _) in query.match_indices("quicraft_") {
+            let rest = &query[start..];
             let name = names(rest).next().unwrap_or_default();
             let Some(cells) = self.metric(name) else {
-                wrong.push(format!("{name} is no metric"));
+                wrong.push(format!("{name} is not a documented metric"));
                 continue;
             };
             let own: BTreeSet<_> = names(&cells[1]).collect();
@@ -61,7 +64,7 @@ impl Known {
                 let values = matcher.split('"').nth(1).unwrap_or_default().split('|');
                 let known = |value: &str| match label {
                     "event" => self.events.contains(value),
-                    // What a metric means names the values of its other labels.
+                    // The values of other labels are listed in the metric's description.
                     _ => names(&cells[2]).any(|word| word == value),
                 };
                 let gone = values.filter(|value| !known(value));
@@ -70,16 +73,16 @@ impl Known {
             labels.extend(own);
         }
         if !query.contains("quicraft_") {
-            wrong.push(format!("{query} asks for nothing of ours"));
+            wrong.push(format!("{query} uses no Quicraft metric"));
         }
         let named = grouped_by(query).into_iter().chain(placeholders(shown));
-        let strange = named.filter(|label| !labels.contains(label));
-        wrong.extend(strange.map(|label| format!("{query} has no label {label} to show")));
+        let unknown = named.filter(|label| !labels.contains(label));
+        wrong.extend(unknown.map(|label| format!("{query} has no label {label} to show")));
         wrong
     }
 }
 
-/// The labels that a query groups or matches by.
+/// Returns the labels that a query groups or joins by.
 fn grouped_by(query: &str) -> Vec<&str> {
     let words = ["by", "without", "on", "ignoring"];
     let lists = query.split('(').zip(query.split('(').skip(1));
@@ -92,7 +95,8 @@ fn grouped_by(query: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The labels in `{{ $labels.peer }}`, as alerts have them, and in `{{peer}}`, as Grafana has them.
+/// Returns the labels used in placeholders: `{{ $labels.peer }}` in alerts, and `{{peer}}` in
+/// Grafana.
 fn placeholders(text: &str) -> Vec<&str> {
     let inside = text.split("{{").skip(1);
     let inside = inside.filter_map(|rest| rest.split("}}").next());
@@ -102,7 +106,7 @@ fn placeholders(text: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The values of a field in YAML that has each in a line of its own.
+/// Returns the values of `field` in a YAML document that has one field per line.
 fn fields<'a>(text: &'a str, field: &str) -> Vec<&'a str> {
     let lines = text
         .lines()
@@ -113,14 +117,14 @@ fn fields<'a>(text: &'a str, field: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn alerts_use_what_there_is_and_are_tested_and_explained() {
+fn alerts_use_documented_metrics_and_have_tests_and_runbooks() {
     let known = Known::read(&documented());
     let rules = read("examples/monitoring/alerts.yml").text;
     let tests = read("examples/monitoring/alerts_test.yml").text;
     let page = read("docs/operating.md").text;
     let (_, help) = page
         .split_once("\n## When an alert fires\n")
-        .expect("the part that runbook_url leads to");
+        .expect("missing the section that runbook_url links to");
     let help = help.split("\n## ").next().unwrap_or_default();
     let explained: BTreeSet<_> = help
         .lines()
@@ -136,24 +140,28 @@ fn alerts_use_what_there_is_and_are_tested_and_explained() {
         let [query, summary, url] =
             ["expr", "summary", "runbook_url"].map(|field| match fields(rule, field)[..] {
                 [value] => value,
-                _ => panic!("{name} has one {field}, in one line"),
+                _ => panic!("{name} must have exactly one {field}, on a single line"),
             });
         wrong.extend(known.unknown(query, summary));
         if !url.ends_with("/docs/operating.md#when-an-alert-fires") {
-            wrong.push(format!("{name} does not lead to the operating page"));
+            wrong.push(format!("{name} does not link to the operations guide"));
         }
-        let of_it = format!("alertname: {name}\n");
-        let silent = |test: &str| {
+        let marker = format!("alertname: {name}\n");
+        let first_char = |test: &str| {
             test.split("exp_alerts:")
                 .nth(1)?
                 .trim_start()
                 .chars()
                 .next()
         };
-        let ends: BTreeSet<_> = tests.split(&of_it).skip(1).filter_map(silent).collect();
+        let ends: BTreeSet<_> = tests
+            .split(&marker)
+            .skip(1)
+            .filter_map(first_char)
+            .collect();
         if ends != ['-', '['].into() {
             wrong.push(format!(
-                "alerts_test.yml needs {name} once silent and once firing"
+                "alerts_test.yml must test {name} both firing and not firing"
             ));
         }
     }
@@ -163,7 +171,7 @@ fn alerts_use_what_there_is_and_are_tested_and_explained() {
 }
 
 #[test]
-fn the_dashboard_uses_what_there_is() {
+fn dashboard_uses_documented_metrics() {
     let known = Known::read(&documented());
     let text = read("examples/monitoring/dashboard.json").text;
     let dashboard: Value = serde_json::from_str(&text).expect("JSON");
@@ -178,7 +186,7 @@ fn the_dashboard_uses_what_there_is() {
     for panel in &panels {
         let title = text(&panel["title"]);
         if !panel["id"].as_u64().is_some_and(|id| ids.insert(id)) {
-            wrong.push(format!("{title} has no id of its own"));
+            wrong.push(format!("{title} has no unique ID"));
         }
         if panel["type"] == "row" {
             continue;
@@ -187,10 +195,10 @@ fn the_dashboard_uses_what_there_is() {
             wrong.push(format!("{title} has no unit"));
         }
         let targets = list(&panel["targets"]);
-        assert!(!targets.is_empty(), "{title} shows nothing");
+        assert!(!targets.is_empty(), "{title} has no query");
         for target in targets {
             if target["datasource"]["uid"] != "${datasource}" {
-                wrong.push(format!("{title} does not ask the chosen data source"));
+                wrong.push(format!("{title} does not query the selected data source"));
             }
             wrong.extend(known.unknown(&text(&target["expr"]), &text(&target["legendFormat"])));
         }
@@ -200,7 +208,7 @@ fn the_dashboard_uses_what_there_is() {
 }
 
 #[test]
-fn what_there_is_not_is_noticed() {
+fn undocumented_metrics_and_labels_are_reported() {
     let known = Known::read(
         "## Metrics\n| `quicraft_a` | gauge | `peer` | `self` or another |\n| `quicraft_b` | histogram | | b |\n\
          | `quicraft_c_total` | counter | `event` | Events. |\n\

@@ -1,21 +1,21 @@
-//! The documents among themselves: every link leads somewhere, every command names packages, tests,
-//! programs and targets that are there, and whoever meets a close code finds what to do.
+//! Checks the Markdown pages: links resolve, commands refer to existing packages, tests, binaries
+//! and make targets, and the operations guide covers every close code.
 //!
-//! What stands behind `--` is for the programs to judge: `quicraft-bench` and `kv-cluster` have tests of
-//! their own for that.
+//! Arguments after `--` are not checked here, because `quicraft-bench` and `kv-cluster` have their
+//! own tests for them.
 
 use std::collections::BTreeSet;
 
 use quicraft_transport::close::{CloseClass, CloseCode};
 
-use crate::rule::{allows, at, holds, notices};
-use crate::source::{Source, read, top, tree};
+use crate::rule::{assert_accepts, assert_rejects, assert_tree_passes, at};
+use crate::source::{Source, read, repo_root, tree};
 
 fn is_document(source: &Source) -> bool {
     source.path.ends_with(".md")
 }
 
-/// The name that a heading has in links.
+/// Returns the link anchor of a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim_start_matches('#').trim().chars();
     let kept = kept.filter(|c| c.is_alphanumeric() || " -_".contains(*c));
@@ -24,15 +24,15 @@ fn anchor(heading: &str) -> String {
         .collect()
 }
 
-/// Links to other documents, with what is wrong with them.
+/// Reports links to files or headings that do not exist.
 fn dead_links(source: &Source) -> Vec<String> {
     if !is_document(source) {
         return Vec::new();
     }
-    let folder = source
+    let directory = source
         .path
         .rsplit_once('/')
-        .map_or("", |(folder, _)| folder);
+        .map_or("", |(directory, _)| directory);
     let mut dead = Vec::new();
     for (line, text) in source.lines() {
         for link in text.split("](").skip(1) {
@@ -42,12 +42,12 @@ fn dead_links(source: &Source) -> Vec<String> {
             }
             let (path, heading) = link.split_once('#').unwrap_or((link, ""));
             let file = if path.is_empty() {
-                top().join(&source.path)
+                repo_root().join(&source.path)
             } else {
-                top().join(folder).join(path)
+                repo_root().join(directory).join(path)
             };
             if !file.exists() {
-                dead.push(at(source, line, &format!("{link} leads nowhere")));
+                dead.push(at(source, line, &format!("{link}: no such file")));
             } else if !heading.is_empty() {
                 let text = std::fs::read_to_string(file).unwrap_or_default();
                 let mut headings = text.lines().filter(|line| line.starts_with('#'));
@@ -61,19 +61,18 @@ fn dead_links(source: &Source) -> Vec<String> {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
-    holds(dead_links);
-    notices(dead_links, "docs/a.md", "see [it](gone.md)");
-    notices(dead_links, "README.md", "see [it](PROTOCOL.md#gone)");
-    allows(
+fn every_link_resolves() {
+    assert_tree_passes(dead_links);
+    assert_rejects(dead_links, "docs/a.md", "see [it](gone.md)");
+    assert_rejects(dead_links, "README.md", "see [it](PROTOCOL.md#gone)");
+    assert_accepts(
         dead_links,
         "docs/a.md",
         "[a](../PROTOCOL.md#t-transport), [b](https://example.org/a)",
     );
 }
 
-/// The commands in code, with their lines: in a block each line is one, elsewhere what stands in
-/// backticks.
+/// Returns the cargo and make commands in code blocks and inline code, with their line numbers.
 fn commands(source: &Source) -> Vec<(usize, &str)> {
     let starts = ["cargo run ", "cargo test ", "make "];
     let (mut inside, mut found) = (false, Vec::new());
@@ -97,8 +96,8 @@ fn commands(source: &Source) -> Vec<(usize, &str)> {
     found
 }
 
-/// The folder of a package.
-fn folder_of(package: &str) -> Option<&'static str> {
+/// Returns the directory of a package.
+fn directory_of(package: &str) -> Option<&'static str> {
     let named = format!("name = \"{package}\"\n");
     let mut manifests = tree().iter().filter(|it| it.path.ends_with("/Cargo.toml"));
     let manifest = manifests.find(|it| it.text.contains(&named))?;
@@ -110,38 +109,38 @@ fn value<'a>(words: &[&'a str], flag: &str) -> Option<&'a str> {
     words.get(place + 1).copied()
 }
 
-/// What a command names that is not there.
-fn gone(command: &str) -> Option<String> {
+/// Returns an error message if `command` refers to something that does not exist.
+fn missing_target(command: &str) -> Option<String> {
     let command = command.split(" -- ").next().unwrap_or("");
     let words: Vec<_> = command.split_whitespace().collect();
     if words[0] == "make" {
         let target = format!("{}:", words.get(1)?);
         let makefile = read("Makefile").text;
-        let there = makefile.lines().any(|line| line.starts_with(&target));
-        return (!there).then(|| format!("make has no target {target}"));
+        let exists = makefile.lines().any(|line| line.starts_with(&target));
+        return (!exists).then(|| format!("make has no target {target}"));
     }
-    // Without one it is about all that there are.
+    // A command without `-p` applies to the whole workspace, so there is nothing to check.
     let package = value(&words, "-p")?;
-    let Some(folder) = folder_of(package) else {
+    let Some(directory) = directory_of(package) else {
         return Some(format!("there is no package {package}"));
     };
-    let there = |paths: &[String]| {
+    let exists = |paths: &[String]| {
         paths
             .iter()
-            .any(|path| top().join(folder).join(path).exists())
+            .any(|path| repo_root().join(directory).join(path).exists())
     };
     if let Some(test) = value(&words, "--test")
-        && !there(&[format!("tests/{test}.rs"), format!("tests/{test}/main.rs")])
+        && !exists(&[format!("tests/{test}.rs"), format!("tests/{test}/main.rs")])
     {
         return Some(format!("{package} has no test {test}"));
     }
     if let Some(bin) = value(&words, "--bin")
-        && !there(&[
+        && !exists(&[
             format!("src/bin/{bin}.rs"),
             format!("src/bin/{bin}/main.rs"),
         ])
     {
-        return Some(format!("{package} has no program {bin}"));
+        return Some(format!("{package} has no binary {bin}"));
     }
     let flags: BTreeSet<_> = ["-p", "--test", "--bin", "--features"].into();
     let filter = words
@@ -158,9 +157,9 @@ fn gone(command: &str) -> Option<String> {
                 name.is_some_and(|name| name.contains(filter))
             })
         };
-        source.path.starts_with(folder) && source.text.lines().any(declares)
+        source.path.starts_with(directory) && source.text.lines().any(declares)
     };
-    (!tree().iter().any(names)).then(|| format!("{package} has no test with {filter}"))
+    (!tree().iter().any(names)).then(|| format!("{package} has no test that matches {filter}"))
 }
 
 fn dead_commands(source: &Source) -> Vec<String> {
@@ -168,13 +167,13 @@ fn dead_commands(source: &Source) -> Vec<String> {
         return Vec::new();
     }
     let commands = commands(source).into_iter();
-    let found = commands.filter_map(|(line, text)| Some(at(source, line, &gone(text)?)));
+    let found = commands.filter_map(|(line, text)| Some(at(source, line, &missing_target(text)?)));
     found.collect()
 }
 
 #[test]
-fn every_command_names_what_is_there() {
-    holds(dead_commands);
+fn documented_commands_refer_to_existing_targets() {
+    assert_tree_passes(dead_commands);
     for dead in [
         "`make gone`",
         "```\ncargo run -p quicraft-gone\n```",
@@ -182,20 +181,20 @@ fn every_command_names_what_is_there() {
         "```console\n$ cargo test -p quicraft-tests --test gone\n```",
         "`cargo test -p quicraft-tests --test sim no_such_test_anywhere_here`",
     ] {
-        notices(dead_commands, "README.md", dead);
+        assert_rejects(dead_commands, "README.md", dead);
     }
-    allows(
+    assert_accepts(
         dead_commands,
         "README.md",
         "`cargo test -p quicraft-tests --test sim bad_days` and `make verify`",
     );
 }
 
-/// C1, C2: each code stands in the operator's table, in the order of its number, with its class.
+/// C1, C2: the operations guide lists every close code with its class, in numeric order.
 #[test]
-fn the_operators_table_has_every_close_code() {
+fn operations_guide_lists_every_close_code() {
     let page = read("docs/operating.md").text;
-    let told = page.lines().filter_map(|line| {
+    let documented = page.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| `")?.split('|');
         let code = cells.next()?.trim().strip_suffix('`')?;
         let known = CloseCode::ALL.iter().any(|it| it.label() == code);
@@ -211,9 +210,9 @@ fn the_operators_table_has_every_close_code() {
             CloseClass::Retry => "retry",
             CloseClass::RetryAfter => "retry-after",
             CloseClass::Fatal => "fatal",
-            _ => "a class that the page does not know",
+            _ => "unknown class",
         };
         (code.label().to_owned(), class.to_owned())
     });
-    assert_eq!(told.collect::<Vec<_>>(), codes.collect::<Vec<_>>());
+    assert_eq!(documented.collect::<Vec<_>>(), codes.collect::<Vec<_>>());
 }

@@ -1,5 +1,5 @@
-//! PROTOCOL.md and the code: every clause is cited, every citation has its clause, and the tables of
-//! numbers say what the code says.
+//! Checks PROTOCOL.md against the code: every clause is cited, every citation refers to an existing
+//! clause, and the tables of codes are correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,7 +9,7 @@ use quicraft_transport::close::{CloseClass, CloseCode};
 
 use crate::source::{Source, read, tree};
 
-/// A numbered clause: a letter for the chapter, and a number.
+/// A clause number, which consists of the section's letter and a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Clause {
     chapter: char,
@@ -34,7 +34,7 @@ impl fmt::Display for Clause {
     }
 }
 
-/// The clauses of the document, in its order.
+/// Returns the clauses that a document defines, in order.
 fn clauses(document: &str) -> Vec<Clause> {
     let marked = document.lines().filter_map(|line| {
         let (clause, _) = line.strip_prefix("**")?.split_once(".**")?;
@@ -43,8 +43,8 @@ fn clauses(document: &str) -> Vec<Clause> {
     marked.collect()
 }
 
-/// The clauses that a comment cites: it begins with them and a colon, as in `F1 to F3: the layout`
-/// or `L7, R8: answers in order`.
+/// Returns the clauses that a comment cites. A citation is a list of clauses at the start of the
+/// comment, followed by a colon, as in `F1 to F3: the layout` or `L7, R8: responses are ordered`.
 fn cited(comment: &str) -> Vec<Clause> {
     let text = comment.trim().trim_start_matches(['/', '!']).trim_start();
     let Some((list, _)) = text.split_once(':') else {
@@ -88,19 +88,19 @@ fn every_clause_is_cited() {
     let names: Vec<_> = missing.iter().map(ToString::to_string).collect();
     assert!(
         names.is_empty(),
-        "no test and no source cites {}",
+        "no comment cites these clauses: {}",
         names.join(", ")
     );
 }
 
 #[test]
-fn every_citation_has_its_clause() {
+fn every_citation_refers_to_an_existing_clause() {
     let known: BTreeSet<_> = clauses(&read("PROTOCOL.md").text).into_iter().collect();
     for source in tree() {
         for (line, clause) in citations(source) {
             assert!(
                 known.contains(&clause),
-                "{}:{line}: PROTOCOL.md has no {clause}",
+                "{}:{line}: PROTOCOL.md has no clause {clause}",
                 source.path
             );
         }
@@ -135,7 +135,7 @@ fn a_citation_is_a_list_before_a_colon() {
     assert_eq!(names, ["F1", "F2"]);
 }
 
-/// The rows of the tables of a document, cell by cell.
+/// Returns the cells of every table row in a document.
 fn rows(document: &str) -> impl Iterator<Item = Vec<&str>> {
     let rows = document.lines().filter(|line| line.starts_with("| "));
     rows.map(|line| {
@@ -146,9 +146,9 @@ fn rows(document: &str) -> impl Iterator<Item = Vec<&str>> {
     })
 }
 
-/// C1: the table is the code's.
+/// C1: the table of close codes matches the code.
 #[test]
-fn the_table_of_close_codes_is_the_codes() {
+fn close_code_table_matches_the_code() {
     let document = read("PROTOCOL.md").text;
     let documented: Vec<_> = rows(&document)
         .filter(|row| row.len() == 4 && row[0].starts_with("0x1"))
@@ -158,7 +158,7 @@ fn the_table_of_close_codes_is_the_codes() {
         CloseClass::Retry => "retry",
         CloseClass::RetryAfter => "retry-after",
         CloseClass::Fatal => "fatal",
-        _ => "a class that the document does not know",
+        _ => "unknown class",
     };
     let actual: Vec<_> = CloseCode::ALL
         .iter()
@@ -173,15 +173,15 @@ fn the_table_of_close_codes_is_the_codes() {
     assert_eq!(documented, actual);
 }
 
-/// R1, R2: the table is the code's, what it does not hold reads as `Internal`.
+/// R1, R2: the table of refusal codes matches the code, and unlisted codes decode as `Internal`.
 #[test]
-fn the_table_of_refusals_is_the_codes() {
+fn refusal_code_table_matches_the_code() {
     let document = read("PROTOCOL.md").text;
     let chapter = document
         .split("## R.")
         .nth(1)
         .and_then(|rest| rest.split("**R2.**").next());
-    let documented: BTreeMap<u16, String> = rows(chapter.expect("the chapter of refusals"))
+    let documented: BTreeMap<u16, String> = rows(chapter.expect("missing section R"))
         .filter_map(|row| Some((row[0].parse().ok()?, row[1].to_owned())))
         .collect();
     assert!(documented.len() >= 12, "the table was not found");

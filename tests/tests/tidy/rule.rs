@@ -1,36 +1,35 @@
-//! How a rule is applied: to the tree, where nothing may break it, and to samples, where it has to
-//! find something.
+//! Applies a rule to the repository, which must pass, and to samples that must pass or fail.
 
 use crate::source::{Source, tree};
 
-/// What is wrong with a file; nothing if all is well.
+/// A function that returns a message for each violation in a file.
 pub(crate) type Rule = fn(&Source) -> Vec<String>;
 
-/// A finding at a line.
+/// Formats a violation with its file and line number.
 pub(crate) fn at(source: &Source, line: usize, what: &str) -> String {
     format!("{}:{line}: {what}", source.path)
 }
 
-/// Fails if any file of the tree breaks the rule.
+/// Asserts that no file in the repository violates the rule.
 #[track_caller]
-pub(crate) fn holds(rule: Rule) {
+pub(crate) fn assert_tree_passes(rule: Rule) {
     let findings: Vec<_> = tree().iter().flat_map(rule).collect();
     assert!(findings.is_empty(), "\n{}\n", findings.join("\n"));
 }
 
-/// Fails if the rule finds nothing in a sample that breaks it.
+/// Asserts that the rule reports a violation in the sample `text`.
 #[track_caller]
-pub(crate) fn notices(rule: Rule, path: &str, text: &str) {
+pub(crate) fn assert_rejects(rule: Rule, path: &str, text: &str) {
     let findings = rule(&Source::new(path, text));
     assert!(
         !findings.is_empty(),
-        "nothing was noticed in {path}:\n{text}"
+        "no violation was reported in {path}:\n{text}"
     );
 }
 
-/// Fails if the rule finds something in a sample that keeps it.
+/// Asserts that the rule reports no violation in the sample `text`.
 #[track_caller]
-pub(crate) fn allows(rule: Rule, path: &str, text: &str) {
+pub(crate) fn assert_accepts(rule: Rule, path: &str, text: &str) {
     let findings = rule(&Source::new(path, text));
     assert!(findings.is_empty(), "\n{}\n", findings.join("\n"));
 }

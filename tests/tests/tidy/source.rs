@@ -1,13 +1,12 @@
-//! Reading the tree: files as they are, and Rust as code without comments, strings and tests.
-//!
-//! This room must not know any rule.
+//! Reads the repository's text files. For Rust files, it also provides the code with comments,
+//! string literals and tests removed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-/// The folders that hold what is committed, beside the files at the top.
-const FOLDERS: [&str; 8] = [
+/// The directories to scan, in addition to the files in the repository root.
+const DIRECTORIES: [&str; 8] = [
     "identity",
     "certs",
     "transport",
@@ -18,12 +17,12 @@ const FOLDERS: [&str; 8] = [
     ".ci",
 ];
 
-/// A text file of the tree.
+/// A text file in the repository.
 pub(crate) struct Source {
-    /// From the top of the tree, with `/`.
+    /// The path relative to the repository root, with `/` as the separator.
     pub(crate) path: String,
     pub(crate) text: String,
-    /// The text line by line, but blank where it is a comment, inside a string, or a test.
+    /// The text with comments, string literals and tests removed. Line numbers are preserved.
     code: String,
     /// Whether the whole file is compiled for tests only.
     pub(crate) is_test: bool,
@@ -40,7 +39,7 @@ impl Source {
             .split('/')
             .rev()
             .skip(1)
-            .any(|folder| folder == "tests")
+            .any(|directory| directory == "tests")
             && !path.starts_with("tests/src/");
         Self {
             path: path.to_owned(),
@@ -54,55 +53,58 @@ impl Source {
         self.path.ends_with(".rs")
     }
 
-    /// The lines of code with their numbers.
+    /// Returns the lines of code with their line numbers.
     pub(crate) fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         (1..).zip(self.code.lines())
     }
 
-    /// The lines of the text with their numbers.
+    /// Returns the lines of the original text with their line numbers.
     pub(crate) fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
         (1..).zip(self.text.lines())
     }
 
-    /// The lines of code in which `word` stands as a name of its own.
+    /// Returns the lines of code that contain `word` as a complete identifier.
     pub(crate) fn naming(&self, word: &str) -> impl Iterator<Item = (usize, &str)> {
         self.code()
             .filter(move |(_, line)| names(line).any(|name| name == word))
     }
 
-    /// The modules that this file declares for tests only, as paths without an ending.
+    /// Returns the paths, without extensions, of the test-only modules that this file declares.
     fn test_modules(&self) -> Vec<String> {
-        let folder = self.path.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let directory = self
+            .path
+            .rsplit_once('/')
+            .map_or("", |(directory, _)| directory);
         let lines: Vec<_> = self.text.lines().map(str::trim).collect();
         let declared = lines.windows(2).filter_map(|pair| {
             let for_tests =
                 pair[0].starts_with("#[cfg(test)]") || pair[0].starts_with("#[cfg(all(test");
             let name = pair[1].rsplit("mod ").next()?.strip_suffix(';')?;
-            (for_tests && pair[1].contains("mod ")).then(|| format!("{folder}/{name}"))
+            (for_tests && pair[1].contains("mod ")).then(|| format!("{directory}/{name}"))
         });
         declared.collect()
     }
 }
 
-/// The names in a line of code.
+/// Returns the identifiers in a line of code.
 pub(crate) fn names(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c: char| !(c.is_alphanumeric() || c == '_'))
         .filter(|name| !name.is_empty())
 }
 
-/// The top of the tree.
-pub(crate) fn top() -> PathBuf {
+/// Returns the repository root.
+pub(crate) fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// A file of the tree that must be there.
+/// Reads a file relative to the repository root, and panics if it cannot be read.
 pub(crate) fn read(path: &str) -> Source {
-    let text = fs::read_to_string(top().join(path))
+    let text = fs::read_to_string(repo_root().join(path))
         .unwrap_or_else(|error| panic!("{path} cannot be read: {error}"));
     Source::new(path, &text)
 }
 
-/// Every text file that is committed, in the order of the paths.
+/// Returns every text file in the repository, sorted by path.
 pub(crate) fn tree() -> &'static [Source] {
     static TREE: LazyLock<Vec<Source>> = LazyLock::new(read_tree);
     &TREE
@@ -110,17 +112,17 @@ pub(crate) fn tree() -> &'static [Source] {
 
 fn read_tree() -> Vec<Source> {
     let mut paths = Vec::new();
-    for entry in fs::read_dir(top()).expect("the top of the tree") {
-        let path = entry.expect("an entry of the top").path();
+    for entry in fs::read_dir(repo_root()).expect("cannot list the repository root") {
+        let path = entry.expect("cannot read a directory entry").path();
         if path.is_file() {
             paths.push(path);
         }
     }
-    for folder in FOLDERS {
-        collect(&top().join(folder), &mut paths);
+    for directory in DIRECTORIES {
+        collect(&repo_root().join(directory), &mut paths);
     }
     paths.sort();
-    // A file that is not text is nobody's source.
+    // Binary files are skipped.
     let mut sources: Vec<_> = paths.iter().filter_map(|path| load(path)).collect();
     let test_modules: Vec<_> = sources.iter().flat_map(Source::test_modules).collect();
     for source in &mut sources {
@@ -129,20 +131,26 @@ fn read_tree() -> Vec<Source> {
             rest.is_some_and(|rest| rest == ".rs" || rest.starts_with('/'))
         });
     }
-    assert!(sources.len() > 100, "the tree was not found at {:?}", top());
+    assert!(
+        sources.len() > 100,
+        "the repository was not found at {:?}",
+        repo_root()
+    );
     sources
 }
 
 fn load(path: &Path) -> Option<Source> {
     let text = fs::read_to_string(path).ok()?;
-    let relative = path.strip_prefix(top()).expect("a path below the top");
+    let relative = path
+        .strip_prefix(repo_root())
+        .expect("path is outside the repository");
     let parts: Vec<_> = relative.iter().map(|part| part.to_string_lossy()).collect();
     Some(Source::new(&parts.join("/"), &text))
 }
 
-fn collect(folder: &Path, paths: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap_or_else(|error| panic!("{folder:?}: {error}")) {
-        let path = entry.expect("an entry of a folder").path();
+fn collect(directory: &Path, paths: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).unwrap_or_else(|error| panic!("{directory:?}: {error}")) {
+        let path = entry.expect("cannot read a directory entry").path();
         if path.is_file() {
             paths.push(path);
         } else if path.file_name().is_some_and(|name| name != "target") {
@@ -151,7 +159,7 @@ fn collect(folder: &Path, paths: &mut Vec<PathBuf>) {
     }
 }
 
-/// Blanks comments and the insides of strings, and keeps every line in its place.
+/// Removes comments and string literals, preserving line numbers.
 fn without_prose(text: &str) -> String {
     let mut code = String::with_capacity(text.len());
     let mut rest = text;
@@ -159,7 +167,7 @@ fn without_prose(text: &str) -> String {
         let (prose, end) = prose_at(rest, code.chars().next_back());
         if prose {
             code.extend(rest[..end].chars().filter(|c| *c == '\n'));
-            // What was a string stays one token apart.
+            // Keep the tokens on either side separate.
             code.push(' ');
             rest = &rest[end..];
         } else {
@@ -170,7 +178,8 @@ fn without_prose(text: &str) -> String {
     code
 }
 
-/// Whether prose begins here, and where it ends.
+/// Returns whether `rest` starts with a comment or a string or character literal, and if so, its
+/// length in bytes.
 fn prose_at(rest: &str, before: Option<char>) -> (bool, usize) {
     let in_name = before.is_some_and(|c| c.is_alphanumeric() || c == '_');
     if rest.starts_with("//") {
@@ -199,7 +208,8 @@ fn prose_at(rest: &str, before: Option<char>) -> (bool, usize) {
     }
     if let Some(inside) = rest.strip_prefix('\'') {
         let mut chars = inside.char_indices();
-        // A quote is a character only if another closes it; else it opens a lifetime.
+        // A quote starts a character literal only if another quote closes it. Otherwise it starts a
+        // lifetime.
         return match (chars.next(), chars.next()) {
             (Some((_, '\\')), _) => (true, inside[2..].find('\'').map_or(2, |end| end + 4)),
             (Some(_), Some((end, '\''))) => (true, end + 2),
@@ -211,18 +221,18 @@ fn prose_at(rest: &str, before: Option<char>) -> (bool, usize) {
 
 fn string_end(rest: &str, from: usize) -> usize {
     let mut escaped = false;
-    for (place, c) in rest[from..].char_indices() {
+    for (offset, c) in rest[from..].char_indices() {
         match c {
             _ if escaped => escaped = false,
             '\\' => escaped = true,
-            '"' => return from + place + 1,
+            '"' => return from + offset + 1,
             _ => {}
         }
     }
     rest.len()
 }
 
-/// Blanks the items that only tests compile.
+/// Removes the items that are compiled only for tests, preserving line numbers.
 fn without_tests(code: &str) -> String {
     let mut kept = String::with_capacity(code.len());
     let mut rest = code;
@@ -240,10 +250,10 @@ fn without_tests(code: &str) -> String {
     kept
 }
 
-/// The end of the item that begins here, with its attributes.
+/// Returns the length in bytes of the item at the start of `item`, including its attributes.
 fn item_end(item: &str) -> usize {
     let (mut round, mut curly) = (0_i32, 0_i32);
-    for (place, c) in item.char_indices() {
+    for (offset, c) in item.char_indices() {
         match c {
             '(' | '[' => round += 1,
             ')' | ']' => round -= 1,
@@ -251,10 +261,10 @@ fn item_end(item: &str) -> usize {
             '}' => {
                 curly -= 1;
                 if curly == 0 && round == 0 {
-                    return place + 1;
+                    return offset + 1;
                 }
             }
-            ';' | ',' if curly == 0 && round == 0 => return place + 1,
+            ';' | ',' if curly == 0 && round == 0 => return offset + 1,
             _ => {}
         }
     }
@@ -262,7 +272,7 @@ fn item_end(item: &str) -> usize {
 }
 
 #[test]
-fn code_is_what_is_left_without_comments_strings_and_tests() {
+fn code_excludes_comments_strings_and_tests() {
     let source = Source::new(
         "transport/src/a.rs",
         "//! quinn\nuse a; // quinn\nlet b = \"quinn \\\" quinn\"; /* quinn\nquinn */ let c = '\"';\n\
@@ -277,11 +287,13 @@ fn code_is_what_is_left_without_comments_strings_and_tests() {
 }
 
 #[test]
-fn modules_for_tests_are_found_in_the_tree() {
+fn test_only_modules_are_detected() {
     let tree = tree();
     let is_test = |path: &str| {
         let found = tree.iter().find(|source| source.path == path);
-        found.unwrap_or_else(|| panic!("{path} is gone")).is_test
+        found
+            .unwrap_or_else(|| panic!("{path} does not exist"))
+            .is_test
     };
     assert!(is_test("transport/src/openraft_010/wire/golden.rs"));
     assert!(is_test("transport/src/openraft_010/testing/wiring.rs"));

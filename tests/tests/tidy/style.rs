@@ -1,13 +1,15 @@
-//! Habits that every file keeps (CONTRIBUTING.md, style).
+//! Checks the style rules in CONTRIBUTING.md that apply to every file.
 
-use crate::rule::{allows, at, holds, notices};
+use crate::rule::{assert_accepts, assert_rejects, assert_tree_passes, at};
 use crate::source::Source;
 
-/// Lines that a file may have, its inline tests apart. A longer one holds two things.
-const FILE_LINES_MAX: usize = 500;
+/// The maximum number of lines in a file, excluding comment lines and inline tests. A longer file
+/// usually has more than one responsibility. Comments are excluded so that documenting code never
+/// forces a split.
+const FILE_LINES_MAX: usize = 450;
 
-/// Every file opens with what it is for.
-fn opens_with_its_purpose(source: &Source) -> Vec<String> {
+/// Checks that a Rust file starts with a comment that describes its purpose.
+fn missing_header(source: &Source) -> Vec<String> {
     let first = source.text.lines().next().unwrap_or("");
     if !source.is_rust()
         || first
@@ -19,56 +21,61 @@ fn opens_with_its_purpose(source: &Source) -> Vec<String> {
     vec![at(
         source,
         1,
-        "a file opens with `//!` and a sentence on what it is for",
+        "a file must start with `//!` and a sentence that describes its purpose",
     )]
 }
 
 #[test]
-fn every_file_opens_with_its_purpose() {
-    let rule = opens_with_its_purpose;
-    holds(rule);
-    notices(
+fn every_file_starts_with_a_module_comment() {
+    let rule = missing_header;
+    assert_tree_passes(rule);
+    assert_rejects(
         rule,
         "certs/src/a.rs",
         "use std::fs;\n//! Reads files from the disk.",
     );
-    notices(rule, "certs/src/a.rs", "//! Placeholder.");
-    notices(rule, "certs/src/a.rs", "");
-    allows(rule, "certs/src/a.rs", "//! Reads files from the disk.");
-    allows(rule, "Makefile", "help:");
+    assert_rejects(rule, "certs/src/a.rs", "//! Placeholder.");
+    assert_rejects(rule, "certs/src/a.rs", "");
+    assert_accepts(rule, "certs/src/a.rs", "//! Reads files from the disk.");
+    assert_accepts(rule, "Makefile", "help:");
 }
 
-fn short_enough(source: &Source) -> Vec<String> {
+fn too_long(source: &Source) -> Vec<String> {
     if !source.is_rust() || source.is_test {
         return Vec::new();
     }
     let inline_tests = source.text.find("#[cfg(test)]\nmod tests {");
     let lines = source.text[..inline_tests.unwrap_or(source.text.len())]
         .lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
         .count();
     if lines <= FILE_LINES_MAX {
         return Vec::new();
     }
     vec![at(
         source,
-        lines,
-        &format!("a file has at most {FILE_LINES_MAX} lines"),
+        1,
+        &format!("the file has {lines} lines excluding comments; the limit is {FILE_LINES_MAX}"),
     )]
 }
 
 #[test]
-fn no_file_is_long() {
-    holds(short_enough);
+fn no_file_exceeds_the_line_limit() {
+    assert_tree_passes(too_long);
     let lines = |count: usize| "let a = 1;\n".repeat(count);
     let (limit, past) = (lines(FILE_LINES_MAX), lines(FILE_LINES_MAX + 1));
-    allows(short_enough, "certs/src/a.rs", &limit);
-    notices(short_enough, "certs/src/a.rs", &past);
+    assert_accepts(too_long, "certs/src/a.rs", &limit);
+    assert_rejects(too_long, "certs/src/a.rs", &past);
     let with_tests = format!("{limit}#[cfg(test)]\nmod tests {{\n{past}}}\n");
-    allows(short_enough, "certs/src/a.rs", &with_tests);
+    assert_accepts(too_long, "certs/src/a.rs", &with_tests);
+    let with_comments = format!("//! Module.\n/// Item.\n    // Statement.\n{limit}");
+    assert_accepts(too_long, "certs/src/a.rs", &with_comments);
+    let trailing_comment = format!("{limit}let b = 2; // Still code.\n");
+    assert_rejects(too_long, "certs/src/a.rs", &trailing_comment);
 }
 
-/// Marks of unfinished work, put together here so that this file does not hold them.
-fn finished(source: &Source) -> Vec<String> {
+/// Reports markers of unfinished work. They are assembled from parts so that this file passes.
+fn unfinished_markers(source: &Source) -> Vec<String> {
     let marks = [
         ["TO", "DO"],
         ["FIX", "ME"],
@@ -78,10 +85,10 @@ fn finished(source: &Source) -> Vec<String> {
     .map(|parts| parts.concat());
     let found = source.lines().filter(|(_, line)| {
         let stands_alone = |mark: &String| {
-            line.match_indices(mark.as_str()).any(|(place, _)| {
+            line.match_indices(mark.as_str()).any(|(start, _)| {
                 let ends = [
-                    line[..place].chars().next_back(),
-                    line[place + mark.len()..].chars().next(),
+                    line[..start].chars().next_back(),
+                    line[start + mark.len()..].chars().next(),
                 ];
                 !ends.into_iter().flatten().any(char::is_alphanumeric)
             })
@@ -93,73 +100,73 @@ fn finished(source: &Source) -> Vec<String> {
             at(
                 source,
                 line,
-                "unfinished work is done or told to the maintainers, not left here",
+                "finish this work or report it to the maintainers instead of leaving a marker",
             )
         })
         .collect()
 }
 
 #[test]
-fn nothing_is_left_unfinished() {
-    holds(finished);
-    notices(
-        finished,
+fn no_unfinished_work_markers_are_committed() {
+    assert_tree_passes(unfinished_markers);
+    assert_rejects(
+        unfinished_markers,
         "certs/src/a.rs",
         &format!("// {}: later", ["TO", "DO"].concat()),
     );
-    notices(
-        finished,
+    assert_rejects(
+        unfinished_markers,
         "README.md",
         &format!("({})", ["FIX", "ME"].concat()),
     );
-    allows(finished, "certs/src/a.rs", "let mastodon = 1;");
+    assert_accepts(unfinished_markers, "certs/src/a.rs", "let mastodon = 1;");
 }
 
-/// A path of the machine on which something was written.
+/// Reports absolute paths that are specific to a developer's machine.
 fn machine_paths(source: &Source) -> Vec<String> {
     let roots = ["work", "root", "home", "tmp", "Users"];
     let found = source.lines().filter(|(_, line)| {
         roots.iter().any(|root| {
             let path = format!("/{root}/");
-            line.match_indices(&path).any(|(place, _)| {
-                let before = line[..place].chars().next_back();
-                // Behind a word it is the middle of another path, or of an address.
+            line.match_indices(&path).any(|(start, _)| {
+                let before = line[..start].chars().next_back();
+                // After a word, the match is in the middle of another path or a URL.
                 before.is_none_or(|c| !(c.is_alphanumeric() || "._-}*".contains(c)))
             })
         })
     });
     found
-        .map(|(line, _)| at(source, line, "a path of one machine"))
+        .map(|(line, _)| at(source, line, "this path is specific to one machine"))
         .collect()
 }
 
 #[test]
-fn no_path_of_a_machine_is_committed() {
+fn no_machine_specific_path_is_committed() {
     let path = |root: &str| format!("cd /{root}/quicraft");
-    holds(machine_paths);
-    notices(machine_paths, "README.md", &path("home"));
-    notices(machine_paths, "Makefile", &path("tmp"));
-    allows(
+    assert_tree_passes(machine_paths);
+    assert_rejects(machine_paths, "README.md", &path("home"));
+    assert_rejects(machine_paths, "Makefile", &path("tmp"));
+    assert_accepts(
         machine_paths,
         "README.md",
         "https://example.org/work/page and target/tmp/a",
     );
 }
 
-/// A name that says nothing draws everything to it.
-fn speaking_names(source: &Source) -> Vec<String> {
-    let silent = ["utils", "util", "helpers", "helper", "common", "misc"];
+/// Reports generic file and directory names, which tend to collect unrelated code.
+fn generic_names(source: &Source) -> Vec<String> {
+    let generic = ["utils", "util", "helpers", "helper", "common", "misc"];
     let parts = source.path.trim_end_matches(".rs").split('/');
-    let found = parts.filter(|part| source.is_rust() && silent.contains(part));
+    let found = parts.filter(|part| source.is_rust() && generic.contains(part));
     found
-        .map(|part| at(source, 1, &format!("`{part}` does not say what is inside")))
+        .map(|part| at(source, 1, &format!("the name `{part}` is too generic")))
         .collect()
 }
 
 #[test]
-fn files_and_folders_have_speaking_names() {
-    holds(speaking_names);
-    notices(speaking_names, "certs/src/utils.rs", "");
-    notices(speaking_names, "tests/tests/common/mod.rs", "");
-    allows(speaking_names, "certs/src/clock.rs", "");
+fn files_and_directories_have_descriptive_names() {
+    assert_tree_passes(generic_names);
+    assert_rejects(generic_names, "certs/src/utils.rs", "");
+    assert_rejects(generic_names, "tests/tests/common/mod.rs", "");
+    assert_accepts(generic_names, "certs/src/clock.rs", "");
 }

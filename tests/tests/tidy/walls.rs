@@ -1,20 +1,21 @@
-//! The walls between the parts: who may name what (ARCHITECTURE.md, walls).
+//! Checks the layering rules in ARCHITECTURE.md, which restrict the dependencies of each module.
 
-use crate::rule::{allows, at, holds, notices};
+use crate::rule::{assert_accepts, assert_rejects, assert_tree_passes, at};
 use crate::source::{Source, read, tree};
 
-/// The lines of the transport that hand foreign crates on to hosts.
+/// The lines with which the transport re-exports other crates for applications.
 const RE_EXPORT: &str = "pub use {quinn, rustls};";
 const RE_EXPORT_RAFT: &str = "pub use openraft;";
 
-/// Wall 1: `frame/`, `admission/` and `connection_state/` are pure.
-fn pure_rooms(source: &Source) -> Vec<String> {
-    let rooms =
-        ["frame", "admission", "connection_state"].map(|room| format!("transport/src/{room}/"));
+/// Checks that `frame/`, `admission/` and `connection_state/` use no tasks, clocks, locks or
+/// sockets.
+fn pure_modules(source: &Source) -> Vec<String> {
+    let modules =
+        ["frame", "admission", "connection_state"].map(|module| format!("transport/src/{module}/"));
     if source.is_test
-        || !rooms
+        || !modules
             .iter()
-            .any(|room| source.path.starts_with(room.as_str()))
+            .any(|module| source.path.starts_with(module.as_str()))
     {
         return Vec::new();
     }
@@ -27,7 +28,7 @@ fn pure_rooms(source: &Source) -> Vec<String> {
             at(
                 source,
                 line,
-                "a room without tasks, clocks, locks and sockets",
+                "this module must not use tasks, clocks, locks or sockets",
             )
         })
         .collect()
@@ -35,40 +36,40 @@ fn pure_rooms(source: &Source) -> Vec<String> {
 
 #[test]
 fn frame_admission_and_connection_state_are_pure() {
-    holds(pure_rooms);
-    notices(
-        pure_rooms,
+    assert_tree_passes(pure_modules);
+    assert_rejects(
+        pure_modules,
         "transport/src/frame/header.rs",
         "async fn read() {}",
     );
-    notices(
-        pure_rooms,
+    assert_rejects(
+        pure_modules,
         "transport/src/admission/screen.rs",
         "use quinn::VarInt;",
     );
-    notices(
-        pure_rooms,
+    assert_rejects(
+        pure_modules,
         "transport/src/admission/record.rs",
         "let t = Instant::now();",
     );
-    notices(
-        pure_rooms,
+    assert_rejects(
+        pure_modules,
         "transport/src/connection_state/mod.rs",
         "async fn dial() {}",
     );
-    allows(
-        pure_rooms,
+    assert_accepts(
+        pure_modules,
         "transport/src/link/establish/dial.rs",
         "async fn dial() {}",
     );
-    allows(
-        pure_rooms,
+    assert_accepts(
+        pure_modules,
         "transport/src/frame/mod.rs",
         "//! Nothing is async or names quinn.",
     );
 }
 
-/// Wall 1: only the link and the endpoint name quinn.
+/// Checks that only `link/` and `endpoint.rs` use quinn.
 fn quinn_at_the_edge(source: &Source) -> Vec<String> {
     let library = [
         "identity/src/",
@@ -77,7 +78,11 @@ fn quinn_at_the_edge(source: &Source) -> Vec<String> {
         "manager/src/",
     ];
     let edge = ["transport/src/link/", "transport/src/endpoint.rs"];
-    let starts = |places: &[&str]| places.iter().any(|place| source.path.starts_with(place));
+    let starts = |prefixes: &[&str]| {
+        prefixes
+            .iter()
+            .any(|prefix| source.path.starts_with(prefix))
+    };
     if !starts(&library) || starts(&edge) {
         return Vec::new();
     }
@@ -85,56 +90,58 @@ fn quinn_at_the_edge(source: &Source) -> Vec<String> {
         .into_iter()
         .flat_map(|word| source.naming(word));
     let found = naming.filter(|(_, line)| {
-        let handed_on = source.path == "transport/src/lib.rs" && line.trim() == RE_EXPORT;
-        // A close code is a number of quinn's; nothing else of it is used there.
+        let re_export = source.path == "transport/src/lib.rs" && line.trim() == RE_EXPORT;
+        // Close codes convert to quinn's integer type, and use nothing else from quinn.
         let number = source.path == "transport/src/close.rs" && line.trim() == "use quinn::VarInt;";
-        !handed_on && !number
+        !re_export && !number
     });
     found
-        .map(|(line, _)| at(source, line, "only link/ and endpoint.rs may name quinn"))
+        .map(|(line, _)| at(source, line, "only link/ and endpoint.rs may use quinn"))
         .collect()
 }
 
 #[test]
-fn only_the_link_and_the_endpoint_name_quinn() {
+fn only_the_link_and_the_endpoint_use_quinn() {
     let rule = quinn_at_the_edge;
-    holds(rule);
-    notices(rule, "transport/src/service.rs", "use quinn::Connection;");
-    notices(
+    assert_tree_passes(rule);
+    assert_rejects(rule, "transport/src/service.rs", "use quinn::Connection;");
+    assert_rejects(
         rule,
         "transport/src/close.rs",
         "use quinn::ConnectionError;",
     );
-    notices(
+    assert_rejects(
         rule,
         "transport/src/raft_common/codec.rs",
         "fn a(_: quinn_proto::VarInt) {}",
     );
-    notices(rule, "transport/src/lib.rs", "pub use quinn::Connection;");
-    allows(
+    assert_rejects(rule, "transport/src/lib.rs", "pub use quinn::Connection;");
+    assert_accepts(
         rule,
         "transport/src/link/io/stream.rs",
         "use quinn::RecvStream;",
     );
-    allows(rule, "transport/src/lib.rs", RE_EXPORT);
+    assert_accepts(rule, "transport/src/lib.rs", RE_EXPORT);
 }
 
-/// Wall 1: only `raft/` names openraft 0.10, only `raft09/` openraft 0.9, and only `raft_common/` bincode,
-/// so that a host builds no openraft that it does not use. What a host or the manager does with them is
-/// their own business.
-fn raft_in_its_room(source: &Source) -> Vec<String> {
+/// Checks that only `openraft_010/` uses openraft 0.10, only `openraft_09/` uses openraft 0.9, and
+/// only `raft_common/` uses bincode. An application then builds only the openraft version that it
+/// uses. The rule does not apply to the manager or to applications.
+fn raft_in_its_module(source: &Source) -> Vec<String> {
     let below = ["identity/src/", "certs/src/", "transport/src/"];
-    if !below.iter().any(|place| source.path.starts_with(place)) {
+    if !below.iter().any(|prefix| source.path.starts_with(prefix)) {
         return Vec::new();
     }
-    let rooms: [(&str, &[&str]); 3] = [
+    let modules: [(&str, &[&str]); 3] = [
         ("transport/src/openraft_010/", &["openraft"]),
-        // It hands its own on as `openraft`.
+        // This module re-exports its version under the name `openraft`.
         ("transport/src/openraft_09/", &["openraft09", "openraft"]),
         ("transport/src/raft_common/", &["bincode"]),
     ];
-    let room = rooms.iter().find(|(room, _)| source.path.starts_with(room));
-    let own = room.map_or(&[][..], |(_, own)| own);
+    let module = modules
+        .iter()
+        .find(|(module, _)| source.path.starts_with(module));
+    let own = module.map_or(&[][..], |(_, own)| own);
     let words = ["openraft", "openraft09", "bincode"].into_iter();
     let naming = words
         .filter(|word| !own.contains(word))
@@ -147,59 +154,60 @@ fn raft_in_its_room(source: &Source) -> Vec<String> {
             at(
                 source,
                 line,
-                "only raft/ and raft09/ may name their openraft, and only raft_common/ bincode",
+                "only openraft_010/ and openraft_09/ may use openraft, and only raft_common/ bincode",
             )
         })
         .collect()
 }
 
 #[test]
-fn only_raft_names_openraft_and_bincode() {
-    let rule = raft_in_its_room;
-    holds(rule);
-    notices(
+fn only_raft_modules_use_openraft_and_bincode() {
+    let rule = raft_in_its_module;
+    assert_tree_passes(rule);
+    assert_rejects(
         rule,
         "transport/src/link/lanes/append/sender.rs",
         "use openraft::Vote;",
     );
-    notices(
+    assert_rejects(
         rule,
         "transport/src/frame/header.rs",
         "bincode::config::standard();",
     );
-    notices(rule, "identity/src/check.rs", "use bincode;");
-    allows(
+    assert_rejects(rule, "identity/src/check.rs", "use bincode;");
+    assert_accepts(
         rule,
         "transport/src/openraft_010/wire/vote.rs",
         "use openraft::Vote;",
     );
-    allows(rule, "manager/src/lib.rs", "use openraft::Raft;");
-    allows(
+    assert_accepts(rule, "manager/src/lib.rs", "use openraft::Raft;");
+    assert_accepts(
         rule,
         "transport/src/openraft_09/wire.rs",
         "use openraft09::Vote;",
     );
-    notices(rule, "transport/src/openraft_09/wire.rs", "use bincode;");
-    notices(
+    assert_rejects(rule, "transport/src/openraft_09/wire.rs", "use bincode;");
+    assert_rejects(
         rule,
         "transport/src/openraft_010/timing.rs",
         "use openraft09::Vote;",
     );
-    notices(
+    assert_rejects(
         rule,
         "transport/src/raft_common/errors.rs",
         "use openraft::Vote;",
     );
-    allows(rule, "transport/src/raft_common/codec.rs", "use bincode;");
-    allows(rule, "transport/src/lib.rs", RE_EXPORT_RAFT);
-    notices(rule, "transport/src/link/peer.rs", "use openraft09::Vote;");
+    assert_accepts(rule, "transport/src/raft_common/codec.rs", "use bincode;");
+    assert_accepts(rule, "transport/src/lib.rs", RE_EXPORT_RAFT);
+    assert_rejects(rule, "transport/src/link/peer.rs", "use openraft09::Vote;");
 }
 
-/// Wall 1: only `certs` makes certificates, and only `identity` reads the wall clock.
+/// Checks that only `certs` creates certificates, and only `identity` reads the wall clock.
 fn certificates_in_their_crate(source: &Source) -> Vec<String> {
-    // The wrong certificates of the simulation are none that `certs` would make, nor are those of etcd.
+    // The simulation needs invalid certificates, and the etcd benchmark needs certificates for
+    // etcd. `certs` can issue neither.
     let others = ["tests/tests/sim/wrong/", "tests/bench/src/etcd/"];
-    if others.iter().any(|room| source.path.starts_with(room)) {
+    if others.iter().any(|module| source.path.starts_with(module)) {
         return Vec::new();
     }
     let words = [
@@ -213,7 +221,7 @@ fn certificates_in_their_crate(source: &Source) -> Vec<String> {
     let found = of_others.flat_map(|(word, owner)| {
         source
             .naming(word)
-            .map(move |(line, _)| at(source, line, &format!("`{word}` belongs to {owner}")))
+            .map(move |(line, _)| at(source, line, &format!("only {owner} may use `{word}`")))
     });
     found.collect()
 }
@@ -221,22 +229,23 @@ fn certificates_in_their_crate(source: &Source) -> Vec<String> {
 #[test]
 fn only_certs_makes_certificates_and_only_identity_reads_the_wall_clock() {
     let rule = certificates_in_their_crate;
-    holds(rule);
-    notices(
+    assert_tree_passes(rule);
+    assert_rejects(
         rule,
         "transport/src/link/establish/dial.rs",
         "let now = std::time::SystemTime::now();",
     );
-    notices(rule, "tests/src/lib.rs", "use rcgen::KeyPair;");
-    notices(rule, "identity/src/store.rs", "use rcgen::KeyPair;");
-    notices(rule, "certs/src/facts.rs", "use std::time::SystemTime;");
-    allows(rule, "certs/src/authority/own.rs", "use rcgen::KeyPair;");
-    allows(rule, "identity/src/clock.rs", "use std::time::SystemTime;");
+    assert_rejects(rule, "tests/src/lib.rs", "use rcgen::KeyPair;");
+    assert_rejects(rule, "identity/src/store.rs", "use rcgen::KeyPair;");
+    assert_rejects(rule, "certs/src/facts.rs", "use std::time::SystemTime;");
+    assert_accepts(rule, "certs/src/authority/own.rs", "use rcgen::KeyPair;");
+    assert_accepts(rule, "identity/src/clock.rs", "use std::time::SystemTime;");
 }
 
-/// Wall 4: a `AuthenticatedNode` comes from admission alone. The compiler holds that nobody else can call
-/// its constructor; this holds that there is no second one, and that this one stays inside.
-fn proof_from_admission(source: &Source) -> Vec<String> {
+/// Checks that only the admission code can create an `AuthenticatedNode`. The compiler already
+/// restricts who can call the constructor. This rule ensures that the constructor stays private and
+/// that no second one is added.
+fn authenticated_node_from_admission(source: &Source) -> Vec<String> {
     if source.path == "transport/src/admission/proof.rs" {
         let makers = source.code().filter(|(_, line)| {
             let makes = line.contains("-> Self") || line.contains("-> AuthenticatedNode");
@@ -247,7 +256,13 @@ fn proof_from_admission(source: &Source) -> Vec<String> {
         });
         return makers
             .chain(open)
-            .map(|(line, _)| at(source, line, "a second way to make a proof"))
+            .map(|(line, _)| {
+                at(
+                    source,
+                    line,
+                    "AuthenticatedNode must have a single constructor",
+                )
+            })
             .collect();
     }
     let inside = source.path.starts_with("transport/src/admission/");
@@ -258,40 +273,46 @@ fn proof_from_admission(source: &Source) -> Vec<String> {
         makes && !source.is_test && !inside || code.contains("forAuthenticatedNode{") && !inside
     });
     found
-        .map(|(line, _)| at(source, line, "only admission makes a proof"))
+        .map(|(line, _)| {
+            at(
+                source,
+                line,
+                "only admission/ may create an AuthenticatedNode",
+            )
+        })
         .collect()
 }
 
 #[test]
-fn only_admission_makes_a_proof() {
-    let rule = proof_from_admission;
-    holds(rule);
+fn only_admission_creates_an_authenticated_node() {
+    let rule = authenticated_node_from_admission;
+    assert_tree_passes(rule);
     let proof = "transport/src/admission/proof.rs";
-    notices(rule, proof, "pub const fn new(node: NodeId) -> Self {");
-    notices(rule, proof, "pub fn trust(node: NodeId) -> Self {");
-    notices(
+    assert_rejects(rule, proof, "pub const fn new(node: NodeId) -> Self {");
+    assert_rejects(rule, proof, "pub fn trust(node: NodeId) -> Self {");
+    assert_rejects(
         rule,
         proof,
         "#[derive(Default)]\npub struct AuthenticatedNode {",
     );
-    notices(
+    assert_rejects(
         rule,
         "transport/src/link/lanes/serve.rs",
         "let node = AuthenticatedNode::new(id);",
     );
-    notices(
+    assert_rejects(
         rule,
         "transport/src/link/lanes/serve.rs",
         "impl From<NodeId> for AuthenticatedNode {",
     );
-    allows(
+    assert_accepts(
         rule,
         proof,
         "pub(super) const fn new(node: NodeId) -> Self {",
     );
 }
 
-/// Wall 2: nothing is unbounded.
+/// Reports unbounded channels.
 fn bounded(source: &Source) -> Vec<String> {
     let words = [
         "unbounded_channel",
@@ -302,33 +323,33 @@ fn bounded(source: &Source) -> Vec<String> {
     let found = words.iter().flat_map(|word| {
         source
             .naming(word)
-            .map(move |(line, _)| at(source, line, "a queue without a bound"))
+            .map(move |(line, _)| at(source, line, "every queue must be bounded"))
     });
     found.collect()
 }
 
 #[test]
 fn no_queue_is_unbounded() {
-    holds(bounded);
-    notices(
+    assert_tree_passes(bounded);
+    assert_rejects(
         bounded,
         "transport/src/event.rs",
         "let (a, b) = mpsc::unbounded_channel();",
     );
-    notices(
+    assert_rejects(
         bounded,
         "examples/src/lib.rs",
         "futures::channel::mpsc::unbounded()",
     );
-    allows(
+    assert_accepts(
         bounded,
         "transport/src/event.rs",
         "// never unbounded\nlet a = mpsc::channel(1);",
     );
 }
 
-/// Dependencies point one way: identity, transport, manager, clusters of processes, and then examples. The transport
-/// hands certs on where its host wants that.
+/// Checks that dependencies follow the order identity, transport, manager, drills, examples. The
+/// transport may also depend on `certs`, which it optionally re-exports.
 fn one_way(source: &Source) -> Vec<String> {
     let forbidden: &[&str] = match source.path.as_str() {
         "identity/Cargo.toml" => &["quicraft-", "quinn", "openraft", "tokio", "rcgen"],
@@ -357,7 +378,7 @@ fn one_way(source: &Source) -> Vec<String> {
         "tests/drills/Cargo.toml" => &["quicraft-tests", "quicraft-examples"],
         _ => return Vec::new(),
     };
-    // What tests of a crate need is not what the crate rests on.
+    // Dev-dependencies are exempt.
     let manifest = source.text.split("[dev-dependencies]").next().unwrap_or("");
     let found = (1..).zip(manifest.lines()).filter(|(_, line)| {
         let dependency = line.contains('=') && !line.starts_with("name") && !line.starts_with('#');
@@ -367,47 +388,53 @@ fn one_way(source: &Source) -> Vec<String> {
                 .any(|name| line.trim_start().starts_with(name))
     });
     found
-        .map(|(line, text)| at(source, line, &format!("this crate must not rest on {text}")))
+        .map(|(line, text)| {
+            at(
+                source,
+                line,
+                &format!("this crate must not depend on {text}"),
+            )
+        })
         .collect()
 }
 
 #[test]
 fn dependencies_point_one_way() {
-    holds(one_way);
-    notices(
+    assert_tree_passes(one_way);
+    assert_rejects(
         one_way,
         "certs/Cargo.toml",
         "[dependencies]\nquicraft-transport.workspace = true",
     );
-    notices(
+    assert_rejects(
         one_way,
         "identity/Cargo.toml",
         "[dependencies]\nquicraft-certs.workspace = true",
     );
-    notices(one_way, "transport/Cargo.toml", "rcgen.workspace = true");
-    notices(one_way, "manager/Cargo.toml", "quinn = \"0.11\"");
-    notices(
+    assert_rejects(one_way, "transport/Cargo.toml", "rcgen.workspace = true");
+    assert_rejects(one_way, "manager/Cargo.toml", "quinn = \"0.11\"");
+    assert_rejects(
         one_way,
         "tests/drills/Cargo.toml",
         "quicraft-examples.workspace = true",
     );
-    allows(
+    assert_accepts(
         one_way,
         "transport/Cargo.toml",
         "quicraft-identity.workspace = true\n[dev-dependencies]\nquicraft-certs.workspace = true",
     );
 }
 
-/// The cryptographic provider is a value: nothing sets or asks for the default of the process, and
-/// only one file chooses a library.
-fn provider_is_a_value(source: &Source) -> Vec<String> {
+/// Checks that no library sets or reads the process-wide default crypto provider, and that only one
+/// file selects a crypto library.
+fn explicit_provider(source: &Source) -> Vec<String> {
     let library = [
         "identity/src/",
         "certs/src/",
         "transport/src/",
         "manager/src/",
     ];
-    if !library.iter().any(|room| source.path.starts_with(room)) {
+    if !library.iter().any(|module| source.path.starts_with(module)) {
         return Vec::new();
     }
     let global = ["install_default", "get_default", "get_default_or_install"];
@@ -422,39 +449,39 @@ fn provider_is_a_value(source: &Source) -> Vec<String> {
             at(
                 source,
                 line,
-                "the provider is a value of identity/src/crypto.rs",
+                "use the crypto provider from identity/src/crypto.rs",
             )
         })
         .collect()
 }
 
 #[test]
-fn the_crypto_provider_is_a_value() {
-    let rule = provider_is_a_value;
-    holds(rule);
-    notices(
+fn default_crypto_provider_is_never_used() {
+    let rule = explicit_provider;
+    assert_tree_passes(rule);
+    assert_rejects(
         rule,
         "transport/src/endpoint.rs",
         "rustls::crypto::ring::default_provider().install_default();",
     );
-    notices(
+    assert_rejects(
         rule,
         "identity/src/crypto.rs",
         "provider.install_default()?;",
     );
-    notices(rule, "identity/src/check.rs", "use rustls::crypto::ring;");
-    allows(
+    assert_rejects(rule, "identity/src/check.rs", "use rustls::crypto::ring;");
+    assert_accepts(
         rule,
         "identity/src/crypto.rs",
         "use rustls::crypto::ring as library;",
     );
 }
 
-/// The scans look at something: each room that a rule guards is there.
+/// A rule for a module that has been moved or renamed would pass without checking anything.
 #[test]
-fn the_guarded_rooms_exist() {
+fn checked_modules_exist() {
     let tree = tree();
-    for room in [
+    for module in [
         "transport/src/frame/",
         "transport/src/admission/",
         "transport/src/link/",
@@ -462,8 +489,11 @@ fn the_guarded_rooms_exist() {
         "transport/src/openraft_09/",
         "transport/src/raft_common/",
     ] {
-        let files = tree.iter().filter(|source| source.path.starts_with(room));
-        assert!(files.count() >= 3, "{room} is gone");
+        let files = tree.iter().filter(|source| source.path.starts_with(module));
+        assert!(
+            files.count() >= 3,
+            "{module} is missing or has too few files"
+        );
     }
     let root = &read("transport/src/lib.rs").text;
     assert!(root.contains(RE_EXPORT) && root.contains(RE_EXPORT_RAFT));
