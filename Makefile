@@ -1,4 +1,5 @@
-# The gate, for people and for machines. `.ci/run` is `make verify` on a clean checkout.
+# Development and CI tasks. `make help` lists them. `.ci/run` runs `make verify` on a clean
+# checkout.
 
 .DEFAULT_GOAL := help
 .PHONY: help verify checks verify-aws fix main-job bench plots seeds soak upgrade released-api release pods fire sabotage mutants coverage fuzz alerts manifests fmt clippy features doc deny guard guard-baseline test
@@ -6,14 +7,15 @@
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
 
-help: ## Show what can be made.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+help: ## List the available targets.
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-verify: checks ## Check everything. Changes no file of the tree.
+verify: checks ## Run all CI checks and tests, without modifying any source file.
 	@$(MAKE) --no-print-directory test
 
-# One after the other, the cheap ones first; the tests come last, so that their summary ends the log.
-checks: ## A step of verify: all but the tests.
+# The checks run in sequence, cheapest first. `verify` runs the tests last, so that their summary is
+# at the end of the log.
+checks: ## Run all CI checks except the tests (part of verify).
 	@$(MAKE) --no-print-directory fmt
 	@$(MAKE) --no-print-directory deny
 	@$(MAKE) --no-print-directory clippy
@@ -21,83 +23,84 @@ checks: ## A step of verify: all but the tests.
 	@$(MAKE) --no-print-directory doc
 	@$(MAKE) --no-print-directory guard
 
-verify-aws: ## Check the optional crypto provider aws-lc-rs; outside the gate.
+verify-aws: ## Lint and test with the optional aws-lc-rs crypto provider (not part of verify).
 	cargo clippy $(AWS_PACKAGES) --all-targets --locked --features $(AWS) -- -D warnings
 	cargo test $(AWS_PACKAGES) --locked --features $(AWS) --lib --bins --test certs --test command --test link --test sim
 
-fix: ## Format, and apply what clippy can apply by itself.
+fix: ## Format the code and apply clippy's automatic fixes.
 	cargo fmt --all
 	cargo clippy --workspace --all-targets --locked --fix --allow-dirty --allow-staged
 
-main-job: ## Start a cluster of processes, kill a leader under load, lose nothing.
+main-job: ## Run the failover demo: kill a leader under load and check that no write is lost.
 	cargo run --release -p quicraft-examples --bin kv-cluster -- --kill-leader --json
 
 MINUTES ?= 30
 SEED ?= 1
 CLUSTER := cargo run --quiet --release --locked -p quicraft-examples --bin kv-cluster --
 
-soak: ## Load five processes for MINUTES (30) with a mild nemesis; the report goes to target/soak.
+soak: ## Load five nodes for MINUTES (default 30) with mild faults; report to target/soak.
 	$(CLUSTER) soak --minutes $(MINUTES) --seed $(SEED) --json
 
 FROM ?= 25a1ee9
 
-upgrade: ## Upgrade a cluster of the release FROM node by node, under load, and take one node back.
+upgrade: ## Upgrade a cluster from release FROM under load, and roll one node back.
 	$(CLUSTER) upgrade --from $(FROM) --json
 
-released-api: ## Compile the hosts of the release FROM, unchanged, on this tree, and run the small ones.
+released-api: ## Compile the examples of release FROM against this code, and run the small ones.
 	tests/released/run $(FROM)
 
-release: ## Pack the crates, run the main job from the packages, and print what is left to do.
+release: ## Package the crates, run the failover demo from them, and list the remaining steps.
 	tests/packages/run
 
 ROUNDS ?= 20
 
-pods: ## Play Kubernetes for examples/kubernetes, with processes in namespaces: on Linux, as root.
+pods: ## Test examples/kubernetes with simulated pods (needs Linux namespaces and root).
 	cargo build --release --locked -p quicraft-certs
 	cargo build --release --locked -p quicraft-examples --bin kv
 	tests/kubernetes/run target/release $(ROUNDS)
 
-fire: ## Kill and stop a process, fill and break its disk, lose and cut its packets.
+fire: ## Kill and stop a node, fill and break its disk, and drop its packets, under load.
 	$(CLUSTER) fire --seed $(SEED) --json
 
 BENCH := cargo run --quiet --release --locked -p quicraft-bench --
 
-# About 12 minutes on two idle cores. One alone: `cargo run --release -p quicraft-bench -- rpc --json`.
-bench: ## Measure beside gRPC, TLS over TCP and bare quinn; figures to target/bench/figures.json.
+# Takes about 12 minutes on two idle cores. To run a single benchmark, use for example
+# `cargo run --release -p quicraft-bench -- rpc --json`.
+bench: ## Benchmark against gRPC, TLS over TCP and quinn; write target/bench/figures.json.
 	$(BENCH) all --out target/bench
 
-plots: ## Write the plots and the tables of docs/performance.md from what `make bench` found.
+plots: ## Update the plots and tables in docs/performance.md from the `make bench` results.
 	$(BENCH) plot target/bench
 
 N := 2000
 JOBS := 2
 
-# Goes on where it stopped: what has passed stands in target/seeds.
-seeds: ## Play the days of N=2000 seeds under all faults at once; resumes.
+# Seeds that have passed are recorded in target/seeds and skipped on the next run.
+seeds: ## Run N randomized fault simulations (default 2000), skipping seeds that passed.
 	cargo run --quiet --release --locked -p quicraft-nemesis -- --seeds 1-$(N) --jobs $(JOBS) --state target/seeds
 
-sabotage: ## Take one promise out at a time; a test must notice each.
+sabotage: ## Break one guarantee at a time, and check that a test catches each.
 	tests/sabotage/run
 
-mutants: ## Change one operator or value of the pure parts at a time (PARTS="frame connection_state"; needs cargo-mutants).
+mutants: ## Run mutation tests (e.g. PARTS="frame connection_state"; needs cargo-mutants).
 	tests/mutants/run $(PARTS)
 
-coverage: ## Print which share of the lines the tests reach, by crate (needs rustup component llvm-tools).
+coverage: ## Print the line coverage of each crate (needs the rustup component llvm-tools).
 	tests/coverage/run
 
-fuzz: ## Fuzz each target for FUZZ_SECONDS (60) with cargo-fuzz and a nightly compiler.
+fuzz: ## Fuzz each target for FUZZ_SECONDS (default 60; needs cargo-fuzz and nightly Rust).
 	tests/fuzz/run
 
-alerts: ## Check the alert rules of examples/monitoring, and run their tests (needs promtool).
+alerts: ## Check and test the alert rules in examples/monitoring (needs promtool).
 	@if ! promtool --version >/dev/null 2>&1; then \
 		echo "skipped: the alert rules, because promtool is not installed"; \
-		echo "         (Debian's package prometheus has it)"; \
+		echo "         (on Debian, install the prometheus package)"; \
 	else \
 		promtool check rules examples/monitoring/alerts.yml && \
 			promtool test rules examples/monitoring/alerts_test.yml; \
 	fi
 
-manifests: ## Check the manifests of examples/kubernetes against the schemas (needs kubernetes-validate).
+manifests: ## Validate the manifests in examples/kubernetes (needs kubernetes-validate).
 	@if ! kubernetes-validate --version >/dev/null 2>&1; then \
 		echo "skipped: the manifests, because kubernetes-validate is not installed"; \
 		echo "         (pip install kubernetes-validate)"; \
@@ -105,36 +108,36 @@ manifests: ## Check the manifests of examples/kubernetes against the schemas (ne
 		kubernetes-validate --strict examples/kubernetes/kv.yaml; \
 	fi
 
-fmt: ## A step of verify: the format.
+fmt: ## Check the formatting (part of verify).
 	cargo fmt --all --check
 
-clippy: ## A step of verify: the lints, in all targets.
+clippy: ## Run clippy on all targets (part of verify).
 	cargo clippy --workspace --all-targets --locked --features quicraft-transport/dangerous-key-log -- -D warnings
 
-# Both lines of openraft together are what `clippy` sees, because the tests need both.
-features: ## A step of verify: the libraries without their default features, and with optional ones.
+# The `clippy` target only covers both openraft versions together, because the tests need both.
+features: ## Check the libraries with other feature combinations (part of verify).
 	cargo clippy -p quicraft-identity -p quicraft-certs -p quicraft-transport --no-default-features --locked -- -D warnings
 	cargo clippy -p quicraft-transport --no-default-features --features openraft-09,openraft09/generic-snapshot-data,openraft09/storage-v2 --locked -- -D warnings
-	@# Alone, no other crate of the workspace lends its tests a feature.
+	@# Check the manager alone, so that no other workspace crate enables features for its tests.
 	cargo check -p quicraft-manager --tests --locked
 	@if cargo tree -p quicraft-manager -e normal --locked | grep -q 'rcgen v'; then \
-		echo "quicraft-manager or quicraft-transport has rcgen, which only quicraft-certs needs"; exit 1; \
+		echo "quicraft-manager or quicraft-transport depends on rcgen, which only quicraft-certs may use"; exit 1; \
 	fi
 	@if cargo tree -p quicraft-transport -e normal --locked | grep -q 'openraft v0\.9\.'; then \
-		echo "quicraft-transport has openraft 0.9 without the feature openraft-09"; exit 1; \
+		echo "quicraft-transport depends on openraft 0.9 without the openraft-09 feature"; exit 1; \
 	fi
 	@if cargo tree -p quicraft-transport -e normal --no-default-features --features openraft-09 --locked | grep -q 'openraft v0\.10\.'; then \
-		echo "quicraft-transport has openraft 0.10, an alpha, without the feature openraft-010"; exit 1; \
+		echo "quicraft-transport depends on openraft 0.10 without the openraft-010 feature"; exit 1; \
 	fi
 	@if cargo tree -p quicraft-transport -e normal --no-default-features --locked | grep -q 'openraft v'; then \
-		echo "quicraft-transport has an openraft without a feature that needs one"; exit 1; \
+		echo "quicraft-transport depends on openraft although no openraft feature is enabled"; exit 1; \
 	fi
 
-# Nobody reads that of the nemesis, and rustdoc 1.95 panics at its groups of any release.
-doc: ## A step of verify: the documentation of the public API.
+# The nemesis is excluded because it is internal, and rustdoc 1.95 panics on its group types.
+doc: ## Build the API documentation (part of verify).
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --exclude quicraft-nemesis --lib --no-deps --locked
 
-deny: ## A step of verify: licences, bans, sources and advisories of the dependencies.
+deny: ## Check the dependencies' licences, bans, sources and advisories (part of verify).
 	@if ! cargo deny --version >/dev/null 2>&1; then \
 		echo "skipped: licences, bans, sources and advisories, because cargo-deny is not installed"; \
 		echo "         (cargo install cargo-deny --locked)"; \
@@ -147,8 +150,9 @@ deny: ## A step of verify: licences, bans, sources and advisories of the depende
 		fi; \
 	fi
 
-# Our code as it is released, over dependencies as the tests have them, which are built once for both.
-# In one unit for each crate: how the compiler divides the code moves the counts by up to 8 %.
+# Builds our own crates with release optimisations, on top of the dependencies of the test build, so
+# that those are compiled only once. Each crate uses a single codegen unit, because the way the
+# compiler partitions the code changes the counts by up to 8%.
 GUARD := CARGO_INCREMENTAL=0 cargo build --quiet --workspace --bin quicraft-guard --locked \
 	$(foreach crate,quicraft-transport quicraft-guard,\
 		--config 'profile.dev.package.$(crate).opt-level=3' \
@@ -156,8 +160,8 @@ GUARD := CARGO_INCREMENTAL=0 cargo build --quiet --workspace --bin quicraft-guar
 		--config 'profile.dev.package.$(crate).overflow-checks=false') \
 	&& $${CARGO_TARGET_DIR:-target}/debug/quicraft-guard
 
-# Asked for here, because without valgrind nothing has to be built either.
-guard: ## A step of verify: instructions of the hot paths, beside tests/guard/baseline.txt.
+# Checks for valgrind first, so that nothing is built if it is missing.
+guard: ## Compare hot-path instruction counts with tests/guard/baseline.txt (part of verify).
 	@if ! valgrind --version >/dev/null 2>&1; then \
 		echo "skipped: instruction counts of the hot paths, because valgrind is not installed"; \
 	elif [ ! -f tests/guard/baseline.txt ]; then \
@@ -167,8 +171,8 @@ guard: ## A step of verify: instructions of the hot paths, beside tests/guard/ba
 		$(GUARD) check; \
 	fi
 
-guard-baseline: ## Write what the hot paths take now, and print the difference.
+guard-baseline: ## Record the current instruction counts as the baseline, and print the difference.
 	$(GUARD) baseline
 
-test: ## A step of verify: all tests.
+test: ## Run all tests (part of verify).
 	cargo test --workspace --locked
