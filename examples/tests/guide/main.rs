@@ -147,12 +147,11 @@ fn variants(file: &str, name: &str) -> Vec<String> {
         .collect()
 }
 
-/// An operator who hits an error must be able to look it up in the guide.
+/// An operator who hits an error must be able to look it up in docs/errors.md.
 #[test]
-fn the_guide_says_what_to_do_about_every_error() {
-    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guide.md");
-    let guide = fs::read_to_string(guide).unwrap();
-    let tables: String = guide
+fn the_errors_page_lists_every_error() {
+    let page = fs::read_to_string(top("docs/errors.md")).unwrap();
+    let tables: String = page
         .lines()
         .filter(|line| line.starts_with("| `"))
         .collect();
@@ -164,7 +163,7 @@ fn the_guide_says_what_to_do_about_every_error() {
         assert!(variants.len() >= 7, "{name}: {variants:?}");
         for variant in variants {
             let told = tables.contains(&format!("`{variant}`"));
-            assert!(told, "{name}::{variant} is missing from the guide's tables");
+            assert!(told, "{name}::{variant} is missing from docs/errors.md");
         }
     }
 }

@@ -251,7 +251,7 @@ impl Figures {
 }
 
 fn table(all: &All) -> Table {
-    let mut table = Table::new(["peer", "MB/s", "CPU s/GB"]);
+    let mut table = Table::new(["transport", "MB/s", "CPU s/GB"]);
     for (way, figures) in all {
         table.row([
             way.to_string(),

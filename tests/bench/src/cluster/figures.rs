@@ -117,8 +117,8 @@ impl Figures {
             "writes/s",
             "p50 ms",
             "p99 ms",
-            "CPU us a write",
-            "over gRPC",
+            "CPU us/write",
+            "vs gRPC",
         ]);
         for (scenario, rounds) in &self.0 {
             let over = (scenario.network != GRPC).then(|| self.over(*scenario, GRPC));

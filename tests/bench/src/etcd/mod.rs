@@ -149,7 +149,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
 }
 
 fn table(all: &All) -> Table {
-    let mut table = Table::new(["clients", "", "store", "a second", "p50 us", "p99 us"]);
+    let mut table = Table::new(["clients", "operation", "store", "ops/s", "p50 us", "p99 us"]);
     for ((asked, clients, who), figures) in all {
         table.row([
             clients.to_string(),
@@ -168,7 +168,7 @@ fn footprint_table(footprints: &[(Who, Footprint)]) -> Table {
         "store",
         "memory MiB",
         "disk MiB",
-        "write after kill -9 of all, s",
+        "first write after killing all nodes, s",
     ]);
     for (who, footprint) in footprints {
         table.row([

@@ -233,9 +233,9 @@ async fn beat(
 fn table(all: &All) -> Table {
     let columns = [
         "groups",
-        "who",
+        "transport",
         "heartbeats/s",
-        "CPU us each",
+        "CPU us/heartbeat",
         "CPU ms/s",
         "datagrams/s",
     ];

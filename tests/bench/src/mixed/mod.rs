@@ -141,7 +141,7 @@ impl Figures {
 }
 
 fn table(all: &All) -> Table {
-    let columns = ["peer", "beside", "MB/s", "p50 ms", "p99 ms", "p99.9 ms"];
+    let columns = ["transport", "load", "MB/s", "p50 ms", "p99 ms", "p99.9 ms"];
     let mut table = Table::new(columns);
     for ((peer, load), figures) in all {
         table.row([

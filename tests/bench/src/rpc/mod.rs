@@ -143,7 +143,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
 fn table(all: &All) -> Table {
     let columns = [
         "in flight",
-        "peer",
+        "transport",
         "calls/s",
         "p50 us",
         "p99 us",
@@ -195,7 +195,7 @@ fn ratios(all: &All) -> Result<Vec<Ratios>, Failure> {
 }
 
 fn ratio_table(ratios: &[Ratios]) -> Table {
-    let mut table = Table::new(["in flight", "peer", "calls/s", "p50", "CPU/call"]);
+    let mut table = Table::new(["in flight", "transport", "calls/s", "p50", "CPU/call"]);
     for ratios in ratios {
         table.row([
             ratios.in_flight.to_string(),

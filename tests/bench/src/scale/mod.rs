@@ -79,7 +79,7 @@ fn table(sizes: &BTreeMap<u64, Rounds>) -> Table {
         "nodes",
         "links",
         "tasks",
-        "KiB of an end of an idle link",
+        "KiB per idle link, one side",
         "full mesh, ms",
     ]);
     for (nodes, rounds) in sizes {

@@ -221,11 +221,11 @@ impl Figures {
 
     fn groups_table(&self) -> Table {
         let mut table = Table::new([
-            "groups of one client",
+            "groups (one client each)",
             "loss %",
             "p99 ms",
-            "p99 ms of those that lost nothing",
-            "which are %",
+            "p99 ms of writes without loss",
+            "writes without loss, %",
             "leader changes",
         ]);
         for (scenario, rounds) in &self.groups {
