@@ -16,12 +16,12 @@
 //! use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 //! use quicraft_certs::{ReplaceError, client_config, server_config};
 //!
-//! An operator does this once, on a machine that is not a node.
+//! // An operator does this once, on a machine that is not a node.
 //! let authority = Authority::new(ClusterName::new("prod.example")?)?;
 //! let dir = tempfile::tempdir()?;
 //! let files = authority.issue(NodeId::new(1)?)?.write(dir.path())?;
 //!
-//! Each node does this when it starts.
+//! // Each node does this when it starts.
 //! let credentials = quicraft_certs::Credentials::load(&files, &Default::default())?;
 //! let store = CredentialStore::new(credentials);
 //! assert_eq!(store.identity().uri(), "spiffe://prod.example/node/1");
@@ -29,12 +29,12 @@
 //! let accepting = server_config(&store)?;
 //! # let _ = (dialing, accepting);
 //!
-//! Later, install a renewed certificate for the same node. New handshakes will use it.
+//! // Later, install a renewed certificate for the same node. New handshakes will use it.
 //! let renewed = authority.issue(NodeId::new(1)?)?;
 //! store.replace(renewed.credentials(&authority)?)?;
 //! assert_eq!(store.generation(), 2);
 //!
-//! Another node's certificate is refused, and the current one remains in use.
+//! // Another node's certificate is refused, and the current one remains in use.
 //! let other = authority.issue(NodeId::new(2)?)?;
 //! let refused = store.replace(other.credentials(&authority)?);
 //! assert!(matches!(refused, Err(ReplaceError::OtherIdentity { .. })));

@@ -12,7 +12,7 @@
 //!                                       new files, while the node runs
 //!
 //!  peer:   certificate -> check: chain, usage, dates, revocation, URI, cluster -> PeerCertificate
-//!                                                                             \-> CertificateRefusal
+//!                                                                           \-> CertificateRefusal
 //! ```
 //!
 //! - [`NodeId`], [`ClusterName`] and [`NodeIdentity`] identify a node.
@@ -33,7 +33,7 @@
 //! let store = CredentialStore::new(Credentials::load(&files, &Default::default())?);
 //! let dialing = client_config(&store)?;
 //!
-//! Later, load a renewed certificate for the same node. New handshakes will use it.
+//! // Later, load a renewed certificate for the same node. New handshakes will use it.
 //! store.replace(Credentials::load(&files, &Default::default())?)?;
 //! # let _ = dialing;
 //! # Ok::<(), Box<dyn std::error::Error>>(())

@@ -93,7 +93,7 @@ pub enum RequestError {
     /// **The command may or may not have been applied.** It was sent to a leader, but no response
     /// arrived. The response missed the deadline, was lost or was too large for a frame, or the
     /// leader was replaced before it had a result.
-    #[error("group {group}: whether the command was run by {asked} is unknown: {reason}")]
+    #[error("group {group}: it is unknown whether {asked} applied the command: {reason}")]
     Unknown {
         /// The group's name.
         group: GroupName,

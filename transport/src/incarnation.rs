@@ -84,7 +84,7 @@ impl Incarnation {
     ///
     /// The directory is created if necessary, and a new directory starts at epoch 1. Do not lose
     /// it: peers that have seen a higher epoch refuse the node with `STALE_INCARNATION` until they
-    /// restart or are message to [forget](crate::TransportHandle::forget_peer) it.
+    /// restart or are told to [forget](crate::TransportHandle::forget_peer) it.
     ///
     /// # Errors
     ///
@@ -149,7 +149,7 @@ impl Incarnation {
             let path = folder.join(UID_FILE);
             if self.cluster_uid != 0 {
                 let found = format!("{:032x}", self.cluster_uid);
-                let expected = "the uid of the cluster that this node is message to join";
+                let expected = "the uid of the cluster that this node is told to join";
                 return Err(IncarnationError::Malformed {
                     path,
                     found,

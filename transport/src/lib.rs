@@ -18,7 +18,8 @@
 //!
 //! ```text
 //!  outgoing: openraft -> openraft_010::network -> (bytes) -> link -> lane -> frame -> quinn
-//!  incoming: quinn -> link -> admission (once) -> frame -> service -> openraft_010::dispatcher -> openraft
+//!  incoming: quinn -> link -> admission (once) -> frame -> service
+//!              -> openraft_010::dispatcher -> openraft
 //! ```
 //!
 //! # Where to start
@@ -47,7 +48,11 @@
 //! struct Greeter;
 //!
 //! impl Service for Greeter {
-//!     fn call(&self, context: CallContext, name: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+//!     fn call(
+//!         &self,
+//!         context: CallContext,
+//!         name: Bytes,
+//!     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
 //!         // The transport has already authenticated the caller.
 //!         let from = context.from.node();
 //!         let reply = format!("hello {}, node {from}", String::from_utf8_lossy(&name));
@@ -67,7 +72,7 @@
 //!     Ok(transport.bind("127.0.0.1:0".parse()?).start()?)
 //! };
 //! let (one, two) = (start(1)?, start(2)?);
-//! Fill node 2's roster first, so that it knows node 1 when node 1 dials.
+//! // Fill node 2's roster first, so that it knows node 1 when node 1 dials.
 //! for (here, there) in [(&two, &one), (&one, &two)] {
 //!     let address = there.local_addr().ok_or("no address")?;
 //!     here.roster().insert(RosterEntry::new(there.node_id(), vec![address.into()]))?;

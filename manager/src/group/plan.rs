@@ -136,7 +136,7 @@ fn without(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberE
     }
     let to = view.successor();
     to.map(|to| GroupStep::MoveLeader { to })
-        .map_err(|_| not_now("no other voter follows closely enough to lead"))
+        .map_err(|_| not_now("no other voter is caught up enough to lead"))
 }
 
 fn not_now(why: impl Into<String>) -> MemberError {

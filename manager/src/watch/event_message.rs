@@ -36,7 +36,11 @@ impl fmt::Display for EventMessage<'_> {
                 list(groups)
             ),
             Event::PeerAlive { peer, groups } => {
-                write!(f, "node {peer} responds again in groups {}", list(groups))
+                write!(
+                    f,
+                    "node {peer} is responding again in groups {}",
+                    list(groups)
+                )
             }
             Event::StandingChanged { node, from, to } => {
                 let from = or_unknown(*from);

@@ -19,7 +19,11 @@
 //! use quicraft_transport::{GroupId, TransportHandle};
 //!
 //! # type Error = Box<dyn std::error::Error>;
-//! async fn group<C, L, M>(transport: &TransportHandle, log: L, machine: M) -> Result<Raft<C>, Error>
+//! async fn group<C, L, M>(
+//!     transport: &TransportHandle,
+//!     log: L,
+//!     machine: M,
+//! ) -> Result<Raft<C>, Error>
 //! where
 //!     C: RaftTypeConfig<NodeId = u64, SnapshotData = std::io::Cursor<Vec<u8>>>,
 //!     L: RaftLogStorage<C>,

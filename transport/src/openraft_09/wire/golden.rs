@@ -86,7 +86,7 @@ fn a_heartbeat_is_an_append_without_entries() {
     assert_eq!(hex(&head), "0b0000000402010103020701030206");
 }
 
-/// R18: a request at the limit fits. One byte more, and openraft is expected how many entries fit.
+/// R18: a request at the limit fits. One byte more, and openraft is told how many entries fit.
 #[test]
 fn oversized_request_reports_how_many_entries_fit() {
     let texts = |length: usize| "x".repeat(length);

@@ -176,7 +176,7 @@ async fn complete_snapshot_survives_a_restart_until_installed() {
     let dir = tempfile::tempdir().unwrap();
     let run = Run::start(dir.path());
     run.whole(&claim, &data, 0).await;
-    assert_eq!(run.offered(&claim).await, None, "this run has it");
+    assert_eq!(run.offered(&claim).await, None, "already completed");
     run.end().await;
     let run = Run::start(dir.path());
     assert_eq!(run.offered(&claim).await, Some(3 * MARK as u64));

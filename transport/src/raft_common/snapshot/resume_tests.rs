@@ -281,7 +281,7 @@ async fn snapshot_resumes_where_it_was_interrupted() {
         assert_eq!(sent.len(), data.len() - offset + 32);
         let receiving = keeper.begin(claim.clone(), offset as u64).await.unwrap();
         assert_eq!(receiving.receive(&mut &sent[..]).await.unwrap(), data);
-        assert_eq!(offered(&keeper, &claim).await, None, "it was handed over");
+        assert_eq!(offered(&keeper, &claim).await, None, "already completed");
     }
 }
 
@@ -302,7 +302,7 @@ async fn a_write_outlives_its_transfer() {
         async move { offered(&keeper, &claim).await }
     });
     tokio::time::sleep(MS).await;
-    assert!(!asking.is_finished(), "the disk still writes");
+    assert!(!asking.is_finished(), "the write is still in progress");
     disk.go();
     // Bytes that were read but do not fill a chunk yet are kept too.
     let offer = asking.await.unwrap().unwrap();
@@ -628,7 +628,7 @@ async fn a_prefix_is_read_and_hashed_and_a_short_source_is_an_error() {
         let hashed = hash_prefix(&mut source, length as u64, LIMIT).await;
         let prefix = hashed.unwrap().unwrap();
         assert_eq!(prefix.hash(), blake3::hash(&data[..length]));
-        assert_eq!(source.len(), data.len() - length, "not a byte more is read");
+        assert_eq!(source.len(), data.len() - length, "only the prefix is read");
         let sent = body(&data, length).await;
         assert_eq!(sent[..data.len() - length], data[length..]);
         assert_eq!(sent[data.len() - length..], *blake3::hash(&data).as_bytes());

@@ -103,7 +103,7 @@ async fn file_snapshot_round_trips_and_leaves_no_file() {
         let mut content = Vec::new();
         back.read_to_end(&mut content).await.unwrap();
         assert_eq!(content, bytes(length));
-        assert_eq!(files(dir.path()), 1, "only the source has a name");
+        assert_eq!(files(dir.path()), 1, "only the source file remains");
     }
 }
 
@@ -150,7 +150,7 @@ async fn corrupt_snapshots_are_refused_and_removed_and_short_ones_are_kept() {
             matches!(error, ReceiveError::Short { .. }),
             "cut at {end}: {error}"
         );
-        assert_eq!(files(dir.path()), 2, "kept, and the one before removed");
+        assert_eq!(files(dir.path()), 2, "only the newest part is kept");
     }
 }
 
@@ -162,7 +162,7 @@ async fn interrupted_transfer_keeps_its_file_until_the_keeper_is_dropped() {
     let receiving = keeper.begin(claim(1, 1, 1_000), 0).await.unwrap();
     tokio::select! {
         biased;
-        _ = receiving.receive(&mut body) => panic!("ended before its bytes came"),
+        _ = receiving.receive(&mut body) => panic!("ended before its data arrived"),
         () = async { sender.write_all(&[1; 500]).await.unwrap() } => {}
     }
     assert_eq!(files(dir.path()), 2);
