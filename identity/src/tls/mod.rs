@@ -75,7 +75,7 @@ pub fn client_config_noting(
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_cert_resolver(Arc::<CredentialStore>::clone(store));
     config.alpn_protocols = vec![ALPN.to_vec()];
-    // Disable resumption, because a resumed session skips the certificate check on both ends.
+    // A resumed session skips the check of the certificate, on either end.
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
     // Features of rustls that another library turns on must not change what a peer can send.
@@ -122,7 +122,7 @@ pub fn server_config_noting(
         .with_client_cert_verifier(Arc::new(verifier))
         .with_cert_resolver(Arc::<CredentialStore>::clone(store));
     config.alpn_protocols = vec![ALPN.to_vec()];
-    // Store no sessions and send no tickets, because resumption skips the certificate check.
+    // A resumed session skips the check of the certificate, so there is nothing to resume.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_tls13_tickets = 0;
