@@ -35,7 +35,10 @@ impl Observed {
                     self.note(&status);
                     all.push(status);
                 }
-                Err(why) => silent = Some(format!("the status of node {} ({why})", node + 1)),
+                Err(why) => {
+                    let url = clients.url(node);
+                    silent = Some(format!("the status of the node at {url} ({why})"));
+                }
             }
         }
         silent.map_or(Ok(all), Err)

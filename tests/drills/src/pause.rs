@@ -23,7 +23,7 @@ const PAUSE: &str =
 /// Returns [`ClusterError::System`] or [`ClusterError::NotInTime`] if the signal cannot be sent.
 pub async fn terminate(pid: u32) -> Result<(), ClusterError> {
     let mut shell = shell(r#"kill -TERM "$0""#, pid)?;
-    ended(&mut shell, "SIGTERM to be sent").await
+    ended(&mut shell, "SIGTERM to be sent", pid).await
 }
 
 /// A guard for a process paused with SIGSTOP. The process resumes when the guard is dropped or when
@@ -31,6 +31,7 @@ pub async fn terminate(pid: u32) -> Result<(), ClusterError> {
 #[derive(Debug)]
 pub struct Pause {
     shell: Child,
+    pid: u32,
 }
 
 impl Pause {
@@ -55,7 +56,7 @@ impl Pause {
         if line.is_empty() {
             return Err(refused(std::io::Error::other("there is no such process")));
         }
-        Ok(Self { shell })
+        Ok(Self { shell, pid })
     }
 
     /// Resumes the process with SIGCONT if it still exists. Returns the time at which the shell
@@ -73,7 +74,7 @@ impl Pause {
         let ended = timeout(SIGNAL, self.shell.wait()).await;
         // Ignore the shell's exit status: it is not an error if the process has already exited.
         ended
-            .map_err(|_| late("SIGCONT to be sent", 0))?
+            .map_err(|_| late("SIGCONT to be sent", self.pid))?
             .map_err(refused)?;
         Ok(Instant::now())
     }
@@ -90,10 +91,10 @@ fn shell(script: &str, pid: u32) -> Result<Child, ClusterError> {
         .map_err(refused)
 }
 
-async fn ended(shell: &mut Child, what: &'static str) -> Result<(), ClusterError> {
+async fn ended(shell: &mut Child, what: &'static str, pid: u32) -> Result<(), ClusterError> {
     let status = timeout(SIGNAL, shell.wait())
         .await
-        .map_err(|_| late(what, 0))?
+        .map_err(|_| late(what, pid))?
         .map_err(refused)?;
     if status.success() {
         Ok(())

@@ -87,10 +87,10 @@ pub async fn read_back(
         bar.inc(1);
         if let Held::Other(what) = held? {
             found.lost.insert(write);
-            let key = clients.workload().key(write);
+            let (url, key) = (clients.url(node), clients.workload().key(write));
             found
                 .example
-                .get_or_insert_with(|| format!("node {} has {what} for {key}", node + 1));
+                .get_or_insert_with(|| format!("the node at {url} has {what} for {key}"));
         }
     }
     bar.finish_and_clear();

@@ -39,9 +39,9 @@ pub(super) async fn read_back(
     let mut lost = Vec::new();
     while let Some((node, expected, held)) = reads.next().await {
         if let Held::Other(what) = held? {
-            let (node, key, version) = (node + 1, &expected.key, expected.version);
+            let (url, key, version) = (clients.url(node), &expected.key, expected.version);
             lost.push(format!(
-                "node {node} has {what} for {key} instead of version {version}"
+                "the node at {url} has {what} for {key} instead of version {version}"
             ));
         }
     }
