@@ -36,7 +36,7 @@ pub(crate) const RECEIVER: u64 = 2;
 pub(crate) const LIMIT: Duration = Duration::from_secs(300);
 pub(crate) const MIB: u64 = 1024 * 1024;
 
-// --- The parent -----------------------------------------------------------------------------------
+// --- The parent ----------------------------------------------------------------------------------
 
 /// A temporary directory with both nodes' credentials and a snapshot.
 pub(crate) struct Home {
@@ -124,7 +124,7 @@ impl Node {
     }
 }
 
-// --- A node ---------------------------------------------------------------------------------------
+// --- A node --------------------------------------------------------------------------------------
 
 /// A child's reader for lines from the parent.
 pub(crate) struct Parent(Lines<BufReader<Stdin>>);

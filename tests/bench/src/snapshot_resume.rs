@@ -130,7 +130,7 @@ impl Memory {
     }
 }
 
-// --- The parent -----------------------------------------------------------------------------------
+// --- The parent ----------------------------------------------------------------------------------
 
 /// Sends a snapshot with three disconnects, with a receiver restart, and with both. Checks the
 /// bytes sent and the memory used against the limits.
@@ -273,7 +273,7 @@ async fn one_run(mib: u64, (_, troubles): Plan) -> Result<Run, Failure> {
     Ok((report, installed))
 }
 
-// --- A node ---------------------------------------------------------------------------------------
+// --- A node --------------------------------------------------------------------------------------
 
 /// Runs one node, which exchanges addresses through the parent and then sends or receives.
 pub(crate) async fn run_node(options: NodeOptions) -> Result<(), Failure> {

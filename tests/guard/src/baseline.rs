@@ -139,7 +139,7 @@ impl Verdict {
 
     fn percent(&self) -> Option<f64> {
         let before = self.before? as f64;
-        // In this order, 3 in 100 is exactly 3 %. `103 / 100 - 1` would round to slightly more.
+        // Subtract first, so that 103 against 100 is exactly 3 %. `103 / 100 - 1` is slightly more.
         Some((self.counted as f64 - before) / before * 100.0)
     }
 

@@ -1,4 +1,4 @@
-//! A stub for the only quinn type that the transport's pure modules use: that of a close code.
+//! A stub for `VarInt`, the only quinn type that the transport's pure modules use, for close codes.
 
 /// A QUIC variable-length integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

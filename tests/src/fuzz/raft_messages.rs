@@ -27,7 +27,6 @@ macro_rules! targets {
         $(
             #[doc = concat!("Decodes arbitrary bytes as `", stringify!($message), "`.")]
             ///
-            ///
             /// # Panics
             ///
             /// If an invariant is violated.

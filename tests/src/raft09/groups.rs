@@ -117,7 +117,7 @@ impl Groups09 {
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`LIMIT`]. All waits of this type have the same limit.
+    /// If that takes longer than [`LIMIT`]. The other methods that wait use the same limit.
     pub async fn start(cluster: &SimCluster, group: u64, config: Config) -> Self {
         Self::start_with_ids(cluster, group, config, NodeIds::same()).await
     }

@@ -46,7 +46,7 @@ impl SimCluster {
     ///
     /// # Panics
     ///
-    /// If that takes longer than [`LIMIT`]. All waits of this type have the same limit.
+    /// If that takes longer than [`LIMIT`]. The other methods that wait use the same limit.
     pub async fn start(spec: SimSpec) -> Self {
         let cluster = Self::start_unlinked(spec).await;
         cluster.linked().await;

@@ -38,7 +38,7 @@ pub const fn address_v6(number: u8) -> SocketAddr {
 /// An in-memory UDP network.
 ///
 /// Cloning is cheap, and all clones refer to the same network. Dropping the last clone stops
-/// delivery, after which remaining sockets can neither reach nor hear anything. Keep the switch
+/// delivery, after which remaining sockets can neither send nor receive. Keep the switch
 /// alive for as long as its endpoints.
 ///
 /// Settings can be changed at any time and apply to datagrams sent afterwards. Only blocks also

@@ -35,7 +35,7 @@ async fn calls(from: &SimNode, to: u64) -> Outcome {
 }
 
 /// Waits until both ends agree on the connection. If packet loss delayed a dial, the dialer adopts
-/// the connection one trip before the acceptor does.
+/// the connection half a round trip before the acceptor does.
 async fn same_link(one: &SimNode, two: &SimNode) {
     tokio::select! {
         () = one.link_until(two.id, |link| link.link_id == two.link(one.id).link_id) => {}

@@ -297,8 +297,8 @@ fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
         settings.election_min_ms,
         settings.election_max_ms,
     ];
-    // If any of the three is set, it was chosen to go with the older, slower defaults for the
-    // others.
+    // If any of the three is set, the others keep the slower defaults that existing configuration
+    // files were written for.
     let [heartbeat, min, max] = if set == [None; 3] {
         let near = datacenter();
         [

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | 200 | Done, now or earlier. `balance` and `drain` return the outcome for each group. |
 //! | 403 | `die-at` is not enabled, or the request is cross-origin. Nothing was changed. |
-//! | 400, 404, 415, 422 | The node is invalid, the group does not exist, or the body is malformed. |
+//! | 400, 404, 415, 422 | Invalid node, unknown group or malformed body. |
 //! | 409 | The cluster refused the change. Nothing was changed. |
 //! | 421 | The `Host` header is not a name of this node. |
 //! | 503 with `Retry-After` | The change did not finish in time. Retry on any node. |

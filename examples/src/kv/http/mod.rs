@@ -4,11 +4,16 @@
 //! | --- | --- |
 //! | 200 | Done. A `PUT` or `DELETE` is applied on the leader and durable on a majority. |
 //! | 307 | For reads only: the key's group is not on this node, but on the one in `Location`. |
-//! | 400, 404, 405, 413 | Invalid key, query or deadline; unknown key, path or method; value too large. |
+//! | 400 | The key, the query or the deadline is invalid. |
+//! | 404, 405 | The key or the path does not exist, or the method is not allowed. |
 //! | 408 | The value did not arrive before the deadline. Nothing was written. |
-//! | 503 with `Retry-After` | No leader before the deadline, or this node is busy, stopping or not in the cluster yet. Nothing was written. |
-//! | 504 with `"error": "unknown"` | **The write may or may not have happened.** `reason` says why. |
+//! | 413 | The value is too large. |
+//! | 503 with `Retry-After` | The request cannot be served now. Nothing was written. |
+//! | 504 with `"error": "unknown"` | **The write may or may not have happened.** See `reason`. |
 //! | 500 | The group failed on the leader. A write may or may not have happened. |
+//!
+//! A 503 means that there was no leader before the deadline, or that this node is busy, stopping or
+//! not in the cluster yet.
 //!
 //! Any node accepts any request and contacts the leader of the key's group. A client can set a
 //! timeout in the `x-deadline-ms` header, and `--request-timeout-ms` is the default. The timeout

@@ -1,8 +1,8 @@
 //! A node's storage: the logs, votes and state machines of all its Raft groups.
 //!
 //! ```text
-//!  openraft --GroupLog------> quicraft_manager::log_store --> files (one shared fsync), IOFlushed
-//!  openraft --GroupMachine--> bounded queue --> writer -----> memory, responses --> redb, in batches
+//!  openraft --GroupLog-----> quicraft_manager::log_store --> files (one shared fsync), IOFlushed
+//!  openraft --GroupMachine-> bounded queue --> writer --> memory, responses --> redb, in batches
 //! ```
 //!
 //! After a crash the database may lag behind the log, and the missing committed entries are applied

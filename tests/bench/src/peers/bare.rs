@@ -207,7 +207,7 @@ async fn serve_calls(mut send: SendStream, mut recv: RecvStream) -> Result<(), P
     }
 }
 
-// --- Bulk -----------------------------------------------------------------------------------------
+// --- Bulk ----------------------------------------------------------------------------------------
 
 /// Maximum number of chunks per read.
 const READ_CHUNKS: usize = 64;
@@ -243,7 +243,7 @@ async fn discard(mut send: SendStream, mut recv: RecvStream) -> Result<(), PeerF
     Ok(())
 }
 
-// --- The socket -----------------------------------------------------------------------------------
+// --- The socket ----------------------------------------------------------------------------------
 
 /// A socket that limits each send to the maximum UDP payload. Larger sends would fail, and quinn
 /// would conclude that the path drops large packets.

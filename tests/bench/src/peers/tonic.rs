@@ -128,7 +128,7 @@ pub(crate) fn endpoint(
         .max_frame_size(FRAME_BYTES_MAX))
 }
 
-// --- The server -----------------------------------------------------------------------------------
+// --- The server ----------------------------------------------------------------------------------
 
 #[derive(Clone, Copy, Debug)]
 struct Answers;
@@ -187,7 +187,7 @@ impl Service<http::Request<Body>> for Answers {
     }
 }
 
-// --- The client -----------------------------------------------------------------------------------
+// --- The client ----------------------------------------------------------------------------------
 
 /// A channel between the two nodes. Dropping it stops its tasks.
 pub(crate) struct Tonic {

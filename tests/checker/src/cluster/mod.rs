@@ -22,21 +22,27 @@
 //!
 //! # Invariants
 //!
-//! | Invariant | Violation |
-//! | --- | --- |
-//! | Election safety: a term has one leader, if leaders are identified by term | `TwoLeaders` |
-//! | A restarted node does not continue to lead in its previous term | `LedOn` |
-//! | Log matching: a log ID determines the payload and the prefix, and a log is contiguous and ordered | `EntryDiffers`, `PastDiffers`, `LogUnordered` |
-//! | Leader completeness: a leader has every entry committed under its vote or a smaller one | `LeaderLacks` |
-//! | A committed or applied entry never changes, and a node that knows it is committed keeps it | `CommittedChanged`, `CommittedDropped` |
-//! | Only committed entries are applied | `AppliedUncommitted` |
-//! | Equal applied log IDs imply equal digests | `StateDiffers` |
-//! | The term, vote and marks never decrease within an incarnation, nor the saved vote on a disk | `TermWentBack`, `VoteWentBack`, `WentBack` |
-//! | After a grace period, a pair has one link and both ends agree on it | `TwoLinks`, `LinksDiffer`, `HalfOpen` |
-//! | An end has links to one incarnation of a peer, and never to an earlier epoch | `TwoIncarnations`, `StaleEpoch` |
-//! | No count exceeds its bound, or the stricter bound for a cluster at rest | `CountExceeded` |
-//! | A group has a leader within a set time after healing | `NoLeader` |
-//! | At the end, all nodes of a group have applied the same entries | `NotConverged` |
+//! Each invariant is followed by the [`Violation`] variants that report it.
+//!
+//! - Election safety: a term has one leader, if leaders are identified by term (`TwoLeaders`).
+//! - A restarted node does not continue to lead in its previous term (`LedOn`).
+//! - Log matching: a log ID determines the payload and the prefix, and a log is contiguous and
+//!   ordered (`EntryDiffers`, `PastDiffers`, `LogUnordered`).
+//! - Leader completeness: a leader has every entry committed under its vote or a smaller one
+//!   (`LeaderLacks`).
+//! - A committed or applied entry never changes, and a node that knows it is committed keeps it
+//!   (`CommittedChanged`, `CommittedDropped`).
+//! - Only committed entries are applied (`AppliedUncommitted`).
+//! - Equal applied log IDs imply equal digests (`StateDiffers`).
+//! - The term, vote and log positions never decrease within an incarnation, nor the saved vote on a
+//!   disk (`TermWentBack`, `VoteWentBack`, `WentBack`).
+//! - After a grace period, a pair has one link and both ends agree on it (`TwoLinks`,
+//!   `LinksDiffer`, `HalfOpen`).
+//! - An end has links to one incarnation of a peer, and never to an earlier epoch
+//!   (`TwoIncarnations`, `StaleEpoch`).
+//! - No count exceeds its bound, or the stricter bound for a cluster at rest (`CountExceeded`).
+//! - A group has a leader within a set time after healing (`NoLeader`).
+//! - At the end, all nodes of a group have applied the same entries (`NotConverged`).
 //!
 //! # Allowed behaviour
 //!

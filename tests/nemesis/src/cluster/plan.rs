@@ -81,7 +81,7 @@ impl Plan {
             manager: RaftManagerConfig::default(),
             protocol: Protocol::default(),
             managed: true,
-            // This gives every kind of run both variants.
+            // Switch every 20 seeds, so that each kind of run occurs with and without host names.
             has_names: (seed / 20).is_multiple_of(2),
         }
     }
