@@ -189,6 +189,16 @@ pub enum StartGroupError {
         /// The group's name.
         group: GroupName,
     },
+    /// The type config has a custom `Membership` or `MembershipEdit`, which openraft 0.10.2 allows.
+    /// The manager plans membership changes for majority quorums only.
+    #[error(
+        "group {group} cannot start: the manager does not support a custom membership type; use \
+         openraft's default `Membership` and `MembershipEdit`, or run the group on the transport"
+    )]
+    CustomMembership {
+        /// The group.
+        group: GroupName,
+    },
 }
 
 /// An error from an administrative operation on a group.

@@ -17,11 +17,12 @@ use futures_util::future::{BoxFuture, join_all};
 use openraft::entry::RaftEntry;
 use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{BasicNode, EntryPayload, RaftNetworkFactory};
 use quicraft_certs::{Authority, ClusterName, CredentialStore};
 use quicraft_transport::frame::Lane;
+use quicraft_transport::openraft_010::compat::AppendOutcome;
 use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftNetwork};
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
@@ -36,7 +37,7 @@ use tokio::time::{Instant, timeout};
 openraft::declare_raft_types!(Config: D = String, R = String);
 
 type Network = RaftNetwork<Config, MemorySnapshots>;
-type Answer = Result<StreamAppendResult<Config>, RPCError<Config>>;
+type Answer = Result<AppendOutcome<Config>, RPCError<Config>>;
 
 /// A timeout far longer than any wait in these tests.
 const LIMIT: Duration = Duration::from_secs(20);

@@ -37,7 +37,8 @@ where
     async fn step(&self, goal: GroupGoal, deadline: Instant) -> Result<Changed, MemberError> {
         let metrics = self.leading()?;
         let Some(id) = self.id_of(goal.node.node) else {
-            return Err(MemberError::Failed("0 is not a valid node ID".to_owned()));
+            let reason = format!("`NodeIds` has no Raft ID for node {}", goal.node.node);
+            return Err(GroupRefusal::InvalidNode { reason }.into());
         };
         let known = metrics.membership_config.get_node(&id);
         let node = known
@@ -58,6 +59,7 @@ where
             let seen = Precondition::LastMembershipLogId {
                 last_membership_log_id: metrics.membership_config.log_id().clone(),
             };
+            let members = self.standard.edit(members);
             let written = self.change_membership_if(members, retain, [seen]).await;
             changed = written.map_err(|error| self.not_written(error))?.membership;
         } else if let GroupStep::MoveLeader { to } = step

@@ -25,12 +25,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 OperationError::InvalidNode { group, source }
             })?;
         }
-        // Every voter was validated above, so this filter drops none.
-        let nodes = voters
-            .iter()
-            .filter_map(|voter| Some((self.id_of(voter.node)?, C::Node::of(voter))));
-        let nodes: BTreeMap<_, _> = nodes.collect();
-        match self.initialize(nodes).await {
+        let mut nodes = BTreeMap::new();
+        for voter in &voters {
+            let unknown = || format!("`NodeIds` has no Raft ID for node {}", voter.node);
+            let id = self
+                .id_of(voter.node)
+                .ok_or_else(|| self.origin.failed(unknown()))?;
+            nodes.insert(id, C::Node::of(voter));
+        }
+        match self.initialize(self.standard.initial(nodes)).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => return Err(self.origin.failed(error)),
         }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use openraft::async_runtime::{Instant as _, WatchReceiver as _};
 use openraft::metrics::RaftMetrics;
 use openraft::storage::RaftStateMachine;
-use openraft::{LogIdOptionExt as _, Membership, RaftTypeConfig};
+use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use quicraft_transport::openraft_010::compat::MembershipTypes;
 
 use super::LocalRaft;
 use super::goal::GroupProgress;
@@ -30,7 +31,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// acknowledged nothing for the maximum election timeout, because the member may be dead.
     pub(super) fn view(&self, metrics: &RaftMetrics<C>) -> View {
         let effective = &metrics.membership_config;
-        let configs = effective.membership().get_joint_config().iter();
+        let configs = self
+            .standard
+            .get(effective.membership())
+            .get_joint_config()
+            .iter();
         let numbers = |voters: &BTreeSet<_>| voters.iter().map(|id| self.ids.number(id)).collect();
         let seen = self.seen(metrics);
         let known = seen.lag.iter().zip(seen.since_acked.values());
@@ -53,6 +58,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let last = metrics.last_log_index;
         let membership = metrics.membership_config.membership();
         let (voters, learners) = self.split(membership);
+        let membership = self.standard.get(membership);
         let lag = |member: &FollowerSample| {
             let matched = member.matched?;
             Some(last.unwrap_or(matched).saturating_sub(matched))
@@ -76,22 +82,23 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns the voters and the learners, each sorted by node ID.
     pub(super) fn split(
         &self,
-        membership: &Membership<C::NodeId, C::Node>,
+        membership: &<C as MembershipTypes>::Stored,
     ) -> (Vec<u64>, Vec<u64>) {
-        let numbers = |nodes: &mut dyn Iterator<Item = C::NodeId>| {
-            let numbers: BTreeSet<_> = nodes.map(|node| self.ids.number(&node)).collect();
-            Vec::from_iter(numbers)
-        };
-        (
-            numbers(&mut membership.voter_ids()),
-            numbers(&mut membership.learner_ids()),
-        )
+        let membership = self.standard.get(membership);
+        let voters = membership.voter_ids().map(|id| self.ids.number(&id));
+        let members = membership.nodes().map(|(id, _)| self.ids.number(id));
+        let (voters, members): (BTreeSet<_>, BTreeSet<_>) = (voters.collect(), members.collect());
+        let learners = members.difference(&voters).copied().collect();
+        (Vec::from_iter(voters), learners)
     }
 
     /// Returns the replication state of every voter and learner, including this node. Only
     /// meaningful on the leader.
     pub(crate) fn members(&self, metrics: &RaftMetrics<C>) -> BTreeMap<u64, FollowerSample> {
-        let members = metrics.membership_config.membership().nodes();
+        let members = self
+            .standard
+            .get(metrics.membership_config.membership())
+            .nodes();
         let members = members.map(|(id, _)| {
             let (matched, since_acked) = if *id == metrics.id {
                 (metrics.last_log_index, Some(Duration::ZERO))

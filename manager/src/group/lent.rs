@@ -1,41 +1,103 @@
 //! Wraps the log that is given to openraft, in order to detect when the state machine has stopped.
 //!
 //! openraft's shutdown waits only for its core. Entries that the core has already queued are
-//! applied afterwards, by a task that cannot be awaited. That task owns a log reader, which it
-//! drops after the state machine, so tracking the reader reveals when the state machine is gone.
+//! applied afterwards, by a task that cannot be awaited. Two signals together show that it is done:
+//!
+//! - The task owns a log reader. openraft 0.10.0-alpha.37 drops it after the state machine, but
+//!   0.10.2 drops it as soon as the last entries have been read.
+//! - The core drops the log just before it closes the state machine's queue. An empty request that
+//!   is queued at that moment runs after the last entries have been applied.
 
 use std::fmt::Debug;
+use std::future::ready;
 use std::io;
 use std::ops::{RangeBounds, RangeInclusive};
+use std::sync::{Arc, OnceLock};
 
-use futures_util::Stream;
+use futures_util::{FutureExt as _, Stream};
 use openraft::storage::{
-    IOFlushed, LeaderBoundedStreamResult, LogState, RaftLogReader, RaftLogStorage,
+    IOFlushed, LeaderBoundedStreamResult, LogState, RaftLogReader, RaftLogStorage, RaftStateMachine,
 };
 use openraft::type_config::alias::{LeaderIdOf, LogIdOf, VoteOf};
-use openraft::{OptionalSend, RaftTypeConfig};
+use openraft::{OptionalSend, Raft, RaftTypeConfig};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-/// A log whose readers can be tracked.
+use super::LocalRaft;
+
+/// Tracks whether a group's state machine may still apply entries.
+#[derive(Clone, Default)]
+pub(super) struct MachineTracker {
+    users: TaskTracker,
+    on_core_exit: Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>,
+}
+
+impl MachineTracker {
+    /// Wraps the log for `Raft::build`.
+    pub(super) fn lend<L>(&self, log: L) -> LentLog<L> {
+        let machine = self.clone();
+        LentLog { log, machine }
+    }
+
+    /// Connects the tracker to the built Raft. Call this before the Raft runs, because log readers
+    /// that are created later serve replication and must not be tracked.
+    pub(super) fn attach<C, SM>(&self, raft: &Arc<LocalRaft<C, SM>>)
+    where
+        C: RaftTypeConfig,
+        SM: RaftStateMachine<C>,
+    {
+        self.users.close();
+        let (raft, users) = (Arc::downgrade(raft), self.users.clone());
+        self.on_core_exit.get_or_init(|| {
+            Box::new(move || {
+                let Some(raft) = raft.upgrade() else { return };
+                let mut last = Box::pin(queue_last(Raft::clone(&raft), users.token()));
+                // The first poll must happen now, because it keeps the queue open.
+                if last.as_mut().now_or_never().is_none() {
+                    drop(raft.origin.handle.runtime().spawn(last));
+                }
+            })
+        });
+    }
+
+    /// Waits until the state machine has applied its last entry. The core must have stopped.
+    pub(super) async fn wait(&self) {
+        self.users.wait().await;
+    }
+}
+
+/// Queues a request that holds `token` until the state machine reaches it.
+async fn queue_last<C, SM>(raft: Raft<C, SM>, token: TaskTrackerToken)
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    let queued = raft.external_state_machine_request(|_| {
+        drop(token);
+        Box::pin(ready(()))
+    });
+    // This only fails if the state machine has already stopped.
+    drop(queued.await);
+}
+
+/// A log that reports to a [`MachineTracker`].
 pub(super) struct LentLog<L> {
     log: L,
-    machine: TaskTracker,
+    machine: MachineTracker,
+}
+
+impl<L> Drop for LentLog<L> {
+    fn drop(&mut self) {
+        if let Some(on_core_exit) = self.machine.on_core_exit.get() {
+            on_core_exit();
+        }
+    }
 }
 
 /// A reader of a [`LentLog`].
 pub(super) struct LentReader<R> {
     reader: R,
     _machine: Option<TaskTrackerToken>,
-}
-
-impl<L> LentLog<L> {
-    /// Wraps `log`. Readers created before `machine` is closed belong to the state machine, and the
-    /// tracker becomes empty when they are dropped. Close the tracker before the Raft runs, because
-    /// later readers serve replication to other nodes.
-    pub(super) const fn new(log: L, machine: TaskTracker) -> Self {
-        Self { log, machine }
-    }
 }
 
 impl<C, L> RaftLogStorage<C> for LentLog<L>
@@ -50,9 +112,10 @@ where
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
+        let users = self.machine.users.clone();
         LentReader {
             reader: self.log.get_log_reader().await,
-            _machine: (!self.machine.is_closed()).then(|| self.machine.token()),
+            _machine: (!users.is_closed()).then(|| users.token()),
         }
     }
 

@@ -16,6 +16,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Raft, RaftTypeConfig, ServerState};
 use quicraft_transport::openraft_010::NodeIds;
+use quicraft_transport::openraft_010::compat::StandardMembership;
 use quicraft_transport::{NodeId, Refusal};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
@@ -33,6 +34,7 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) now: WatchReceiverOf<C, RaftMetrics<C>>,
     pub(super) server_now: WatchReceiverOf<C, RaftServerMetrics<C>>,
     pub(super) ids: NodeIds<C::NodeId>,
+    pub(super) standard: StandardMembership<C>,
     pub(crate) origin: Arc<Origin>,
     /// Whether membership changes keep the `Node` value that the group already stores for a member.
     pub(super) keep_nodes: bool,
@@ -44,10 +46,9 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Returns openraft's ID for `node`, or `None` for the invalid ID 0.
+    /// Returns openraft's ID for `node`, or `None` if `node` is 0 or is not in the mapping.
     pub(super) fn id_of(&self, node: u64) -> Option<C::NodeId> {
-        let node = NodeId::new(node).ok()?;
-        Some(self.ids.raft(node))
+        self.ids.try_raft(NodeId::new(node).ok()?)
     }
 
     /// Returns the voters other than this node.

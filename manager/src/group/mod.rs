@@ -22,10 +22,12 @@ use std::fmt;
 use std::future::ready;
 use std::sync::{Arc, Mutex};
 
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
-use openraft::raft::linearizable_read::Linearizer;
+use openraft::metrics::{Metric, WaitError};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
-use openraft::{Raft, RaftTypeConfig, ReadPolicy};
+use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ReadPolicy};
+use quicraft_transport::openraft_010::compat::StandardMembership;
 use quicraft_transport::openraft_010::{NodeIds, RaftFactory, SnapshotIo};
 use quicraft_transport::{GroupId, Registration, TransportHandle};
 use tokio::time::{Instant, timeout_at};
@@ -39,7 +41,7 @@ use crate::config::RaftManagerConfig;
 use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::raft_config::staggered;
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
-use lent::LentLog;
+use lent::MachineTracker;
 pub(crate) use local_raft::LocalRaft;
 pub(crate) use returning::{Left, Returned};
 use service::GroupService;
@@ -97,8 +99,8 @@ pub struct Group<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
 pub(crate) struct GroupInner<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) client: GroupClient,
     pub(crate) raft: Arc<LocalRaft<C, SM>>,
-    /// Becomes empty when the state machine has stopped, which happens after the Raft stops.
-    machine: TaskTracker,
+    /// The state machine stops later than the Raft does.
+    machine: MachineTracker,
     /// Keeps the group reachable by peers until it is dropped.
     registration: Mutex<Option<Registration>>,
 }
@@ -169,6 +171,13 @@ where
             group: origin.name.clone(),
             reason,
         };
+        let standard = StandardMembership::check().ok_or_else(|| {
+            let group = origin.name.clone();
+            StartGroupError::CustomMembership { group }
+        })?;
+        let node = handle.node_id();
+        let me = ids.try_raft(node);
+        let me = me.ok_or_else(|| failed(format!("`NodeIds` has no Raft ID for node {node}")))?;
         let returned = Returned::of(left, &mut spec.log).await;
         let returned = returned.map_err(|error| failed(error.to_string()))?;
         let factory = RaftFactory::with_ids(handle, id, spec.snapshots.clone(), ids.clone());
@@ -178,23 +187,23 @@ where
             openraft::Config::clone(&spec.raft)
         };
         let entries_wanted = purging::keep_more(&mut settings, origin.config.catch_up_entries_max);
-        let machine = TaskTracker::new();
-        let log = LentLog::new(spec.log, machine.clone());
-        let me = ids.raft(handle.node_id());
+        let machine = MachineTracker::default();
+        let log = machine.lend(spec.log);
         let built = Raft::build(me, Arc::new(settings), factory, log, spec.machine).await;
-        machine.close();
         let raft = built.map_err(|error| failed(error.to_string()))?;
         let raft = Arc::new(LocalRaft {
             now: raft.metrics(),
             server_now: raft.server_metrics(),
             raft,
             ids,
+            standard,
             origin: Arc::clone(&origin),
             keep_nodes,
             returned,
             writes: Writes::<C>::new(),
             forwarded: TaskTracker::new(),
         });
+        machine.attach(&raft);
         let service = GroupService::new(Arc::clone(&raft), spec.snapshots);
         let registration = handle.register(id, Arc::new(service)).map_err(|source| {
             StartGroupError::Registered {
@@ -275,17 +284,20 @@ where
         let point = client.read_point(policy.clone(), deadline, Some(here));
         let (asked, point) = point.await?;
         let wait = deadline.saturating_duration_since(Instant::now());
-        let linearizer = Linearizer::new(raft.node_id().clone(), point.clone(), None);
-        match linearizer.try_await_ready(raft, Some(wait)).await {
-            Ok(Ok(_)) => Ok(point.index()),
-            Ok(Err(behind)) => {
-                let last = format!(
-                    "this node has applied {:?} but the read needs {point}",
-                    behind.applied()
-                );
+        let applied = Metric::Applied(Some(point.log_id().clone()));
+        match raft.wait(Some(wait)).ge(applied, "a read").await {
+            Ok(_) => Ok(point.index()),
+            Err(WaitError::Timeout(..)) => {
+                let applied = raft.now.borrow_watched().last_applied.index();
+                let (applied, needed) = (applied.unwrap_or(0), point.index());
+                let last =
+                    format!("this node has applied entry {applied}, but the read needs {needed}");
                 Err(client.origin.no_leader(Some(asked), wait, last))
             }
-            Err(error) => Err(self.ended(error)),
+            Err(WaitError::ShuttingDown) => {
+                let state = raft.now.borrow_watched().running_state.clone();
+                Err(self.ended(state.err().unwrap_or(Fatal::Stopped)))
+            }
         }
     }
 

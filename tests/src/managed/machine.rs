@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::BytesMut;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::type_config::alias::{
+    EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
+};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
 use quicraft_manager::{Meta, MetaState};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
@@ -73,7 +75,7 @@ impl MetaMachine {
     fn apply_payload(
         &self,
         id: LogIdOf<MetaTypes>,
-        payload: EntryPayload<MetaEntry, u64, openraft::BasicNode>,
+        payload: EntryPayloadOf<MetaTypes>,
     ) -> MetaAnswer {
         let mut state = self.state();
         state.last = Some(id);

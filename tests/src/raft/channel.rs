@@ -14,12 +14,13 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{AnyError, BasicNode, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2};
+use quicraft_transport::openraft_010::compat::{AppendOutcome, AppendResponse};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -155,7 +156,7 @@ impl<S: SnapshotStore> RaftNetworkV2<TypeConfig> for ChannelClient<S> {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResponse<TypeConfig>, RPCError<TypeConfig>> {
         Ok(self
             .call(async |node| node.append_entries(request).await)
             .await?)
@@ -168,7 +169,7 @@ impl<S: SnapshotStore> RaftNetworkV2<TypeConfig> for ChannelClient<S> {
     ) -> BoxFuture<
         's,
         Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            BoxStream<'s, Result<AppendOutcome<TypeConfig>, RPCError<TypeConfig>>>,
             RPCError<TypeConfig>,
         >,
     >
@@ -242,7 +243,7 @@ impl<S: SnapshotStore> RaftNetworkV2<TypeConfig> for ChannelClient<S> {
 fn refused<T: Send + 'static>(
     input: impl Stream<Item = T> + Send + Unpin + 'static,
     error: RPCError<TypeConfig>,
-) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> + Send {
+) -> impl Stream<Item = Result<AppendOutcome<TypeConfig>, RPCError<TypeConfig>>> + Send {
     stream::unfold(Some((input, error)), async |state| {
         let (mut input, error) = state?;
         input.next().await?;

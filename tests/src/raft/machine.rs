@@ -10,7 +10,9 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::type_config::alias::{
+    EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
+};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -97,11 +99,7 @@ impl<S: SnapshotStore> Machine<S> {
 }
 
 impl State {
-    fn apply(
-        &mut self,
-        id: LogIdOf<TypeConfig>,
-        payload: EntryPayload<Command, u64, openraft::BasicNode>,
-    ) {
+    fn apply(&mut self, id: LogIdOf<TypeConfig>, payload: EntryPayloadOf<TypeConfig>) {
         self.last = Some(id);
         match payload {
             EntryPayload::Blank => {}

@@ -1,9 +1,10 @@
 //! One node of one Raft group, on a network that the test provides.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::errors::{ClientWriteError, Fatal, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
 use openraft::network::NetSnapshot;
 use openraft::raft::ClientWriteResponse;
 use openraft::storage::RaftStateMachine;
@@ -72,7 +73,7 @@ impl<S: SnapshotStore> RaftNode<S> {
         network: N,
         log: MemLog,
         machine: Machine<S>,
-    ) -> Result<Self, Fatal<TypeConfig>>
+    ) -> Result<Self, Box<dyn Error + Send + Sync>>
     where
         N: RaftNetworkFactory<TypeConfig>,
         N::Network: NetSnapshot<

@@ -1,5 +1,7 @@
 //! Tests of the transport's guarantees on a simulated network.
 
+mod alpha_bugs;
+mod append_order;
 mod bad_bytes;
 mod bad_days;
 mod before_proof;
@@ -7,6 +9,7 @@ mod both_dial;
 mod busy_paths;
 mod by_need;
 mod calls;
+mod changing_ids;
 mod clauses;
 mod commits;
 mod crashes;

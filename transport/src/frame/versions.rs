@@ -2,10 +2,9 @@
 
 /// The highest protocol version that this crate supports.
 ///
-/// Version 2 added progress reports on append streams (L7), and version 3 let calls share a stream
-/// (L6). Versions 1 and 2 were never released. Version 4 collects all changes up to the next
-/// release.
-pub const PROTOCOL_VERSION: u16 = 4;
+/// Version 3 is that of release `25a1ee9`, and version 4 that of release `b5741c3`. Version 5
+/// collects all changes up to the next release.
+pub const PROTOCOL_VERSION: u16 = 5;
 
 /// Returns the version of the Raft message format for a protocol version. The two numbers are
 /// equal, so that neither can change without the other.
@@ -22,10 +21,10 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// The versions that this crate supports: [`PROTOCOL_VERSION`] and the version before it.
+    /// The versions that this crate supports: 3 to [`PROTOCOL_VERSION`].
     pub const SPOKEN: Self = Self {
-        // V4: supporting the previous version allows rolling upgrades.
-        min: PROTOCOL_VERSION - 1,
+        // V4: supporting the versions of all releases allows rolling upgrades.
+        min: 3,
         max: PROTOCOL_VERSION,
     };
 
@@ -87,13 +86,13 @@ mod tests {
     /// V1: the golden bytes and the order of frames belong to this protocol version.
     #[test]
     fn golden_version() {
-        assert_eq!(PROTOCOL_VERSION, 4);
+        assert_eq!(PROTOCOL_VERSION, 5);
     }
 
     /// V4: a release supports its own protocol version and the previous one.
     #[test]
     fn current_and_previous_versions_are_supported() {
-        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 4));
+        assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 5));
         assert_eq!(Versions::new(4, 3), None);
     }
 

@@ -11,13 +11,14 @@ use openraft::network::{
     RaftNetworkV2,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{OptionalSend, RaftNetworkFactory, RaftTypeConfig};
 
 use super::append::AppendResult;
+use super::compat::AppendResponse;
 use super::factory::RaftFactory;
 use super::network::{RaftNetwork, append_once};
 use crate::link::{LinkState, Peer};
@@ -82,14 +83,6 @@ pub struct BesideNetwork<C: RaftTypeConfig, S, N> {
     own: N,
 }
 
-impl<C: RaftTypeConfig, S: SnapshotIo, N> BesideNetwork<C, S, N> {
-    /// Returns whether there is a link to the peer.
-    fn linked(&self) -> bool {
-        let peer = self.quicraft.client.peer.as_ref();
-        peer.is_some_and(|peer| peer.state.phase.borrow().state == LinkState::Up)
-    }
-}
-
 /// Waits until the link comes up or goes down, which moves the peer to the other network.
 async fn moved(peer: Option<Peer>, was_linked: bool) {
     let Some(peer) = peer else {
@@ -120,7 +113,7 @@ where
         &mut self,
         request: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResponse<C>, RPCError<C>> {
         let ends = self.quicraft.client.ends.clone();
         append_once(self, &ends, request, option).await
     }
@@ -135,7 +128,7 @@ where
     where
         In: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
-        let linked = self.linked();
+        let linked = self.quicraft.is_linked();
         let moved = moved(self.quicraft.client.peer.clone(), linked);
         let opened = match linked {
             true => RaftNetworkV2::stream_append(&mut self.quicraft, input, option),
@@ -152,7 +145,7 @@ where
         request: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        match self.linked() {
+        match self.quicraft.is_linked() {
             true => RaftNetworkV2::vote(&mut self.quicraft, request, option).await,
             false => NetVote::vote(&mut self.own, request, option).await,
         }
@@ -163,7 +156,7 @@ where
         request: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        match self.linked() {
+        match self.quicraft.is_linked() {
             true => RaftNetworkV2::pre_vote(&mut self.quicraft, request, option).await,
             false => NetVote::pre_vote(&mut self.own, request, option).await,
         }
@@ -176,7 +169,7 @@ where
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        match self.linked() {
+        match self.quicraft.is_linked() {
             true => {
                 let quicraft = &mut self.quicraft;
                 RaftNetworkV2::full_snapshot(quicraft, vote, snapshot, cancel, option).await
@@ -192,14 +185,14 @@ where
         request: TransferLeaderRequest<C>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
-        match self.linked() {
+        match self.quicraft.is_linked() {
             true => RaftNetworkV2::transfer_leader(&mut self.quicraft, request, option).await,
             false => NetTransferLeader::transfer_leader(&mut self.own, request, option).await,
         }
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        match self.linked() {
+        match self.quicraft.client.is_linked() {
             true => RaftNetworkV2::backoff(&self.quicraft),
             false => NetBackoff::backoff(&self.own),
         }

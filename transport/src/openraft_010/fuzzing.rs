@@ -9,7 +9,7 @@ use openraft::type_config::alias::VoteOf;
 use super::limits::CODEC_INPUT_BYTES_MAX;
 use super::wire::{
     AppendReply, AppendSplitter, SnapshotHead, SnapshotOfferRequest, TransferReply,
-    TransferRequest, VoteReply, VoteRequestBody, decode_append,
+    TransferRequest, VoteReply, decode_append, decode_vote, encode_vote, method,
 };
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::host_value::ValueForm;
@@ -79,8 +79,8 @@ pub fn encoded_again<C: RaftTypeConfig>(
         RaftMessage::Append => append_again::<C>(bytes, ValueForm::Positional),
         RaftMessage::AppendNamed => append_again::<C>(bytes, ValueForm::Named),
         RaftMessage::AppendReply => AppendReply::<C>::decode(bytes).map(|message| message.encode()),
-        RaftMessage::Vote => VoteRequestBody::<C>::decode(bytes)
-            .map(|request| encode(&VoteRequestBody::from(request))),
+        RaftMessage::Vote => decode_vote::<C>(method::VOTE, bytes)
+            .map(|(request, claim)| encode_vote(request, claim, None).1),
         RaftMessage::VoteReply => {
             VoteReply::<C>::decode(bytes).map(|response| encode(&VoteReply::from(response)))
         }

@@ -190,6 +190,13 @@ pub const HEARTBEATS_ANSWERED_MAX: usize = 65_536;
 /// least 50 ms. With one window at each end, most of that time must remain for the network.
 pub const HEARTBEAT_WINDOW_MAX: Duration = Duration::from_millis(10);
 
+/// How long a follower on openraft 0.10.0-alpha.37 lets a heartbeat response wait for the log to be
+/// flushed. After that, it acknowledges the heartbeat without the flush.
+pub const HEARTBEAT_FLUSH_WAIT: Duration = Duration::from_millis(5);
+
+/// Maximum number of log IDs in a conflict hint. openraft 0.10.2 sends at most 8.
+pub const CONFLICT_HINT_IDS_MAX: usize = 64;
+
 /// Maximum dial backoff derived from a Raft configuration, however long its election timeout is.
 pub const DERIVED_DIAL_BACKOFF_MAX: Duration = Duration::from_secs(5);
 

@@ -1,4 +1,4 @@
-//! The network layer for openraft 0.10.
+//! The network layer for openraft 0.10. It supports both 0.10.2 and 0.10.0-alpha.37.
 //!
 //! Use [`RaftFactory`] as each group's network, and call [`serve`] to handle incoming RPCs. The
 //! factory creates a [`RaftNetwork`] for each peer, which encodes requests and sends them on a lane
@@ -18,7 +18,7 @@
 //!
 //! openraft::declare_raft_types!(Types: D = String, R = String);
 //!
-//! `node_id` must be the ID in this node's certificate.
+//! // `node_id` must be the ID in this node's certificate.
 //! async fn start_group<SM: RaftStateMachine<Types, SnapshotData = Cursor<Vec<u8>>>>(
 //!     transport: &TransportHandle,
 //!     node_id: u64,
@@ -59,6 +59,9 @@ mod timing;
 mod append;
 #[cfg(feature = "openraft-010")]
 mod beside;
+#[cfg(feature = "openraft-010")]
+#[doc(hidden)]
+pub mod compat;
 #[cfg(feature = "openraft-010")]
 mod dispatcher;
 #[cfg(feature = "openraft-010")]

@@ -18,18 +18,19 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout};
 use openraft::network::{Backoff, RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{OptionalSend, RPCTypes, RaftTypeConfig};
 
 use super::append::{AppendContext, AppendResult, Outage, pipeline};
+use super::compat::{AppendResponse, response_of, transfer_claim};
 use super::errors::{rpc_error, snapshot_error};
 use super::heartbeat::HeartbeatClient;
 use super::wire::{
     HeartbeatReply, SnapshotHead, TransferReply, TransferRequest, VoteReply, VoteRequestBody,
-    encode_heartbeat, end_of, method,
+    encode_heartbeat, encode_vote, end_of, method,
 };
 use crate::link::Peer;
 use crate::raft_common::client::{Client, Ends, raise_unsendable};
@@ -48,7 +49,8 @@ pub struct RaftNetwork<C: RaftTypeConfig, S> {
     pub(super) client: Client<C::NodeId, S>,
     /// The peer's outage state, which persists across this client's append sessions.
     outage: Outage,
-    /// Set only if this is a heartbeat client.
+    is_for_heartbeats: bool,
+    /// Set if this is a heartbeat client and the target is a peer.
     heartbeats: Option<HeartbeatClient>,
     config: PhantomData<fn() -> C>,
 }
@@ -59,6 +61,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         Self {
             outage: Outage::of(client.peer.as_ref()),
             client,
+            is_for_heartbeats: false,
             heartbeats: None,
             config: PhantomData,
         }
@@ -70,9 +73,25 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         let peer = client.peer.as_ref();
         let heartbeats = peer.map(|peer| HeartbeatClient::new(heartbeats, peer, group));
         Self {
+            is_for_heartbeats: true,
             heartbeats,
             ..Self::new(client)
         }
+    }
+
+    /// Switches to another peer if the target's Raft ID now maps to a different certificate.
+    fn refresh(&mut self) {
+        match self.client.remapped() {
+            Some(client) if self.is_for_heartbeats => *self = Self::for_heartbeats(client),
+            Some(client) => *self = Self::new(client),
+            None => {}
+        }
+    }
+
+    /// Returns whether there is a link to the peer that the target currently maps to.
+    pub(super) fn is_linked(&mut self) -> bool {
+        self.refresh();
+        self.client.is_linked()
     }
 
     fn failed(&self, purpose: Purpose, failure: impl Into<CallFailure>) -> RPCError<C> {
@@ -112,12 +131,13 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
             let ended = || self.failed(Purpose::Append, RaftCallError::SessionEnded(route));
             return reply.unwrap_or_else(|| Err(ended()));
         }
+        let implied = self.client.ids.is_fixed().then_some(&ends.own);
         let beating = async {
             let (prev, mut bytes) = (request.prev_log_id.clone(), BytesMut::with_capacity(32));
-            encode_heartbeat(request, &ends.own, &mut bytes).map_err(|error| route.wire(error))?;
+            encode_heartbeat(request, implied, &mut bytes).map_err(|error| route.wire(error))?;
             let reply = heartbeats.send(bytes, limit).await?;
             let reply = reply.ok_or(WireError::Malformed("invalid heartbeat response frame"));
-            let reply = reply.and_then(|reply| HeartbeatReply::decode(&reply)?.judge(prev));
+            let reply = reply.and_then(|reply| HeartbeatReply::<C>::decode(&reply)?.judge(prev));
             Ok::<_, CallFailure>(reply.map_err(|error| route.wire(error))?)
         };
         let beaten = beating.await;
@@ -204,7 +224,7 @@ pub(super) async fn append_once<C, N>(
     ends: &Ends<C::NodeId>,
     request: AppendEntriesRequest<C>,
     option: RPCOption,
-) -> Result<AppendEntriesResponse<C>, RPCError<C>>
+) -> Result<AppendResponse<C>, RPCError<C>>
 where
     C: RaftTypeConfig,
     N: RaftNetworkV2<C>,
@@ -227,10 +247,11 @@ where
             &RaftCallError::SessionEnded(ends.route).into(),
         )
     };
-    Ok(match reply.ok_or_else(ended)?? {
-        Ok(log_id) if log_id != last => AppendEntriesResponse::PartialSuccess(log_id),
-        reply => reply.into(),
-    })
+    match reply.ok_or_else(ended)?? {
+        // The stream ended after only some of the request's frames were acknowledged.
+        Ok(log_id) if log_id != last => Err(ended()),
+        outcome => Ok(response_of::<C>(outcome)),
+    }
 }
 
 impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
@@ -240,7 +261,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         &mut self,
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResponse<C>, RPCError<C>> {
         let ends = self.client.ends.clone();
         append_once(self, &ends, rpc, option).await
     }
@@ -253,12 +274,11 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
     where
         In: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
+        self.refresh();
         // Never fail here. openraft waits out its backoff inside `input`, so a request must be
         // taken before an error is reported. If there is no peer, each request fails individually.
         let replies = match &self.client.peer {
-            Some(peer) if self.heartbeats.is_none() => {
-                self.replicate(peer, input, option.hard_ttl())
-            }
+            Some(peer) if !self.is_for_heartbeats => self.replicate(peer, input, option.hard_ttl()),
             _ => self.heartbeats(input, option.soft_ttl()),
         };
         Box::pin(ready(Ok(replies)))
@@ -269,8 +289,11 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         rpc: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        let (question, read) = (encode(&VoteRequestBody::from(rpc)), VoteReply::decode);
-        self.ask(Purpose::Vote, method::VOTE, question, option, read)
+        self.refresh();
+        let version = self.client.peer.as_ref().and_then(Peer::version);
+        let claim = transfer_claim(&rpc);
+        let (method, question) = encode_vote(rpc, claim, version);
+        self.ask(Purpose::Vote, method, question, option, VoteReply::decode)
             .await
     }
 
@@ -279,6 +302,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         rpc: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.refresh();
         let (question, read) = (encode(&VoteRequestBody::from(rpc)), VoteReply::decode);
         self.ask(Purpose::Vote, method::PRE_VOTE, question, option, read)
             .await
@@ -291,6 +315,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+        self.refresh();
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
@@ -303,6 +328,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         request: TransferLeaderRequest<C>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
+        self.refresh();
         let (purpose, method) = (Purpose::TransferLeader, method::TRANSFER_LEADER);
         let question = encode(&TransferRequest::from(request));
         self.ask(

@@ -12,7 +12,7 @@ use super::errors::{CallFailure, RaftCallError, Route};
 use super::limits::APPEND_STALL_ROUND_TRIPS;
 use super::node_ids::NodeIds;
 use super::wire::{OversizedEntry, UnsendableEntry, WireError};
-use crate::link::{CallLane, LinkNeed, Peer, Request};
+use crate::link::{CallLane, LinkNeed, LinkState, Peer, Request};
 use crate::{CallError, Event, GroupId, PeerAddress, RefusalCode, TransportHandle};
 
 /// A function that extracts addresses from an openraft node.
@@ -45,37 +45,31 @@ impl<I, N, S> Clients<I, N, S> {
 
     /// Creates a client for `target`, and adds its addresses to the roster if they are known. Does
     /// no I/O.
-    pub(crate) fn client(&self, target: I, node: &N) -> Client<I, S> {
-        let (handle, own) = (&self.handle, self.handle.node_id());
+    pub(crate) fn client(&self, target: I, node: &N) -> Client<I, S>
+    where
+        I: Clone,
+    {
+        let own = self.handle.node_id();
         let route = Route {
             own: own.get(),
             target: self.ids.number(&target),
             group: self.group,
         };
-        // openraft never intends to call its own node, and would panic if such a call succeeded.
-        // Node 0 does not exist.
-        let peer = NodeId::new(route.target).ok().filter(|id| *id != own);
-        let known = self.addresses.as_ref().map(|addresses| addresses(node));
-        if let (Some(peer), Some(known)) = (peer, known.filter(|known| !known.is_empty()))
-            && let Err(error) = handle.roster().remember(peer, known)
-        {
-            tracing::warn!(
-                target: "quicraft::raft",
-                peer = peer.get(), %error, "failed to add the peer's addresses to the roster"
-            );
-        }
-        let peer = peer.map(|id| handle.peer(id));
-        Client {
-            handle: handle.clone(),
-            ends: Ends {
-                route,
-                own: self.ids.raft(own),
-                target,
-            },
-            _need: peer.as_ref().map(Peer::keep_link),
-            peer,
-            snapshots: Arc::clone(&self.snapshots),
-        }
+        let ends = Ends {
+            route,
+            // If the mapping lacks this node, the ID only appears in the text of timeout errors.
+            own: self.ids.try_raft(own).unwrap_or_else(|| target.clone()),
+            target,
+        };
+        let addresses = self.addresses.as_ref().map(|addresses| addresses(node));
+        let (ids, snapshots) = (self.ids.clone(), Arc::clone(&self.snapshots));
+        Client::new(
+            &self.handle,
+            ends,
+            ids,
+            addresses.unwrap_or_default(),
+            snapshots,
+        )
     }
 }
 
@@ -113,7 +107,10 @@ impl From<Route> for Ends<u64> {
 pub(crate) struct Client<I, S> {
     pub(crate) handle: TransportHandle,
     pub(crate) ends: Ends<I>,
-    /// `None` if the target is this node or node 0, neither of which can be a peer.
+    pub(crate) ids: NodeIds<I>,
+    /// The target's addresses according to the membership, if the application stores them there.
+    addresses: Vec<PeerAddress>,
+    /// `None` if the target is this node, or has no certificate ID.
     pub(crate) peer: Option<Peer>,
     /// Keeps the link to the peer open for as long as this client exists.
     _need: Option<LinkNeed>,
@@ -121,6 +118,54 @@ pub(crate) struct Client<I, S> {
 }
 
 impl<I, S> Client<I, S> {
+    fn new(
+        handle: &TransportHandle,
+        ends: Ends<I>,
+        ids: NodeIds<I>,
+        addresses: Vec<PeerAddress>,
+        snapshots: Arc<S>,
+    ) -> Self {
+        // openraft never intends to call its own node, and would panic if such a call succeeded.
+        let peer = NodeId::new(ends.route.target).ok();
+        let peer = peer.filter(|id| *id != handle.node_id());
+        if let Some(peer) = peer
+            && !addresses.is_empty()
+            && let Err(error) = handle.roster().remember(peer, addresses.clone())
+        {
+            tracing::warn!(target: "quicraft::raft", peer = peer.get(), %error, "failed to add the peer's addresses to the roster");
+        }
+        let peer = peer.map(|id| handle.peer(id));
+        Self {
+            handle: handle.clone(),
+            ends,
+            ids,
+            addresses,
+            _need: peer.as_ref().map(Peer::keep_link),
+            peer,
+            snapshots,
+        }
+    }
+
+    /// Returns a replacement for this client if its target now maps to a different certificate.
+    pub(crate) fn remapped(&self) -> Option<Self>
+    where
+        I: Clone,
+    {
+        let target = self.ids.number(&self.ends.target);
+        (target != self.ends.route.target).then(|| {
+            let mut ends = self.ends.clone();
+            ends.route.target = target;
+            let (ids, snapshots) = (self.ids.clone(), Arc::clone(&self.snapshots));
+            Self::new(&self.handle, ends, ids, self.addresses.clone(), snapshots)
+        })
+    }
+
+    /// Returns whether there is a link to the peer.
+    pub(crate) fn is_linked(&self) -> bool {
+        let peer = self.peer.as_ref();
+        peer.is_some_and(|peer| peer.state.phase.borrow().state == LinkState::Up)
+    }
+
     /// Returns the peer, or an error if the target cannot be a peer.
     pub(crate) fn peer(&self) -> Result<&Peer, RaftCallError> {
         let none = RaftCallError::NoPeer(self.ends.route);

@@ -73,6 +73,11 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         if named == peer.get() {
             return Ok(());
         }
+        if named == 0 && !self.ids.is_fixed() {
+            let text =
+                format!("the Raft ID that node {peer} uses is not in this node's `NodeIds` yet");
+            return Err(Refusal::new(RefusalCode::Busy, text));
+        }
         (self.raise)(Event::OriginMismatch {
             peer,
             group: context.group,

@@ -61,7 +61,7 @@ impl Line {
     /// Raft method.
     pub(crate) const fn of(method: u16) -> Option<Self> {
         match method {
-            1..=9 => Some(Self::V010),
+            1..=10 => Some(Self::V010),
             33..=41 => Some(Self::V09),
             _ => None,
         }

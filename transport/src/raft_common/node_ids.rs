@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quicraft_identity::NodeId;
 
 type ToCertificate<I> = dyn Fn(&I) -> Option<NodeId> + Send + Sync;
-type ToRaft<I> = dyn Fn(NodeId) -> I + Send + Sync;
+type ToRaft<I> = dyn Fn(NodeId) -> Option<I> + Send + Sync;
 
 /// A two-way mapping between an application's node IDs and the node IDs in certificates.
 ///
@@ -24,9 +24,12 @@ type ToRaft<I> = dyn Fn(NodeId) -> I + Send + Sync;
 ///
 /// All nodes in a group must use the same mapping, and the two conversions must be inverses. A peer
 /// whose ID does not map to its own certificate is refused for impersonating another node.
+///
+/// For IDs that are chosen at run time, such as UUIDs, use [`NodeIds::lookup`].
 pub struct NodeIds<I> {
     to_certificate: Arc<ToCertificate<I>>,
     to_raft: Arc<ToRaft<I>>,
+    is_fixed: bool,
 }
 
 impl<I> NodeIds<I> {
@@ -41,7 +44,50 @@ impl<I> NodeIds<I> {
     ) -> Self {
         Self {
             to_certificate: Arc::new(certificate),
+            to_raft: Arc::new(move |node| Some(raft(node))),
+            is_fixed: true,
+        }
+    }
+
+    /// Creates a mapping that looks IDs up in a table of the application's, which may change while
+    /// the group runs. Each group can have its own table.
+    ///
+    /// Both functions return `None` for a node that is not in the table. They are called for every
+    /// RPC and must not block. RPCs between two nodes fail, and are retried, until each has the
+    /// other in its table. This node's own entry must exist before the group is served.
+    ///
+    /// The table must be one-to-one. Remove a replica from the group's membership before you start
+    /// another replica of that group on the same node, or the leader will count the new replica's
+    /// acknowledgements for the old one. The table cannot be stored only in the group's own log,
+    /// because a follower that lags must recognize a leader that has joined since.
+    ///
+    /// ```
+    /// use std::collections::BTreeMap;
+    /// use std::sync::{Arc, RwLock};
+    ///
+    /// use quicraft_transport::{NodeId, openraft_010::NodeIds};
+    ///
+    /// let table = Arc::new(RwLock::new(BTreeMap::<u128, NodeId>::new()));
+    /// let (forward, back) = (table.clone(), table.clone());
+    /// let ids = NodeIds::lookup(
+    ///     move |uuid| forward.read().ok()?.get(uuid).copied(),
+    ///     move |node| Some(*back.read().ok()?.iter().find(|(_, it)| **it == node)?.0),
+    /// );
+    ///
+    /// let (uuid, node) = (0x936d_a01f_9abd_4d9d_80c7_02af_85c8_22a8, NodeId::new(4)?);
+    /// assert_eq!(ids.try_raft(node), None);
+    /// table.write().unwrap().insert(uuid, node);
+    /// assert_eq!(ids.try_raft(node), Some(uuid));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn lookup(
+        certificate: impl Fn(&I) -> Option<NodeId> + Send + Sync + 'static,
+        raft: impl Fn(NodeId) -> Option<I> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            to_certificate: Arc::new(certificate),
             to_raft: Arc::new(raft),
+            is_fixed: false,
         }
     }
 
@@ -52,8 +98,24 @@ impl<I> NodeIds<I> {
     }
 
     /// Returns the openraft node ID for a certificate node ID.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the mapping was created with [`NodeIds::lookup`] and does not contain `node`. Use
+    /// [`NodeIds::try_raft`] with such a mapping.
     pub fn raft(&self, node: NodeId) -> I {
+        let id = self.try_raft(node);
+        id.unwrap_or_else(|| panic!("`NodeIds` has no Raft ID for node {node}"))
+    }
+
+    /// Returns the openraft node ID for a certificate node ID, or `None` if it is not known.
+    pub fn try_raft(&self, node: NodeId) -> Option<I> {
         (self.to_raft)(node)
+    }
+
+    /// Returns whether the mapping is complete and the same on all nodes at all times.
+    pub(crate) const fn is_fixed(&self) -> bool {
+        self.is_fixed
     }
 }
 
@@ -78,6 +140,7 @@ impl<I> Clone for NodeIds<I> {
         Self {
             to_certificate: Arc::clone(&self.to_certificate),
             to_raft: Arc::clone(&self.to_raft),
+            is_fixed: self.is_fixed,
         }
     }
 }

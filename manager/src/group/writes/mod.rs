@@ -16,11 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _};
-use openraft::RaftTypeConfig;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{Fatal, RaftError};
 use openraft::storage::RaftStateMachine;
+use openraft::{Raft, RaftTypeConfig};
 use quicraft_transport::NodeId;
+use quicraft_transport::openraft_010::compat::CallWithDefault as _;
 use tokio::time::{Instant, timeout_at};
 
 use self::callers::Callers;
@@ -136,7 +137,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         callers: Callers<Written<C>>,
         _turn: Option<Turn>,
     ) {
-        let results = self.client_write_many(commands).try_flatten_stream();
+        let results = Raft::client_write_many.call_with_default(&self.raft, commands);
+        let results = results.try_flatten_stream();
         let answers = results.map_ok(|result| match result {
             Ok(written) => Ok((written.log_id, written.response)),
             Err(error) => Err(self.not_written(RaftError::APIError(error))),

@@ -77,7 +77,8 @@ impl<N: Network> Cluster<N> {
             for node in NODES {
                 let factory = network.factory(node, group)?;
                 let (log, machine) = (MemLog::new(), Machine::new(InMemory));
-                let raft = RaftNode::build(node, raft_config(), factory, log, machine).await?;
+                let raft = RaftNode::build(node, raft_config(), factory, log, machine).await;
+                let raft = raft.map_err(|error| error.to_string())?;
                 network.serve(node, group, raft.raft.clone())?;
                 raft.raft.run();
                 nodes.push(raft);

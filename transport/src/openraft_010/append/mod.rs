@@ -25,12 +25,13 @@ use futures_util::{FutureExt as _, Stream};
 use openraft::RaftTypeConfig;
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::LogIdOf;
 
 use self::gathering::{Gathering, Next};
 use self::in_flight::InFlight;
 pub(crate) use self::outage::Outage;
+use super::compat::AppendOutcome;
 use super::errors::{is_outage, rpc_error};
 use super::limits::APPEND_HOLD_LIMIT;
 use super::wire::{AppendReply, AppendSplitter};
@@ -76,7 +77,7 @@ impl ReplyReceiver for AppendStreamReceiver {
 }
 
 /// One item of the stream that openraft reads.
-pub(crate) type AppendResult<C> = Result<StreamAppendResult<C>, RPCError<C>>;
+pub(crate) type AppendResult<C> = Result<AppendOutcome<C>, RPCError<C>>;
 
 /// The settings and shared state of an append session.
 pub(crate) struct AppendContext<I> {
@@ -298,7 +299,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
     }
 
     /// Ends the session with `item` as the final result.
-    fn last(&mut self, item: StreamAppendResult<C>) -> Option<AppendResult<C>> {
+    fn last(&mut self, item: AppendOutcome<C>) -> Option<AppendResult<C>> {
         self.close();
         self.unreported = None;
         self.failure = None;

@@ -6,11 +6,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
-use openraft::raft::StreamAppendError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::*;
+use crate::openraft_010::compat;
 use crate::openraft_010::testing::{GROUP, TestConfig, entry, leader_vote, log_id, played_session};
 use crate::openraft_010::wire::decode_append;
 use crate::raft_common::errors::Route;
@@ -220,7 +220,10 @@ async fn only_the_last_of_simultaneous_acknowledgements_is_reported() {
     played.reply(Reply::Conflict(log_id(3, 1, 3))).await;
     assert_eq!(acknowledged(played.next().await), 3);
     let conflict = played.next().await.unwrap().unwrap();
-    assert!(matches!(conflict, Err(StreamAppendError::Conflict(_))));
+    assert_eq!(
+        conflict,
+        Err(compat::conflict::<TestConfig>(log_id(3, 1, 3), None))
+    );
     played.assert_over().await;
 }
 
@@ -373,7 +376,7 @@ async fn a_conflict_ends_the_session() {
         let item = played.next().await.unwrap().unwrap();
         assert_eq!(
             item,
-            Err(StreamAppendError::Conflict(log_id(3, 1, conflict)))
+            Err(compat::conflict::<TestConfig>(log_id(3, 1, conflict), None))
         );
         played.assert_over().await;
     }
@@ -385,7 +388,10 @@ async fn a_higher_vote_ends_the_session() {
     played.ask(request(10, 14, 1)).await;
     played.reply(Reply::HigherVote(leader_vote(4, 2))).await;
     let item = played.next().await.unwrap().unwrap();
-    assert_eq!(item, Err(StreamAppendError::HigherVote(leader_vote(4, 2))));
+    assert_eq!(
+        item,
+        Err(compat::higher_vote::<TestConfig>(leader_vote(4, 2)))
+    );
     played.assert_over().await;
 }
 

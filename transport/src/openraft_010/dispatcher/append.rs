@@ -13,19 +13,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use openraft::RaftTypeConfig;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::LogIdOf;
+use tokio::task::coop::unconstrained;
 
 use super::{RaftService, stopped};
-use crate::Refusal;
 use crate::limits::SESSION_REQUESTS_MAX;
+use crate::openraft_010::compat::{AppendOutcome, outcome_of};
 use crate::openraft_010::limits::{APPEND_JOINED_BYTES_MAX, APPEND_JOINED_FRAMES_MAX};
 use crate::openraft_010::wire::{AppendReply, decode_append, end_of};
 use crate::raft_common::dispatcher::internal;
 use crate::raft_common::line::form_of;
 use crate::raft_common::snapshot::SnapshotIo;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext};
+use crate::{Refusal, RefusalCode};
 
 /// A received frame that is waiting for its response.
 struct Received<C: RaftTypeConfig> {
@@ -82,6 +84,26 @@ fn continues<C: RaftTypeConfig>(
     next.vote == request.vote && next.prev_log_id == end_of(request)
 }
 
+/// Refuses to report a conflict at `matched`, the log ID that this stream has just acknowledged.
+///
+/// A request can overtake its predecessor while openraft's input queue is full. Raft tolerates that,
+/// but the leader would conclude from the conflict that this node has lost entries. After a refusal
+/// it simply sends the request again.
+fn check_order<C: RaftTypeConfig>(
+    reply: AppendReply<C>,
+    matched: Option<&LogIdOf<C>>,
+) -> Result<AppendReply<C>, Refusal> {
+    match &reply {
+        AppendReply::Conflict(log_id) | AppendReply::HintedConflict(log_id, _)
+            if Some(log_id) == matched =>
+        {
+            let text = "an append overtook the one before it and must be sent again";
+            Err(Refusal::new(RefusalCode::Busy, text))
+        }
+        _ => Ok(reply),
+    }
+}
+
 impl<C, SM, S> RaftService<C, SM, S>
 where
     C: RaftTypeConfig,
@@ -94,7 +116,7 @@ where
         context: CallContext,
         requests: AppendStreamRequests,
     ) -> AppendStreamReplies {
-        let service = Arc::new(self);
+        let (service, version) = (Arc::new(self), context.version);
         let decoding = Arc::clone(&service);
         let arrived = requests.ready_chunks(APPEND_JOINED_FRAMES_MAX);
         let frames = arrived.scan(false, move |refused, bodies| {
@@ -103,20 +125,32 @@ where
             *refused = frames.iter().flatten().any(Result::is_err);
             ready(frames.map(stream::iter))
         });
-        let answers = frames.flatten().map(move |frame| {
+        let replies = frames.flatten().map(move |frame| {
             let service = Arc::clone(&service);
-            async move { service.append(frame?).await }
+            // When a task has used up its budget, tokio defers its futures and resumes them in a
+            // different order, so the requests would reach openraft out of order.
+            unconstrained(async move { service.append(frame?).await })
         });
-        let answers = answers.buffered(SESSION_REQUESTS_MAX);
-        Box::pin(stream::unfold(Some(answers), async |answers| {
-            let mut answers = answers?;
-            let answer = answers.next().await?;
-            // The session ends after the first unsuccessful response.
-            let more = matches!(answer, Ok(Ok(_))).then_some(answers);
-            let reply =
-                answer.and_then(|result| AppendReply::<C>::from(result).encode().map_err(internal));
-            Some((reply, more))
-        }))
+        let replies = replies.buffered(SESSION_REQUESTS_MAX);
+        Box::pin(stream::unfold(
+            Some((replies, None)),
+            move |state| async move {
+                let (mut replies, matched) = state?;
+                let reply = replies.next().await?;
+                let reply = reply.and_then(|outcome| {
+                    check_order(AppendReply::<C>::new(outcome, version), matched.as_ref())
+                });
+                // The session ends after the first unsuccessful response.
+                let next = match &reply {
+                    Ok(AppendReply::Matched(matched)) => Some((replies, matched.clone())),
+                    _ => None,
+                };
+                Some((
+                    reply.and_then(|reply| reply.encode().map_err(internal)),
+                    next,
+                ))
+            },
+        ))
     }
 
     /// Decodes the request in a frame and checks that it may be passed to openraft.
@@ -133,19 +167,19 @@ where
     }
 
     /// Passes a frame's request to openraft and returns the result.
-    async fn append(&self, frame: Received<C>) -> Result<StreamAppendResult<C>, Refusal> {
+    async fn append(&self, frame: Received<C>) -> Result<AppendOutcome<C>, Refusal> {
         // This response is sent only after the frame that it was merged into has succeeded.
         let Some(request) = frame.request else {
             return Ok(Ok(frame.last));
         };
         let prev = request.prev_log_id.clone();
-        match self.raft.append_entries(request).await.map_err(stopped)? {
+        let end = end_of(&request);
+        let response = self.raft.append_entries(request).await.map_err(stopped)?;
+        match outcome_of::<C>(response, prev, end.clone()) {
             // openraft accepts all entries or none. A partial success would make the
             // acknowledgements of merged frames wrong.
-            AppendEntriesResponse::PartialSuccess(_) => {
-                Err(internal("openraft accepted only part of an append"))
-            }
-            response => Ok(response.into_stream_result(prev, frame.last)),
+            Ok(matched) if matched < end => Err(internal("only part of an append was accepted")),
+            outcome => Ok(outcome.map(|_| frame.last)),
         }
     }
 }
@@ -205,6 +239,16 @@ mod tests {
             let frames = joined(vec![(request(1, 3), 1), (next, 1)]);
             assert_eq!(frames, [(Some(2), 2), (Some(1), last)]);
         }
+    }
+
+    #[test]
+    fn conflict_at_the_acknowledged_log_id_is_refused() {
+        let check = |index| {
+            let conflict = AppendReply::<TestConfig>::Conflict(log_id(3, 1, index));
+            check_order(conflict, Some(&log_id(3, 1, 5))).map_err(|refusal| refusal.code)
+        };
+        assert_eq!(check(5), Err(RefusalCode::Busy));
+        assert_eq!(check(6), Ok(AppendReply::Conflict(log_id(3, 1, 6))));
     }
 
     #[test]

@@ -29,8 +29,13 @@ impl GrantedLease {
         let (renewing, renewed) = watch::channel(());
         let raft = raft.clone();
         spawn(Box::pin(async move {
+            // The snapshot check shares this task because it also has to wait until `raft` runs.
+            let startup = async {
+                renew(&raft).await;
+                super::alpha::cover_purged_log(&raft).await;
+            };
             tokio::select! {
-                () = renew(&raft) => {}
+                () = startup => {}
                 () = renewing.closed() => {}
             }
         }));

@@ -5,6 +5,7 @@
 //! handshake. Group membership is *not* checked, because a lagging follower must accept a leader
 //! that it does not know yet.
 
+mod alpha;
 mod append;
 mod guard;
 mod lease;
@@ -16,16 +17,17 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::StreamAppendError;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{Raft, RaftTypeConfig};
 use tokio::io::AsyncRead;
 
 use self::lease::GrantedLease;
+use super::compat::{TransferClaim, outcome_of, split_hint};
 use super::wire::{
     HeartbeatReply, SnapshotHead, SnapshotOfferRequest, TransferReply, TransferRequest, VoteReply,
-    VoteRequestBody, decode_heartbeat, method,
+    decode_heartbeat, decode_vote, honor_claim, method,
 };
 use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, spawn_on, undecodable};
@@ -161,8 +163,9 @@ where
     async fn answer(self, context: CallContext, body: Bytes) -> Result<Bytes, Refusal> {
         match context.method {
             method::HEARTBEAT => self.heartbeat(&context, &body).await,
-            method::VOTE => self.vote(&context, &body, false).await,
-            method::PRE_VOTE => self.vote(&context, &body, true).await,
+            method::VOTE | method::PRE_VOTE | method::TRANSFER_VOTE => {
+                self.vote(&context, &body).await
+            }
             method::TRANSFER_LEADER => self.transfer_leader(&context, &body).await,
             method::SNAPSHOT_OFFER => self.snapshot_offer(&context, &body).await,
             unknown => Err(not_served(unknown, Line::V010)),
@@ -170,32 +173,41 @@ where
     }
 
     async fn heartbeat(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
-        let leader = self.dispatcher.ids.raft(context.from.node());
+        let leader = self.dispatcher.ids.try_raft(context.from.node());
         let request = decode_heartbeat::<C>(body, leader);
         let request = request.map_err(undecodable)?;
         self.check_leader(context, &request.vote)?;
-        let response = self.raft.append_entries(request).await;
-        let reply = match response.map_err(stopped)? {
-            AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
-                HeartbeatReply::<C>::Matched
+        let (vote, prev) = (request.vote.clone(), request.prev_log_id.clone());
+        let outcome = tokio::select! {
+            biased;
+            response = self.raft.append_entries(request) => {
+                outcome_of::<C>(response.map_err(stopped)?, prev.clone(), None)
             }
-            AppendEntriesResponse::Conflict => HeartbeatReply::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => HeartbeatReply::HigherVote(vote),
+            () = alpha::heartbeat_accepted(&self.raft, vote, prev.clone()) => Ok(None),
+        };
+        let reply = match outcome.map_err(split_hint::<C>) {
+            Ok(_) => HeartbeatReply::<C>::Matched,
+            Err((StreamAppendError::Conflict(_), _)) => HeartbeatReply::Conflict,
+            Err((StreamAppendError::HigherVote(vote), _)) => HeartbeatReply::HigherVote(vote),
         };
         reply.encode().map_err(internal)
     }
 
-    async fn vote(&self, context: &CallContext, body: &[u8], pre: bool) -> Result<Bytes, Refusal> {
-        let request = VoteRequestBody::<C>::decode(body).map_err(undecodable)?;
+    async fn vote(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
+        let (request, claim) = decode_vote::<C>(context.method, body).map_err(undecodable)?;
         self.dispatcher.check_origin(context, &request.vote)?;
         if let Some(guard) = &self.guard {
             guard.candidate(request.last_log_id.as_ref())?;
         }
         self.lease.renewed().await;
-        let response = if pre {
+        let response = if context.method == method::PRE_VOTE {
             self.raft.pre_vote(request).await
-        } else {
+        } else if claim == TransferClaim::None {
             self.raft.vote(request).await
+        } else {
+            let followed = self.raft.with_raft_state(|state| state.vote_ref().clone());
+            let followed = followed.await.map_err(|fatal| fatal_refusal(&fatal))?;
+            self.raft.vote(honor_claim(request, &claim, followed)).await
         };
         encode(&VoteReply::from(response.map_err(stopped)?)).map_err(internal)
     }

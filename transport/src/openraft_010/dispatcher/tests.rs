@@ -24,7 +24,9 @@ use crate::openraft_010::testing::{
     GROUP, Machine, TestConfig, TestRaft, WiredFactory, context, entry, leader_vote, log_id, raft,
     service,
 };
-use crate::openraft_010::wire::{AppendReply, AppendSplitter, SnapshotReply, encode_heartbeat};
+use crate::openraft_010::wire::{
+    AppendReply, AppendSplitter, SnapshotReply, VoteRequestBody, encode_heartbeat, encode_vote,
+};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::snapshot::{HashedChunks, HashedPrefix, MemorySnapshots};
 use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply};
@@ -123,7 +125,7 @@ fn heartbeat(vote: VoteOf<TestConfig>, prev: Option<LogIdOf<TestConfig>>, own: u
         leader_commit: None,
     };
     let mut bytes = BytesMut::new();
-    encode_heartbeat(request, &own, &mut bytes).unwrap();
+    encode_heartbeat(request, Some(&own), &mut bytes).unwrap();
     bytes.freeze()
 }
 
@@ -136,6 +138,31 @@ fn codes(replies: &[Result<Bytes, Refusal>]) -> Vec<Option<RefusalCode>> {
 
 fn matched(reply: &Result<Bytes, Refusal>) -> AppendReply<TestConfig> {
     AppendReply::decode(reply.as_ref().unwrap()).unwrap()
+}
+
+/// R9: node 3 campaigns because of a transfer, while the follower's lease for leader (4, 1) is valid.
+#[tokio::test(start_paused = true)]
+async fn transfer_overrides_the_lease_only_if_the_current_leader_authorized_it() {
+    let named = |term, node| TransferClaim::From(leader_vote(term, node));
+    for (claim, last, granted) in [
+        (TransferClaim::None, log_id(4, 1, 9), false),
+        (named(4, 1), log_id(4, 1, 9), true),
+        (named(3, 1), log_id(3, 1, 9), false),
+        (named(4, 0), log_id(4, 0, 9), false),
+        (TransferClaim::Anonymous, log_id(4, 1, 9), true),
+        (TransferClaim::Anonymous, log_id(3, 1, 9), false),
+        (TransferClaim::Anonymous, log_id(4, 0, 9), false),
+    ] {
+        let follower = Follower::start().await;
+        let beat = heartbeat(leader_vote(4, 1), None, 1);
+        follower.call(1, method::HEARTBEAT, beat).await.unwrap();
+        let case = format!("{claim:?} at {last}");
+        let request = VoteRequest::new(VoteOf::<TestConfig>::new(5, 3), Some(last));
+        let (method, body) = encode_vote::<TestConfig>(request, claim, Some(5));
+        let reply = follower.call(3, method, body.unwrap()).await.unwrap();
+        let reply = VoteReply::<TestConfig>::decode(&reply).unwrap();
+        assert_eq!(reply.vote_granted, granted, "{case}");
+    }
 }
 
 /// Returns one request for each call method, all claiming to come from node `named`.

@@ -12,9 +12,7 @@ use futures_util::Stream;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkV2};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{BasicNode, OptionalSend, RaftNetworkFactory};
 use tokio::sync::{oneshot, watch};
@@ -26,6 +24,7 @@ use crate::link::ReadChunks;
 use crate::openraft_010::append::{
     AppendContext, AppendResult, FrameSender, Outage, ReplyReceiver, pipeline,
 };
+use crate::openraft_010::compat::AppendResponse;
 use crate::openraft_010::dispatcher::AnyRaftService;
 use crate::openraft_010::errors::rpc_error;
 use crate::openraft_010::wire::{SnapshotHead, SnapshotReply, VoteReply, VoteRequestBody, method};
@@ -245,7 +244,7 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
         &mut self,
         _: AppendEntriesRequest<TestConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TestConfig>, RPCError<TestConfig>> {
+    ) -> Result<AppendResponse<TestConfig>, RPCError<TestConfig>> {
         panic!("openraft uses only streams")
     }
 

@@ -9,12 +9,13 @@
 use bytes::{Bytes, BytesMut};
 use openraft::RaftTypeConfig;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
-use super::super::limits::APPEND_ENTRIES_MAX;
-use super::check_membership;
+use super::super::compat::{AppendOutcome, conflict, higher_vote, split_hint};
+use super::super::limits::{APPEND_ENTRIES_MAX, CONFLICT_HINT_IDS_MAX};
 use super::entry::{decode_entry, encode_entry};
+use super::{HINTS_AND_TRANSFER_VOTES_SINCE, check_membership};
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::entries::LENGTH_BYTES;
@@ -164,6 +165,8 @@ pub(crate) enum AppendReply<C: RaftTypeConfig> {
     Matched(Option<LogIdOf<C>>),
     /// The log does not contain the ID that precedes the frame. This ends the session.
     Conflict(LogIdOf<C>),
+    /// Like `Conflict`, with a sample of the log IDs that the follower has, in ascending order.
+    HintedConflict(LogIdOf<C>, Vec<LogIdOf<C>>),
     /// The follower has seen a higher vote. This ends the session.
     HigherVote(VoteOf<C>),
 }
@@ -172,12 +175,30 @@ impl<C: RaftTypeConfig> AppendReply<C> {
     const MATCHED: u8 = 1;
     const CONFLICT: u8 = 2;
     const HIGHER_VOTE: u8 = 3;
+    const HINTED_CONFLICT: u8 = 4;
+
+    /// Converts openraft's outcome into a response for a leader that speaks protocol `version`.
+    pub(crate) fn new(outcome: AppendOutcome<C>, version: u16) -> Self {
+        match outcome.map_err(split_hint::<C>) {
+            Ok(log_id) => Self::Matched(log_id),
+            Err((StreamAppendError::Conflict(log_id), Some(hint)))
+                if version >= HINTS_AND_TRANSFER_VOTES_SINCE && is_valid_hint::<C>(&hint) =>
+            {
+                Self::HintedConflict(log_id, hint)
+            }
+            Err((StreamAppendError::Conflict(log_id), _)) => Self::Conflict(log_id),
+            Err((StreamAppendError::HigherVote(vote), _)) => Self::HigherVote(vote),
+        }
+    }
 
     /// Encodes this response.
     pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         match self {
             Self::Matched(log_id) => encode_tagged(Self::MATCHED, log_id),
             Self::Conflict(log_id) => encode_tagged(Self::CONFLICT, log_id),
+            Self::HintedConflict(log_id, hint) => {
+                encode_tagged(Self::HINTED_CONFLICT, &(log_id, hint))
+            }
             Self::HigherVote(vote) => encode_tagged(Self::HIGHER_VOTE, vote),
         }
     }
@@ -187,6 +208,10 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         match split_tag(bytes)? {
             (Self::MATCHED, rest) => Ok(Self::Matched(decode(rest)?)),
             (Self::CONFLICT, rest) => Ok(Self::Conflict(decode(rest)?)),
+            (Self::HINTED_CONFLICT, rest) => {
+                let (log_id, hint) = decode(rest)?;
+                Ok(Self::HintedConflict(log_id, hint))
+            }
             (Self::HIGHER_VOTE, rest) => Ok(Self::HigherVote(decode(rest)?)),
             _ => Err(WireError::Malformed("unknown append response tag")),
         }
@@ -200,29 +225,30 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         self,
         prev: Option<&LogIdOf<C>>,
         last: Option<&LogIdOf<C>>,
-    ) -> Result<StreamAppendResult<C>, WireError> {
+    ) -> Result<AppendOutcome<C>, WireError> {
         match self {
             Self::Matched(log_id) if (prev..=last).contains(&log_id.as_ref()) => Ok(Ok(log_id)),
             Self::Matched(_) => Err(WireError::Implausible(
                 "an acknowledgement of unsent entries",
             )),
-            Self::Conflict(log_id) if Some(&log_id) == prev => {
-                Ok(Err(StreamAppendError::Conflict(log_id)))
+            Self::Conflict(log_id) if Some(&log_id) == prev => Ok(Err(conflict::<C>(log_id, None))),
+            Self::HintedConflict(_, hint) if !is_valid_hint::<C>(&hint) => Err(
+                WireError::Implausible("the conflict hint is too long or out of order"),
+            ),
+            Self::HintedConflict(log_id, hint) if Some(&log_id) == prev => {
+                Ok(Err(conflict::<C>(log_id, Some(hint))))
             }
-            Self::Conflict(_) => Err(WireError::Implausible(
+            Self::Conflict(_) | Self::HintedConflict(..) => Err(WireError::Implausible(
                 "a conflict at a log ID that was not sent",
             )),
-            Self::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
+            Self::HigherVote(vote) => Ok(Err(higher_vote::<C>(vote))),
         }
     }
 }
 
-impl<C: RaftTypeConfig> From<StreamAppendResult<C>> for AppendReply<C> {
-    fn from(result: StreamAppendResult<C>) -> Self {
-        match result {
-            Ok(log_id) => Self::Matched(log_id),
-            Err(StreamAppendError::Conflict(log_id)) => Self::Conflict(log_id),
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(vote),
-        }
-    }
+/// Returns whether openraft can use `hint`. It panics if an index has no successor.
+fn is_valid_hint<C: RaftTypeConfig>(hint: &[LogIdOf<C>]) -> bool {
+    hint.len() <= CONFLICT_HINT_IDS_MAX
+        && hint.is_sorted_by(|a, b| a.index() < b.index())
+        && hint.last().is_none_or(|last| last.index() < u64::MAX)
 }

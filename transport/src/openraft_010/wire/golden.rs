@@ -11,7 +11,9 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use openraft::{BasicNode, Membership};
 
+use super::super::compat::{TransferClaim, conflict, is_alpha};
 use super::super::heartbeat::HEARTBEATS;
+use super::super::limits::CONFLICT_HINT_IDS_MAX;
 use super::super::testing::{TestConfig, entry, leader_vote, log_id};
 use super::super::{CODEC_ID, RAFT_WIRE_VERSION};
 use super::*;
@@ -42,7 +44,7 @@ const LIMITS: FrameLimits = FrameLimits {
 /// R4, V1: version and method numbers.
 #[test]
 fn versions() {
-    assert_eq!(RAFT_WIRE_VERSION, 4);
+    assert_eq!(RAFT_WIRE_VERSION, 5);
     assert_eq!((RaftCodec::ID, CODEC_ID), (1, 1));
     assert_eq!(
         [
@@ -106,6 +108,10 @@ fn append_replies() {
             "01010301fb2e01",
         ),
         (AppendReply::Conflict(log_id(2, 1, 300)), "020201fb2c01"),
+        (
+            AppendReply::HintedConflict(log_id(2, 1, 9), vec![log_id(1, 1, 4)]),
+            "0402010901010104",
+        ),
         (AppendReply::HigherVote(leader_vote(4, 2)), "03040201"),
     ];
     for (reply, golden) in cases {
@@ -115,17 +121,73 @@ fn append_replies() {
     }
 }
 
+/// R8: only openraft 0.10.2 produces hints, and only protocol 5 carries them.
+#[test]
+fn conflict_hint_is_sent_only_if_both_ends_support_it() {
+    let (rejected, hint) = (log_id(2, 1, 9), vec![log_id(1, 1, 4)]);
+    let reply = |version| {
+        let rejection = conflict::<TestConfig>(rejected, Some(hint.clone()));
+        AppendReply::<TestConfig>::new(Err(rejection), version)
+    };
+    assert_eq!(reply(4), AppendReply::Conflict(rejected));
+    let expected = match is_alpha::<TestConfig>() {
+        true => AppendReply::Conflict(rejected),
+        false => AppendReply::HintedConflict(rejected, hint.clone()),
+    };
+    assert_eq!(reply(5), expected);
+}
+
+/// R8: openraft receives a hint only if it is bounded and ordered.
+#[test]
+fn conflict_hint_is_validated() {
+    let prev = log_id(2, 1, 900);
+    let judge = |indexes: &[u64]| {
+        let hint: Vec<_> = indexes.iter().map(|&index| log_id(1, 1, index)).collect();
+        let reply = AppendReply::<TestConfig>::HintedConflict(prev, hint.clone());
+        let outcome = reply.judge(Some(&prev), Some(&prev)).ok()?;
+        assert_eq!(outcome, Err(conflict::<TestConfig>(prev, Some(hint))));
+        Some(())
+    };
+    let too_many: Vec<u64> = (0..=CONFLICT_HINT_IDS_MAX as u64).collect();
+    for valid in [&[][..], &too_many[1..]] {
+        assert_eq!(judge(valid), Some(()), "{valid:?}");
+    }
+    for invalid in [&too_many[..], &[2, 1], &[u64::MAX]] {
+        assert_eq!(judge(invalid), None, "{invalid:?}");
+    }
+}
+
 /// R9: vote and pre-vote.
 #[test]
 fn votes() {
-    let request = VoteRequest::<TestConfig> {
-        vote: candidate(4, 2),
-        last_log_id: Some(log_id(3, 1, 9)),
-        leadership_transfer: true,
-    };
-    let bytes = encode(&VoteRequestBody::from(request.clone())).unwrap();
-    assert_eq!(hex(&bytes), "0402000103010901");
-    assert_eq!(VoteRequestBody::decode(&bytes).unwrap(), request);
+    let request = VoteRequest::<TestConfig>::new(candidate(4, 2), Some(log_id(3, 1, 9)));
+    let named = || TransferClaim::From(leader_vote(3, 1));
+    for (claim, version, method, golden, decoded) in [
+        (
+            TransferClaim::None,
+            5,
+            3,
+            "0402000103010900",
+            TransferClaim::None,
+        ),
+        (
+            TransferClaim::Anonymous,
+            5,
+            3,
+            "0402000103010901",
+            TransferClaim::Anonymous,
+        ),
+        (named(), 4, 3, "0402000103010901", TransferClaim::Anonymous),
+        (named(), 5, 10, "04020001030109030101", named()),
+    ] {
+        let (sent_as, bytes) = encode_vote(request.clone(), claim, Some(version));
+        let bytes = bytes.unwrap();
+        assert_eq!((sent_as, hex(&bytes).as_str()), (method, golden));
+        assert_eq!(
+            decode_vote(method, &bytes).unwrap(),
+            (request.clone(), decoded)
+        );
+    }
 
     let response = VoteResponse::<TestConfig> {
         vote: candidate(4, 2),
@@ -289,7 +351,7 @@ fn implausible_messages_are_refused() {
 
     let vote = VoteRequest::<TestConfig>::new(leader_vote(3, 1), None);
     let vote = encode(&VoteRequestBody::from(vote)).unwrap();
-    implausible(VoteRequestBody::<TestConfig>::decode(&vote).map(drop));
+    implausible(decode_vote::<TestConfig>(method::VOTE, &vote).map(drop));
 
     let transfer = TransferLeaderRequest::<TestConfig>::new(candidate(3, 1), 2, None);
     let transfer = encode(&TransferRequest::from(transfer)).unwrap();
@@ -408,7 +470,8 @@ proptest::proptest! {
     fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
         drop(decode_append::<TestConfig>(&bytes, ValueForm::Positional));
         drop(AppendReply::<TestConfig>::decode(&bytes));
-        drop(VoteRequestBody::<TestConfig>::decode(&bytes));
+        drop(decode_vote::<TestConfig>(method::VOTE, &bytes));
+        drop(decode_vote::<TestConfig>(method::TRANSFER_VOTE, &bytes));
         drop(VoteReply::<TestConfig>::decode(&bytes));
         drop(TransferRequest::<TestConfig>::decode(&bytes));
         drop(TransferReply::decode::<TestConfig>(&bytes));

@@ -14,6 +14,7 @@ use super::beats::{AnswerFrame, begin, put_heartbeat};
 use super::golden::hex;
 use super::*;
 use crate::GroupId;
+use crate::openraft_010::compat::TransferClaim;
 use crate::openraft_010::testing::{TestConfig, entry, leader_vote, log_id};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply, encode, encode_head};
@@ -53,7 +54,7 @@ fn append_frame(form: ValueForm) -> Bytes {
 
 fn heartbeat() -> Bytes {
     let mut bytes = BytesMut::new();
-    encode_heartbeat(append(false), &1, &mut bytes).unwrap();
+    encode_heartbeat(append(false), Some(&1), &mut bytes).unwrap();
     bytes.freeze()
 }
 
@@ -69,6 +70,13 @@ fn vote() -> (Bytes, Bytes) {
         encode(&VoteRequestBody::from(request)).unwrap(),
         encode(&VoteReply::from(response)).unwrap(),
     )
+}
+
+fn transfer_vote() -> Bytes {
+    let candidate = VoteOf::<TestConfig>::new(4, 2);
+    let request = VoteRequest::<TestConfig>::new(candidate, Some(log_id(3, 1, 9)));
+    let claim = TransferClaim::From(leader_vote(3, 1));
+    encode_vote(request, claim, Some(5)).1.unwrap()
 }
 
 fn transfer() -> (Bytes, Bytes) {
@@ -200,6 +208,11 @@ fn every_method_has_golden_bytes() {
             ("030101 01030109 fbe803 01", "01"),
         ),
         (
+            ("TRANSFER_VOTE", method::TRANSFER_VOTE),
+            (transfer_vote(), vote().1),
+            ("040200 01030109 030101", "040200 01 01030109"),
+        ),
+        (
             ("BEATS", method::BEATS),
             beats(),
             ("ac02 07 04 01050103", "00 050102"),
@@ -210,8 +223,7 @@ fn every_method_has_golden_bytes() {
             ("ac02 00 050102", ""),
         ),
     ];
-    // Match the source order, in which these come after the group methods and before the node
-    // methods.
+    // Match the order in the source, where these follow `SNAPSHOT_OFFER`.
     table.splice(7..7, named_rows(matched.encode().unwrap()));
     let found = table
         .iter()

@@ -6,11 +6,12 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::RaftTypeConfig;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 use openraft::type_config::alias::{CommittedLeaderIdOf, LeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote};
 
 use super::varint;
+use crate::openraft_010::compat::{AppendOutcome, conflict, higher_vote};
 use crate::raft_common::codec::{Codec, CodecError, RaftCodec};
 use crate::raft_common::wire::{
     AppendHead, WireError, check_leader_vote, decode, encode_tagged, split_tag,
@@ -29,13 +30,16 @@ const COMMIT_IS_PREV: u64 = 1;
 /// In the short form, any other `leader_commit` is encoded as its index plus this offset.
 const COMMIT_SOME: u64 = 2;
 
-/// Appends an encoded heartbeat sent by node `own`. `request` must have no entries.
+/// Appends an encoded heartbeat. `request` must have no entries.
+///
+/// `own` is this node's Raft ID, if the receiver can derive it from the certificate. Without it,
+/// the heartbeat uses the full form.
 pub(crate) fn encode_heartbeat<C: RaftTypeConfig>(
     request: AppendEntriesRequest<C>,
-    own: &C::NodeId,
+    own: Option<&C::NodeId>,
     into: &mut BytesMut,
 ) -> Result<(), CodecError> {
-    if let Some((prev, commit)) = short_form(&request, own) {
+    if let Some((prev, commit)) = own.and_then(|own| short_form(&request, own)) {
         into.put_u8(SHORT);
         varint::put(into, prev);
         varint::put(into, commit);
@@ -90,7 +94,7 @@ fn vote_of<C: RaftTypeConfig>(
 /// Decodes a heartbeat from node `from` and checks that a correct leader could have sent it.
 pub(crate) fn decode_heartbeat<C: RaftTypeConfig>(
     bytes: &[u8],
-    from: C::NodeId,
+    from: Option<C::NodeId>,
 ) -> Result<AppendEntriesRequest<C>, WireError> {
     let (vote, prev_log_id, leader_commit) = match split_tag(bytes)? {
         (WHOLE, rest) => {
@@ -101,6 +105,7 @@ pub(crate) fn decode_heartbeat<C: RaftTypeConfig>(
         (SHORT, mut rest) => {
             let before = varint::take(&mut rest)?;
             let committed = varint::take(&mut rest)?;
+            let from = from.ok_or(WireError::Implausible("the sender has no known Raft ID"))?;
             let (vote, leader) = vote_of::<C>(decode(rest)?, from);
             let id = |index| LogIdOf::<C>::new(leader.clone(), index);
             let prev = before.checked_sub(PREV_SOME).map(id);
@@ -160,17 +165,14 @@ impl<C: RaftTypeConfig> HeartbeatReply<C> {
 
     /// Checks that this is a possible response to a heartbeat with `prev` as its `prev_log_id`, and
     /// converts it for openraft.
-    pub(crate) fn judge(
-        self,
-        prev: Option<LogIdOf<C>>,
-    ) -> Result<StreamAppendResult<C>, WireError> {
+    pub(crate) fn judge(self, prev: Option<LogIdOf<C>>) -> Result<AppendOutcome<C>, WireError> {
         match (self, prev) {
             (Self::Matched, prev) => Ok(Ok(prev)),
-            (Self::Conflict, Some(prev)) => Ok(Err(StreamAppendError::Conflict(prev))),
+            (Self::Conflict, Some(prev)) => Ok(Err(conflict::<C>(prev, None))),
             (Self::Conflict, None) => Err(WireError::Implausible(
                 "a conflict at the beginning of the log",
             )),
-            (Self::HigherVote(vote), _) => Ok(Err(StreamAppendError::HigherVote(vote))),
+            (Self::HigherVote(vote), _) => Ok(Err(higher_vote::<C>(vote))),
         }
     }
 }

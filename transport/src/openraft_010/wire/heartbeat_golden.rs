@@ -35,7 +35,7 @@ fn request(
 
 fn bytes_of(request: &Request, own: u64) -> BytesMut {
     let mut bytes = BytesMut::new();
-    encode_heartbeat(request.clone(), &own, &mut bytes).unwrap();
+    encode_heartbeat(request.clone(), Some(&own), &mut bytes).unwrap();
     bytes
 }
 
@@ -73,7 +73,7 @@ fn heartbeats_match_golden_bytes() {
     for (request, golden) in cases {
         let bytes = bytes_of(&request, 1);
         assert_eq!(hex(&bytes), golden);
-        let back = decode_heartbeat::<TestConfig>(&bytes, 1).unwrap();
+        let back = decode_heartbeat::<TestConfig>(&bytes, Some(1)).unwrap();
         assert_eq!(parts(&back), parts(&request));
     }
     // A heartbeat with another node's vote uses the full form, so the receiver's origin check
@@ -117,7 +117,7 @@ fn heartbeat_responses_match_golden_bytes() {
 fn invalid_heartbeats_are_refused() {
     let candidate = request(VoteOf::<TestConfig>::new(3, 1), None, None);
     assert!(matches!(
-        decode_heartbeat::<TestConfig>(&bytes_of(&candidate, 1), 1),
+        decode_heartbeat::<TestConfig>(&bytes_of(&candidate, 1), Some(1)),
         Err(WireError::Implausible(_))
     ));
     for bad in [
@@ -129,7 +129,10 @@ fn invalid_heartbeats_are_refused() {
         &[1, 0, 0, 3, 0],
         &[1, 0x80, 0, 0, 3],
     ] {
-        assert!(decode_heartbeat::<TestConfig>(bad, 1).is_err(), "{bad:?}");
+        assert!(
+            decode_heartbeat::<TestConfig>(bad, Some(1)).is_err(),
+            "{bad:?}"
+        );
     }
 }
 
@@ -254,9 +257,9 @@ mod term_only {
             leader_commit: Some(id),
         };
         let mut bytes = BytesMut::new();
-        encode_heartbeat(request.clone(), &1, &mut bytes).unwrap();
+        encode_heartbeat(request.clone(), Some(&1), &mut bytes).unwrap();
         assert_eq!(hex(&bytes), "01ad020103");
-        let back = decode_heartbeat::<StdConfig>(&bytes, 1).unwrap();
+        let back = decode_heartbeat::<StdConfig>(&bytes, Some(1)).unwrap();
         assert_eq!((back.vote, back.prev_log_id), (request.vote, Some(id)));
     }
 }
@@ -276,7 +279,7 @@ proptest::proptest! {
     ) {
         let request = request(leader_vote(term, node), prev, commit);
         let bytes = bytes_of(&request, own);
-        let back = decode_heartbeat::<TestConfig>(&bytes, own).unwrap();
+        let back = decode_heartbeat::<TestConfig>(&bytes, Some(own)).unwrap();
         assert_eq!(parts(&back), parts(&request));
     }
 
@@ -318,7 +321,7 @@ proptest::proptest! {
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
-        drop(decode_heartbeat::<TestConfig>(&bytes, 1));
+        drop(decode_heartbeat::<TestConfig>(&bytes, Some(1)));
         drop(HeartbeatReply::<TestConfig>::decode(&bytes));
         drop(heartbeats(&bytes));
         drop(number(&bytes).map(|(_, rest)| heartbeats(rest)));

@@ -25,22 +25,26 @@ mod golden_table;
 #[cfg(test)]
 mod heartbeat_golden;
 
+use openraft::RaftTypeConfig;
 use openraft::type_config::alias::{CommittedLeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId, RaftVote};
-use openraft::{Membership, RaftTypeConfig};
 
 pub(crate) use self::append::{AppendFrame, AppendReply, AppendSplitter, decode_append, end_of};
 pub(crate) use self::heartbeat::{HeartbeatReply, decode_heartbeat, encode_heartbeat};
 pub(crate) use self::snapshot::SnapshotHead;
 pub(crate) use self::transfer::{TransferReply, TransferRequest};
-pub(crate) use self::vote::{VoteReply, VoteRequestBody};
+pub(crate) use self::vote::{VoteReply, VoteRequestBody, decode_vote, encode_vote, honor_claim};
 pub(crate) use crate::raft_common::wire::SnapshotOfferRequest;
 #[cfg(test)]
 pub(crate) use crate::raft_common::wire::SnapshotReply;
 
+use super::compat::{MembershipTypes, StandardMembership};
 use crate::raft_common::line::RaftTypes;
 use crate::raft_common::node_ids::NodeIds;
 use crate::raft_common::wire::{WireError, check_voters};
+
+/// The first protocol version that has conflict hints and [`method::TRANSFER_VOTE`].
+const HINTS_AND_TRANSFER_VOTES_SINCE: u16 = 5;
 
 /// Method numbers, which appear in the header of a call, an append session or a snapshot transfer.
 pub(crate) mod method {
@@ -62,6 +66,8 @@ pub(crate) mod method {
     pub(crate) const APPEND_NAMED: u16 = 8;
     /// Like [`SNAPSHOT`], but nodes are encoded with field names.
     pub(crate) const SNAPSHOT_NAMED: u16 = 9;
+    /// Like [`VOTE`], but names the leader that has transferred its leadership to the candidate.
+    pub(crate) const TRANSFER_VOTE: u16 = 10;
 
     /// A frame of heartbeats from all groups, sent to the node as a call on the Control lane.
     pub(crate) const BEATS: u16 = 1;
@@ -96,10 +102,15 @@ impl<C: RaftTypeConfig> RaftTypes for C {
     }
 }
 
-/// Validates a membership with [`check_voters`].
+/// Validates a membership with [`check_voters`]. A custom membership type has rules of its own,
+/// which only its `Deserialize` implementation can check.
 fn check_membership<C: RaftTypeConfig>(
-    membership: &Membership<C::NodeId, C::Node>,
+    membership: &<C as MembershipTypes>::Stored,
 ) -> Result<(), WireError> {
+    let Some(standard) = StandardMembership::<C>::check() else {
+        return Ok(());
+    };
+    let membership = standard.get(membership);
     check_voters(membership.get_joint_config(), |id| {
         membership.get_node(id).is_some()
     })

@@ -1,14 +1,19 @@
-//! Encodes and decodes votes and pre-votes, which share one format under two method numbers.
+//! Encodes and decodes votes and pre-votes, and decides whether a vote request may override the
+//! leader's lease.
 
+use bytes::Bytes;
 use openraft::RaftTypeConfig;
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
-use openraft::vote::RaftVote;
+use openraft::vote::{RaftLeaderId as _, RaftVote};
 use serde::{Deserialize, Serialize};
 
-use crate::raft_common::wire::{WireError, decode};
+use super::{HINTS_AND_TRANSFER_VOTES_SINCE, method};
+use crate::openraft_010::compat::{TransferClaim, transfer_claim, transfer_vote_request};
+use crate::raft_common::codec::CodecError;
+use crate::raft_common::wire::{WireError, decode, encode};
 
-/// A vote or pre-vote request.
+/// The body of a `VOTE` or `PRE_VOTE` call.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct VoteRequestBody<C: RaftTypeConfig> {
@@ -20,29 +25,91 @@ pub(crate) struct VoteRequestBody<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> From<VoteRequest<C>> for VoteRequestBody<C> {
     fn from(request: VoteRequest<C>) -> Self {
         Self {
+            leadership_transfer: transfer_claim(&request) != TransferClaim::None,
             vote: request.vote,
             last_log_id: request.last_log_id,
-            leadership_transfer: request.leadership_transfer,
         }
     }
 }
 
-impl<C: RaftTypeConfig> VoteRequestBody<C> {
-    /// Decodes a request and checks that a correct candidate could have sent it.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<VoteRequest<C>, WireError> {
-        let request: Self = decode(bytes)?;
-        if request.vote.is_committed() {
-            // openraft would store this vote and follow the sender without an election.
-            return Err(WireError::Implausible(
-                "a vote request with a committed vote",
-            ));
+/// The body of a `TRANSFER_VOTE` call: the candidate's vote, its last log ID and the leader's vote.
+type TransferVoteBody<C> = (VoteOf<C>, Option<LogIdOf<C>>, VoteOf<C>);
+
+/// Returns the method and the body of a vote request to a peer that speaks protocol `version`.
+pub(crate) fn encode_vote<C: RaftTypeConfig>(
+    request: VoteRequest<C>,
+    claim: TransferClaim<C>,
+    version: Option<u16>,
+) -> (u16, Result<Bytes, CodecError>) {
+    let (vote, last_log_id) = (request.vote, request.last_log_id);
+    match claim {
+        TransferClaim::From(leader) if version >= Some(HINTS_AND_TRANSFER_VOTES_SINCE) => {
+            let body: TransferVoteBody<C> = (vote, last_log_id, leader);
+            (method::TRANSFER_VOTE, encode(&body))
         }
-        // List every field, so that this stops compiling if openraft adds one.
-        Ok(VoteRequest {
-            vote: request.vote,
-            last_log_id: request.last_log_id,
-            leadership_transfer: request.leadership_transfer,
-        })
+        claim => {
+            let body = VoteRequestBody::<C> {
+                vote,
+                last_log_id,
+                leadership_transfer: claim != TransferClaim::None,
+            };
+            (method::VOTE, encode(&body))
+        }
+    }
+}
+
+/// Decodes a vote or pre-vote request and checks that a correct candidate could have sent it.
+///
+/// The returned request is an ordinary one. Use [`honor_claim`] to apply the transfer claim.
+pub(crate) fn decode_vote<C: RaftTypeConfig>(
+    method: u16,
+    bytes: &[u8],
+) -> Result<(VoteRequest<C>, TransferClaim<C>), WireError> {
+    let (vote, last_log_id, claim) = if method == method::TRANSFER_VOTE {
+        let (vote, last_log_id, leader): TransferVoteBody<C> = decode(bytes)?;
+        (vote, last_log_id, TransferClaim::From(leader))
+    } else {
+        let body: VoteRequestBody<C> = decode(bytes)?;
+        let claim = match body.leadership_transfer {
+            true => TransferClaim::Anonymous,
+            false => TransferClaim::None,
+        };
+        (body.vote, body.last_log_id, claim)
+    };
+    if vote.is_committed() {
+        // openraft would store this vote and follow the sender without an election.
+        return Err(WireError::Implausible(
+            "a candidate's request contains a committed vote",
+        ));
+    }
+    Ok((VoteRequest::new(vote, last_log_id), claim))
+}
+
+/// Marks `request` as a leadership transfer if `claim` refers to the leader that this node follows.
+///
+/// A transfer overrides the leader's lease, so only that leader may authorize it. Otherwise a
+/// delayed request from an earlier transfer could elect a second leader while lease reads are still
+/// being served. openraft 0.10.0-alpha.37 does not check this itself.
+///
+/// An anonymous claim still identifies its leader. A leader starts its term with an entry, and the
+/// target of a transfer only campaigns once it has the leader's whole log. The candidate's last
+/// entry therefore comes from the leader that authorized it.
+pub(crate) fn honor_claim<C: RaftTypeConfig>(
+    request: VoteRequest<C>,
+    claim: &TransferClaim<C>,
+    followed: VoteOf<C>,
+) -> VoteRequest<C> {
+    let is_authorized = match claim {
+        TransferClaim::None => false,
+        TransferClaim::From(leader) => *leader == followed,
+        TransferClaim::Anonymous => request
+            .last_log_id
+            .as_ref()
+            .is_some_and(|last| *last.committed_leader_id() == followed.leader_id().to_committed()),
+    };
+    match is_authorized {
+        true => transfer_vote_request(request, followed),
+        false => request,
     }
 }
 

@@ -132,7 +132,7 @@ impl Route {
 /// A failure at the Raft message level, as opposed to a transport error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RaftCallError {
-    /// openraft tried to call this node itself, or node 0.
+    /// openraft tried to call this node itself, or a node that has no certificate ID (shown as 0).
     #[error("node {} is not a valid peer of node {} (group {})", .0.target, .0.own, .0.group)]
     NoPeer(Route),
     /// A log entry is too large for the peer, so replication cannot get past it.

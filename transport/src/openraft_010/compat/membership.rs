@@ -1,0 +1,92 @@
+//! The membership type, which is fixed in the alpha and part of the type config in openraft 0.10.2.
+
+use std::any::{Any, TypeId};
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+
+use openraft::type_config::alias::{NodeIdOf, NodeOf};
+use openraft::{ChangeMembers, Membership, RaftTypeConfig};
+
+type Standard<C> = Membership<NodeIdOf<C>, NodeOf<C>>;
+type StandardEdit<C> = ChangeMembers<NodeIdOf<C>, NodeOf<C>>;
+
+type MembershipOf<C> = Standard<C>;
+type MembershipEditOf<C> = StandardEdit<C>;
+
+/// Names the membership types of a type config.
+pub trait MembershipTypes {
+    /// The membership that log entries and metrics contain.
+    type Stored;
+    /// The argument of `Raft::change_membership`.
+    type Edit;
+}
+
+const _: () = {
+    use openraft::type_config::alias::*;
+
+    impl<C: RaftTypeConfig> MembershipTypes for C {
+        type Stored = MembershipOf<C>;
+        type Edit = MembershipEditOf<C>;
+    }
+};
+
+type Stored<C> = <C as MembershipTypes>::Stored;
+type Edit<C> = <C as MembershipTypes>::Edit;
+
+/// Proof that a type config uses openraft's own majority-based membership.
+#[derive(Clone, Copy, Debug)]
+pub struct StandardMembership<C>(PhantomData<fn() -> C>);
+
+#[expect(clippy::expect_used, reason = "`check` has compared the types")]
+impl<C: RaftTypeConfig> StandardMembership<C> {
+    /// Returns the proof, or `None` if `C` has a custom `Membership` or `MembershipEdit` type.
+    pub fn check() -> Option<Self> {
+        let actual = TypeId::of::<(Stored<C>, Edit<C>)>();
+        (actual == TypeId::of::<(Standard<C>, StandardEdit<C>)>()).then_some(Self(PhantomData))
+    }
+
+    /// Returns `membership` as openraft's own type.
+    pub fn get(self, membership: &Stored<C>) -> &Standard<C> {
+        let membership: &dyn Any = membership;
+        membership.downcast_ref().expect("the types are equal")
+    }
+
+    /// Converts `change` into the argument of `Raft::change_membership`.
+    pub fn edit(self, change: StandardEdit<C>) -> Edit<C> {
+        cast(change).expect("the types are equal")
+    }
+
+    /// Converts `voters` into the argument of `Raft::initialize`.
+    pub fn initial(self, voters: BTreeMap<C::NodeId, C::Node>) -> initial::Argument<C> {
+        let membership = Standard::<C>::from(voters.clone());
+        let argument = cast(voters).or_else(|| cast(membership));
+        argument.expect("the types are equal")
+    }
+}
+
+fn cast<T: Any>(value: impl Any) -> Option<T> {
+    let value: Box<dyn Any> = Box::new(value);
+    value.downcast().ok().map(|value| *value)
+}
+
+/// `Raft::initialize` takes a map of nodes in the alpha, and a membership in 0.10.2.
+#[expect(unnameable_types, reason = "callers only pass the argument on")]
+mod initial {
+    use super::{BTreeMap, NodeIdOf, NodeOf, RaftTypeConfig};
+
+    type MembershipOf<C> = BTreeMap<NodeIdOf<C>, NodeOf<C>>;
+
+    pub(super) type Argument<C> = <C as Initial>::Argument;
+
+    pub trait Initial {
+        type Argument;
+    }
+
+    const _: () = {
+        use openraft::type_config::alias::*;
+
+        impl<C: RaftTypeConfig> Initial for C {
+            type Argument = MembershipOf<C>;
+        }
+    };
+}

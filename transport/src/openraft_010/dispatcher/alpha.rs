@@ -1,0 +1,90 @@
+//! Workarounds for two bugs of openraft 0.10.0-alpha.37 that 0.10.2 has fixed.
+//!
+//! They do nothing on 0.10.2. The workaround for a third bug, a delayed vote for an earlier
+//! leader's transfer, is in `wire/vote.rs`, because peers on older protocol versions need it too.
+
+use std::future::pending;
+
+use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::alias::{InstantOf, LogIdOf, VoteOf};
+use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig};
+use tokio::time::sleep;
+
+use crate::openraft_010::compat::is_alpha;
+use crate::openraft_010::limits::HEARTBEAT_FLUSH_WAIT;
+
+/// Builds a snapshot if the log has been purged past the latest one.
+///
+/// If a crash leaves the state machine ahead of the log, the alpha purges the log up to the last
+/// applied entry when it starts, and keeps the older snapshot. The entries in between are then in
+/// neither, so a node that needs them would never catch up.
+pub(super) async fn cover_purged_log<C, SM>(raft: &Raft<C, SM>)
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    // The metrics describe the stored state once the Raft has handled a first request.
+    if !is_alpha::<C>() || raft.with_raft_state(|_| ()).await.is_err() {
+        return;
+    }
+    let has_gap = {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.snapshot < metrics.purged
+    };
+    if has_gap {
+        // This only fails if the Raft has stopped.
+        drop(raft.trigger().snapshot().await);
+    }
+}
+
+/// Completes if the Raft has accepted a heartbeat but has not responded after
+/// [`HEARTBEAT_FLUSH_WAIT`]. Otherwise it never completes.
+///
+/// The alpha withholds the response until all earlier entries are flushed, so a stalled disk would
+/// cost the leader its lease. A heartbeat only promises that the follower has stored the leader's
+/// `vote` and has renewed its lease. Both can be observed without waiting for the log.
+pub(super) async fn heartbeat_accepted<C, SM>(
+    raft: &Raft<C, SM>,
+    vote: VoteOf<C>,
+    prev: Option<LogIdOf<C>>,
+) where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    if is_alpha::<C>() {
+        let received = InstantOf::<C>::now();
+        sleep(HEARTBEAT_FLUSH_WAIT).await;
+        // Boxed, so that this rare path does not enlarge the future of every heartbeat.
+        if Box::pin(has_accepted(raft, vote, prev, received)).await {
+            return;
+        }
+    }
+    pending().await
+}
+
+async fn has_accepted<C, SM>(
+    raft: &Raft<C, SM>,
+    vote: VoteOf<C>,
+    prev: Option<LogIdOf<C>>,
+    received: InstantOf<C>,
+) -> bool
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    let lease =
+        raft.with_raft_state(|state| (state.vote_ref().clone(), state.vote_last_modified()));
+    let Ok((followed, renewed)) = lease.await else {
+        return false;
+    };
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    // The metrics contain the vote that has been flushed. A log that ends before `prev` has lost
+    // entries, and the leader must learn that from openraft's own response.
+    followed == vote
+        && renewed >= Some(received)
+        && metrics.vote == vote
+        && metrics.last_log_index >= prev.index()
+}
