@@ -232,6 +232,10 @@ impl GroupMachine {
         self.install(snapshot.into_inner()).await.map_err(failed)
     }
 
+    pub(super) fn begin_receiving(&self) -> Box<Cursor<Vec<u8>>> {
+        Box::default()
+    }
+
     pub(super) fn current(&self) -> Result<Option<Snapshot<TypeConfig>>, StorageError<u64>> {
         self.current_snapshot().map_err(failed)
     }

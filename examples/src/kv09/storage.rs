@@ -86,11 +86,11 @@ impl RaftStorage<TypeConfig> for GroupStorage {
         self.machine.clone()
     }
 
-    /// Never called, because the transport receives snapshots through its `SnapshotIo`.
+    /// The transport only calls this if the group is served with `StateMachineSnapshots`.
     async fn begin_receiving_snapshot(
         &mut self,
     ) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
-        Ok(Box::default())
+        Ok(self.machine.begin_receiving())
     }
 
     async fn install_snapshot(

@@ -8,6 +8,7 @@ mod hosts;
 mod http;
 mod ids;
 mod moving;
+mod moving_09;
 mod taking_over;
 mod upgrade;
 mod wan;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::{BasicNode, Config, Raft};
+use openraft::{BasicNode, Raft};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_examples::memory::Log;
 use quicraft_manager::raft_config;
@@ -33,7 +33,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 
 /// The state of a node that survives restarts.
 pub(crate) struct Home {
-    http: SocketAddr,
+    pub(crate) http: SocketAddr,
     pub(crate) quicraft: SocketAddr,
     credentials: Arc<CredentialStore>,
     folder: TempDir,
@@ -69,7 +69,7 @@ impl Running {
     }
 }
 
-pub(crate) fn transport(homes: &BTreeMap<u64, Home>, id: u64, config: &Config) -> Transport {
+pub(crate) fn transport(homes: &BTreeMap<u64, Home>, id: u64, timing: RaftTiming) -> Transport {
     let home = &homes[&id];
     let roster = Roster::closed();
     for (&peer, there) in homes.iter().filter(|(peer, _)| **peer != id) {
@@ -81,7 +81,7 @@ pub(crate) fn transport(homes: &BTreeMap<u64, Home>, id: u64, config: &Config) -
         .bind(home.quicraft)
         .incarnation(Incarnation::persisted(home.folder.path()).unwrap())
         .roster(roster)
-        .config(TransportConfig::default().with_timing(RaftTiming::derive(config)))
+        .config(TransportConfig::default().with_timing(timing))
         .start()
         .unwrap()
 }
@@ -90,7 +90,8 @@ pub(crate) async fn start(homes: &BTreeMap<u64, Home>, id: u64, release: Release
     let home = &homes[&id];
     let config = Arc::new(raft_config::lan());
     let (log, machine) = (home.log.clone(), home.machine.clone());
-    let transport = (release != Release::Http).then(|| transport(homes, id, &config));
+    let transport =
+        (release != Release::Http).then(|| transport(homes, id, RaftTiming::derive(&config)));
     let raft = match &transport {
         Some(transport) if release == Release::Both => {
             let handle = transport.handle();

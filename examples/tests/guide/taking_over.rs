@@ -10,7 +10,7 @@ use quicraft_manager::{
     ChangeOptions, ClusterSpec, Group, GroupName, GroupSelection, GroupSpec, NewGroup, NodeRecord,
     RaftManager, RaftManagerConfig, group_factory, raft_config,
 };
-use quicraft_transport::openraft_010::MemorySnapshots;
+use quicraft_transport::openraft_010::{MemorySnapshots, RaftTiming};
 use quicraft_transport::{GroupId, Transport};
 use tokio::time::Instant;
 
@@ -46,7 +46,7 @@ fn record(homes: &BTreeMap<u64, Home>, id: u64) -> NodeRecord {
 /// Starts a node with a release that uses the manager.
 async fn managed(homes: &BTreeMap<u64, Home>, id: u64, members: &[u64]) -> Managed {
     let settings = Arc::new(raft_config::lan());
-    let transport = transport(homes, id, &settings);
+    let transport = transport(homes, id, RaftTiming::derive(&settings));
     let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default()).unwrap();
     let had = (homes[&id].log.clone(), homes[&id].machine.clone());
     let open = {

@@ -27,6 +27,7 @@ struct State {
     applied: Vec<Bytes>,
     snapshot: Option<Snapshot<Config09>>,
     installed: u64,
+    begun: u64,
 }
 
 impl Default for Machine09 {
@@ -47,6 +48,11 @@ impl Machine09 {
     /// Returns the number of snapshots installed from other nodes.
     pub fn snapshots_installed(&self) -> u64 {
         self.state().installed
+    }
+
+    /// Returns how often `begin_receiving_snapshot` has been called.
+    pub fn snapshots_begun(&self) -> u64 {
+        self.state().begun
     }
 
     /// Waits until at least `count` commands have been applied. The caller should add a timeout.
@@ -123,6 +129,11 @@ impl Machine09 {
         state.installed += 1;
         self.count.send_replace(state.applied.len());
         Ok(())
+    }
+
+    pub(super) fn begin_receiving(&self) -> Box<Cursor<Vec<u8>>> {
+        self.state().begun += 1;
+        Box::default()
     }
 
     pub(super) fn current(&self) -> Result<Option<Snapshot<Config09>>, StorageError<u64>> {

@@ -40,7 +40,8 @@ use crate::{AlreadyRegistered, GroupId, Refusal, RefusalCode, Registration, Tran
 /// including a leader's append session, so shut down `raft` as well.
 ///
 /// Incoming snapshots are written to a sink created by `snapshots`. The state machine's
-/// `begin_receiving_snapshot` is not called.
+/// `begin_receiving_snapshot` is only called if `snapshots` is a
+/// [`StateMachineSnapshots`](super::StateMachineSnapshots).
 ///
 /// # Errors
 ///

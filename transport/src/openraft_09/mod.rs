@@ -1,4 +1,4 @@
-//! The network layer for openraft 0.9, the stable version.
+//! The network layer for openraft 0.9.
 //!
 //! Use [`RaftFactory`] as each group's network, and call [`serve`] to handle incoming RPCs. The
 //! factory creates a [`RaftNetwork`] for each peer, which encodes requests and sends them on a lane
@@ -48,21 +48,25 @@
 //! # Features
 //!
 //! This module compiles with or without openraft's `generic-snapshot-data` and `storage-v2`
-//! features. It does not need openraft 0.10, which is an alpha. See [features](crate#features) for
+//! features. It does not need openraft 0.10. See [features](crate#features) for
 //! how to build without it.
 
 mod appends;
+mod beside;
 mod dispatcher;
 mod errors;
 mod factory;
+mod machine_snapshots;
 mod network;
 mod wire;
 
 pub use openraft09 as openraft;
 
 pub use self::{
+    beside::{BesideFactory, BesideNetwork},
     dispatcher::{RaftService, serve, serve_with_ids},
     factory::RaftFactory,
+    machine_snapshots::{StateMachineSnapshotSink, StateMachineSnapshots},
     network::RaftNetwork,
 };
 pub use crate::raft_common::node_ids::NodeIds;

@@ -38,7 +38,7 @@ use crate::raft_common::wire::{FrameLimits, encode};
 /// This is a cheap handle. It opens nothing until the first call, and dropping it does not affect
 /// other clients of the same peer.
 pub struct RaftNetwork<C: RaftTypeConfig, S> {
-    client: Client<C::NodeId, S>,
+    pub(super) client: Client<C::NodeId, S>,
     /// Never locked, because openraft calls the client through `&mut`. The mutex only makes the
     /// client `Sync`, as openraft requires.
     appends: Mutex<Appends<C::NodeId>>,
@@ -56,6 +56,24 @@ where
             appends: Mutex::default(),
             config: PhantomData,
         }
+    }
+
+    /// Switches to another peer if the target's Raft ID now maps to a different certificate.
+    fn refresh(&mut self) {
+        if let Some(client) = self.client.remapped() {
+            *self = Self::new(client);
+        }
+    }
+
+    /// Returns whether there is a link to the peer that the target currently maps to.
+    pub(super) fn is_linked(&mut self) -> bool {
+        self.refresh();
+        self.client.is_linked()
+    }
+
+    /// Drops the append that is in flight, if any, and its session.
+    pub(super) fn abandon_append(&mut self) {
+        self.appends = Mutex::default();
     }
 
     fn failed(&self, purpose: Purpose, failure: impl Into<CallFailure>) -> Failure<C> {
@@ -193,6 +211,7 @@ where
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<C::NodeId>, Failure<C>> {
+        self.refresh();
         if rpc.entries.is_empty() {
             let beaten = self.heartbeat(&rpc, option.soft_ttl()).await;
             beaten.map_err(|failure| self.failed(Purpose::Append, failure))
@@ -222,6 +241,7 @@ where
         rpc: VoteRequest<C::NodeId>,
         option: RPCOption,
     ) -> Result<VoteResponse<C::NodeId>, Failure<C>> {
+        self.refresh();
         let (question, read) = (encode(&VoteRequestBody::from(rpc)), VoteReply::decode);
         let asking = self
             .client
@@ -238,6 +258,7 @@ where
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<C::NodeId>, SnapshotFailure<C>> {
+        self.refresh();
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),

@@ -6,12 +6,13 @@ use std::time::Duration;
 use openraft09::network::RPCOption;
 use openraft09::raft::VoteRequest;
 use openraft09::{
-    EmptyNode, RaftNetwork as _, RaftNetworkFactory as _, Snapshot, SnapshotMeta, Vote,
+    CommittedLeaderId, EmptyNode, LogId, RaftNetwork as _, RaftNetworkFactory as _, Snapshot,
+    SnapshotMeta, Vote,
 };
 use quicraft_tests::raft09::{Config09, Groups09, Log09, Machine09, Node09, config09};
 use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimNode, SimSpec};
 use quicraft_tests::switch::{Conditions, megabits};
-use quicraft_transport::openraft_09::{MemorySnapshots, RaftFactory};
+use quicraft_transport::openraft_09::{MemorySnapshots, RaftFactory, StateMachineSnapshots, serve};
 use quicraft_transport::{Event, GroupId, LinkState, NodeId};
 use tokio::time::{sleep, timeout};
 
@@ -116,4 +117,50 @@ async fn outvoted_snapshot_is_not_reported_as_installed() {
     assert_eq!(answer.await.expect("a response").vote, later);
     assert_eq!(group.machine.snapshots_installed(), 0);
     assert_eq!(events.each_mut().map(ended), [["snapshot_failed"]; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_is_received_into_the_object_that_the_state_machine_provides() {
+    let cluster = SimCluster::start(SimSpec::new(2, 0, ROUND_TRIP)).await;
+    let (sender, receiver) = (cluster.node(1), cluster.node(2));
+    let disk = (Log09::default(), Machine09::default());
+    let Node09 {
+        raft,
+        machine,
+        serving,
+        ..
+    } = Node09::start(receiver, 1, config09(), disk).await;
+    drop(serving);
+    let (group, command) = (GroupId::new(1), vec![7_u8; MIB]);
+    let bytes = [&(MIB as u64).to_be_bytes()[..], &command].concat();
+    let limit = bytes.len() as u64;
+    let snapshots = StateMachineSnapshots::<Config09>::sending();
+    let mut factory = RaftFactory::<Config09, _>::new(&sender.transport.handle(), group, snapshots);
+    let mut network = factory.new_client(2, &EmptyNode {}).await;
+
+    let receiving = |limit| StateMachineSnapshots::receiving(raft.clone()).with_bytes_max(limit);
+    for (snapshots, accepted) in [
+        (StateMachineSnapshots::sending(), false),
+        (receiving(limit - 1), false),
+        (receiving(limit), true),
+    ] {
+        let serving = serve(&receiver.transport.handle(), group, raft.clone(), snapshots);
+        let _serving = serving.expect("the group is free");
+        // openraft does not rewind the data before it passes it to the network.
+        let mut data = Cursor::new(bytes.clone());
+        data.set_position(limit);
+        let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 1), 9));
+        let snapshot = Snapshot::<Config09> {
+            meta: SnapshotMeta {
+                last_log_id,
+                ..SnapshotMeta::default()
+            },
+            snapshot: Box::new(data),
+        };
+        let (option, never) = (RPCOption::new(LIMIT), std::future::pending());
+        let sent = network.full_snapshot(Vote::new_committed(1, 1), snapshot, never, option);
+        assert_eq!(sent.await.is_ok(), accepted);
+        assert_eq!(machine.snapshots_begun(), u64::from(accepted));
+    }
+    assert_eq!(machine.applied(), [command]);
 }

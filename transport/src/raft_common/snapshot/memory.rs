@@ -105,7 +105,7 @@ impl<D: MemoryData> SnapshotIo for MemorySnapshots<D> {
 }
 
 /// Fails if a snapshot of `length` bytes exceeds the application's limit.
-pub(super) fn check_length(length: u64, bytes_max: u64) -> io::Result<()> {
+pub(crate) fn check_length(length: u64, bytes_max: u64) -> io::Result<()> {
     if length <= bytes_max {
         return Ok(());
     }

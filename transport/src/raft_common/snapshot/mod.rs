@@ -29,6 +29,8 @@ pub use self::file_sink::FileSnapshotSink;
 pub use self::hashing::HashedPrefix;
 pub(crate) use self::hashing::{HashedChunks, hash_prefix};
 pub(crate) use self::keeper::{SnapshotKeeper, Spawn};
+#[cfg(feature = "openraft-09")]
+pub(crate) use self::memory::check_length;
 pub use self::memory::{MemoryData, MemorySnapshotSink, MemorySnapshots};
 use crate::GroupId;
 use crate::link::ReadChunks;
