@@ -185,7 +185,7 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     }
 
     for node in [third, second, first] {
-        node.manager.shut_down().await;
+        node.manager.shutdown().await;
         node.transport.shutdown(Duration::from_secs(5)).await;
     }
     Ok(())

@@ -78,7 +78,7 @@
 //! // A read that starts after the proposal has returned sees its write.
 //! let applied = orders.read(ReadPolicy::ReadIndex, deadline).await?;
 //! assert!(applied >= proposed.log_id.index);
-//! # manager.remove_group(orders.name()).await?;
+//! # manager.stop_group(orders.name()).await?;
 //! # transport.shutdown(Duration::from_secs(10)).await;
 //! # Ok(())
 //! # }
@@ -119,6 +119,7 @@ mod manager;
 mod many;
 mod meta;
 pub mod raft_config;
+mod renamed;
 mod sessions;
 mod shard_family;
 mod shard_hash;
@@ -135,7 +136,7 @@ pub use cluster::{
 };
 pub use config::{InvalidConfig, RaftManagerConfig};
 pub use error::{NodeAt, OperationError, RequestError, StartGroupError};
-pub use forward::{GroupClient as FarGroup, Proposed, RemoteGroup, RequestOptions};
+pub use forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
 pub use group::{
     ActionOutcome, Changed, Group, GroupAction, GroupGoal, GroupOperations, GroupProgress,
     GroupRefusal, GroupSpec, GroupStatus, GroupStep, Transferred,
@@ -148,6 +149,8 @@ pub use meta::{
     META_VOTERS_MAX, Meta, MetaCommand, MetaRefusal, MetaReply, MetaState, NewGroup, NodeEntry,
     NodeRecord, NodeStanding,
 };
+#[expect(deprecated, reason = "this exports the deprecated name")]
+pub use renamed::FarGroup;
 pub use sessions::{ClientSession, CommandId, Delivery, SessionLimits, SessionTable, StaleCommand};
 pub use shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
 pub use shard_hash::shard_hash;

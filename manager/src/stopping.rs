@@ -41,7 +41,7 @@ impl RaftManager {
     /// # Cancel safety
     ///
     /// If the future is dropped, call again to continue the shutdown.
-    pub async fn shut_down(&self) -> Vec<GroupResult<GroupStopped>> {
+    pub async fn shutdown(&self) -> Vec<GroupResult<GroupStopped>> {
         let groups = self.begin_stopping();
         for group in &groups {
             group.refuse_requests();
@@ -59,7 +59,7 @@ impl RaftManager {
             let leadership = drained.get(group.name()).cloned();
             async move {
                 let requests_cut = group.settle(deadline).await;
-                group.shut_down().await?;
+                group.shutdown().await?;
                 Ok(GroupStopped {
                     leadership: leadership.unwrap_or(Ok(LeaderMove::Kept { leader: None })),
                     requests_cut,

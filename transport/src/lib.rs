@@ -117,11 +117,13 @@
 //! refuses a node without one (`CODEC_MISMATCH`).
 
 mod address;
+#[doc(hidden)]
 pub mod admission;
 #[doc(hidden)]
 pub mod chance;
 pub mod close;
 mod config;
+#[doc(hidden)]
 pub mod connection_state;
 mod credential_files;
 mod endpoint;
@@ -130,6 +132,7 @@ mod event;
 mod event_text;
 #[doc(hidden)]
 pub mod folder_lock;
+#[doc(hidden)]
 pub mod frame;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -155,6 +158,7 @@ mod socket;
 pub mod task;
 
 pub use address::{InvalidAddress, PeerAddress, Resolver, SystemResolver};
+#[doc(inline)]
 pub use admission::AuthenticatedNode;
 pub use config::{Congestion, InvalidSetting, TransportConfig};
 pub use credential_files::ReloadError;
@@ -179,4 +183,6 @@ pub use renamed::raft09;
 #[expect(deprecated, reason = "re-exported under their former names")]
 pub use renamed::{ProvenNode, life, raft};
 pub use roster::{Dial, Roster, RosterEntry, RosterError};
+#[doc(inline)]
+pub use {admission::Standing, frame::Lane, frame::Versions};
 pub use {quinn, rustls};

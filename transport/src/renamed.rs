@@ -1,20 +1,20 @@
 //! Deprecated aliases for renamed items, so that existing programs keep compiling.
 
 /// Former name of [`openraft_010`](crate::openraft_010).
-#[deprecated(note = "it is called `openraft_010` now")]
+#[deprecated(note = "renamed to `openraft_010`")]
 pub mod raft {
     pub use crate::openraft_010::*;
 }
 
 /// Former name of [`openraft_09`](crate::openraft_09).
 #[cfg(feature = "openraft-09")]
-#[deprecated(note = "it is called `openraft_09` now")]
+#[deprecated(note = "renamed to `openraft_09`")]
 pub mod raft09 {
     pub use crate::openraft_09::*;
 }
 
 /// Former name of [`connection_state`](crate::connection_state).
-#[deprecated(note = "it is called `connection_state` now")]
+#[deprecated(note = "renamed to `connection_state`")]
 pub mod life {
     pub use crate::connection_state::{
         Adoption, Backoff, ConnectionAction as LifeAction, ConnectionEvent as LifeEvent,
@@ -24,5 +24,5 @@ pub mod life {
 }
 
 /// Former name of [`AuthenticatedNode`](crate::AuthenticatedNode).
-#[deprecated(note = "it is called `AuthenticatedNode` now")]
+#[deprecated(note = "renamed to `AuthenticatedNode`")]
 pub type ProvenNode = crate::AuthenticatedNode;

@@ -40,7 +40,7 @@ pub struct CallContext {
 pub type AppendStreamRequests = BoxStream<'static, Bytes>;
 
 /// Former name of [`AppendStreamRequests`].
-#[deprecated(note = "it is called `AppendStreamRequests` now")]
+#[deprecated(note = "renamed to `AppendStreamRequests`")]
 pub type SessionRequests = AppendStreamRequests;
 
 /// The replies of an append stream, one for each request and in the same order.
@@ -49,7 +49,7 @@ pub type SessionRequests = AppendStreamRequests;
 pub type AppendStreamReplies = BoxStream<'static, Result<Bytes, Refusal>>;
 
 /// Former name of [`AppendStreamReplies`].
-#[deprecated(note = "it is called `AppendStreamReplies` now")]
+#[deprecated(note = "renamed to `AppendStreamReplies`")]
 pub type SessionReplies = AppendStreamReplies;
 
 /// Handles the incoming calls for one group.
@@ -102,7 +102,7 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     ///
     /// See [`Service::append_stream`].
-    #[deprecated(note = "it is called `append_stream` now")]
+    #[deprecated(note = "renamed to `append_stream`")]
     fn session(
         &self,
         context: CallContext,
@@ -130,7 +130,7 @@ pub trait Service: Send + Sync + 'static {
     }
 
     /// Former name of [`Service::snapshot_stream`], which calls it by default.
-    #[deprecated(note = "it is called `snapshot_stream` now")]
+    #[deprecated(note = "renamed to `snapshot_stream`")]
     fn transfer(
         &self,
         context: CallContext,

@@ -109,7 +109,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .map_or(Ok(100), |shards| shards.parse())?;
     let shards = ShardFamily::new("counter", shards)?;
     let groups = shards.groups().zip([1, 2, 3].into_iter().cycle());
-    let groups = groups.map(|(name, first)| NewGroup::new(name, [1, 2, 3]).founded_by(first));
+    let groups = groups.map(|(name, first)| NewGroup::new(name, [1, 2, 3]).bootstrapped_by(first));
     let groups: Vec<_> = groups.collect();
     for (id, (_, manager)) in (1..).zip(&nodes) {
         let spec = ClusterSpec::new(id, members.clone()).with_groups(groups.clone());
@@ -139,7 +139,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("and has {} links", transport.status().len());
 
     for (transport, manager) in nodes {
-        manager.shut_down().await;
+        manager.shutdown().await;
         transport.shutdown(Duration::from_secs(5)).await;
     }
     Ok(())

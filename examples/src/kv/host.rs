@@ -156,7 +156,7 @@ impl KvHost {
         let groups = (0..).zip(wanted.groups()).zip(bootstrap_nodes);
         let groups = groups.map(|((id, name), &bootstrap_node)| {
             let group = NewGroup::new(name, nodes.keys().copied());
-            group.numbered(id).founded_by(bootstrap_node)
+            group.numbered(id).bootstrapped_by(bootstrap_node)
         });
         ClusterSpec::new(self.config.node, records).with_groups(groups)
     }
@@ -308,7 +308,7 @@ impl KvHost {
     /// If the future is dropped, the node is partly stopped. Call this method again.
     pub async fn shutdown(&self) -> Result<(), HostError> {
         self.refuse_requests();
-        let down = self.manager.shut_down().await;
+        let down = self.manager.shutdown().await;
         self.store.close().await?;
         let failed: Vec<_> = down.into_iter().filter_map(|it| it.result.err()).collect();
         let count = failed.len();

@@ -30,7 +30,7 @@ struct Managed {
 
 impl Managed {
     async fn stop(self) {
-        self.manager.shut_down().await;
+        self.manager.shutdown().await;
         self.transport.shutdown(DEADLINE).await;
     }
 }

@@ -28,7 +28,7 @@ impl RaftManager {
     ///
     /// It is safe to call this on every node and after every restart. Only the configured member
     /// with the lowest ID bootstraps the cluster, and only after all others have responded that
-    /// they belong to no cluster ([`ClusterSpec::force_found`] skips that check). The other members
+    /// they belong to no cluster ([`ClusterSpec::force_bootstrap`] skips that check). The other members
     /// are added as they arrive, in the same way as with [`RaftManager::add_node`]. A single-node
     /// cluster starts in the same way, and can grow later.
     ///

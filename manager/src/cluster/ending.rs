@@ -177,12 +177,12 @@ impl Cluster {
         let Some(group) = open.filter(|group| group.id().get() == id) else {
             return;
         };
-        let mut ended = self.manager.remove_group(name).await;
+        let mut ended = self.manager.stop_group(name).await;
         while matches!(ended, Err(OperationError::Timeout { .. })) {
             // The group may still write, which must not happen after the deletion.
             let busy = self.factory_fails(name, "its state machine is still applying entries");
             self.problem(name, Some(busy));
-            ended = group.shut_down().await;
+            ended = group.shutdown().await;
         }
         if let Err(error) = ended
             && !matches!(error, OperationError::UnknownGroup { .. })

@@ -71,7 +71,7 @@ impl Cluster {
         if founds {
             // The group starts with this node alone. All other nodes are added like any later node.
             let founded = group
-                .found(self.spec.own().cloned().into_iter().collect())
+                .bootstrap(self.spec.own().cloned().into_iter().collect())
                 .await;
             founded.map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
         }

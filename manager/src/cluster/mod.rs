@@ -179,7 +179,7 @@ impl Cluster {
     }
 
     /// Stops all tasks and unregisters the control service.
-    pub(crate) async fn shut_down(&self) {
+    pub(crate) async fn shutdown(&self) {
         self.stop.cancel();
         drop(lock(&self.registration).take());
         self.tasks.close();

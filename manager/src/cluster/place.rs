@@ -267,7 +267,7 @@ impl Cluster {
         // A stalled log must not block this node's other groups. The initialization continues, and
         // the next attempt sees its result.
         let limit = self.config().ask_timeout;
-        let founded = timeout(limit, group.found(founders)).await;
+        let founded = timeout(limit, group.bootstrap(founders)).await;
         founded.unwrap_or_else(|_| {
             let group = group.name().clone();
             Err(OperationError::Timeout { group, limit })
@@ -340,7 +340,7 @@ mod tests {
         let meta = Meta::new();
         let group = |shard: u32, founder| {
             let name = name(&format!("orders/{shard}"));
-            NewGroup::new(name, [1, 2, 3]).founded_by(founder)
+            NewGroup::new(name, [1, 2, 3]).bootstrapped_by(founder)
         };
         let commands = [
             MetaCommand::Found {

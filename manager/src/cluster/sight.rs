@@ -50,7 +50,7 @@ impl RaftManager {
             let group = state.groups.get(&group);
             group.map_or_else(Vec::new, |group| group.voters.iter().copied().collect())
         };
-        Ok(self.far_group(name.clone(), id, members))
+        Ok(self.group_client(name.clone(), id, members))
     }
 
     /// Returns a handle for proposing to any group of the cluster, whether or not this node hosts

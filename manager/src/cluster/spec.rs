@@ -71,7 +71,7 @@ impl ClusterSpec {
     }
 
     /// Allows this node to bootstrap the cluster without responses from all members.
-    pub const fn force_found(mut self) -> Self {
+    pub const fn force_bootstrap(mut self) -> Self {
         self.force_found = true;
         self
     }
@@ -125,7 +125,7 @@ impl ClusterSpec {
     pub(super) fn founding(&self, uid: u128, meta: &GroupName, id: Option<u64>) -> MetaCommand {
         let own = || NodeRecord::new(self.me, Vec::<String>::new());
         let others = self.members.iter().filter(|it| it.node != self.me);
-        let mut meta = NewGroup::new(meta.clone(), self.configured()).founded_by(self.me);
+        let mut meta = NewGroup::new(meta.clone(), self.configured()).bootstrapped_by(self.me);
         meta.id = id;
         MetaCommand::Found {
             uid,

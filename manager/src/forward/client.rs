@@ -32,7 +32,7 @@ pub struct GroupClient {
 
 impl fmt::Debug for GroupClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FarGroup")
+        f.debug_struct("GroupClient")
             .field("name", self.name())
             .field("id", &self.id())
             .finish_non_exhaustive()

@@ -15,7 +15,7 @@ use crate::{ClusterNode, NodeRecord, OperationError};
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Initializes the group with `voters`. Does nothing if the group is already initialized.
-    pub(super) async fn found(&self, voters: Vec<NodeRecord>) -> Result<(), OperationError>
+    pub(super) async fn bootstrap(&self, voters: Vec<NodeRecord>) -> Result<(), OperationError>
     where
         C::Node: ClusterNode,
     {

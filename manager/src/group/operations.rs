@@ -84,7 +84,7 @@ pub trait GroupOperations: Any + Send + Sync {
     /// state machine has applied all queued entries.
     ///
     /// A second call waits for the same shutdown. The group stays registered with the manager. Use
-    /// [`RaftManager::remove_group`](crate::RaftManager::remove_group) to both stop and remove it.
+    /// [`RaftManager::stop_group`](crate::RaftManager::stop_group) to both stop and remove it.
     ///
     /// # Errors
     ///
@@ -94,6 +94,12 @@ pub trait GroupOperations: Any + Send + Sync {
     /// # Cancel safety
     ///
     /// If the future is dropped, the Raft continues to shut down in the background.
+    fn shutdown(&self) -> BoxFuture<'_, Result<(), OperationError>> {
+        #[expect(deprecated, reason = "existing implementations define the old name")]
+        self.shut_down()
+    }
+    /// The former name of [`GroupOperations::shutdown`]. Implementations define this method.
+    #[deprecated(note = "renamed to `shutdown`")]
     fn shut_down(&self) -> BoxFuture<'_, Result<(), OperationError>>;
     /// Asks the group's leader, on whichever node it runs, to take one step towards `goal`, and
     /// returns that step.
@@ -170,6 +176,12 @@ pub trait GroupOperations: Any + Send + Sync {
     ///
     /// If the future is dropped, the group may or may not be bootstrapped. It is safe to call
     /// again.
+    fn bootstrap(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>> {
+        #[expect(deprecated, reason = "existing implementations define the old name")]
+        self.found(voters)
+    }
+    /// The former name of [`GroupOperations::bootstrap`]. Implementations define this method.
+    #[deprecated(note = "renamed to `bootstrap`")]
     fn found(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>>;
     /// Starts elections in a group that this node has bootstrapped, until the group has its first
     /// leader. Gives up after one election timeout, when openraft's own election timer takes over.
@@ -218,7 +230,7 @@ where
     }
 
     fn shut_down(&self) -> BoxFuture<'_, Result<(), OperationError>> {
-        self.inner.shut_down().boxed()
+        self.inner.shutdown().boxed()
     }
 
     fn change(
@@ -261,7 +273,7 @@ where
     }
 
     fn found(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>> {
-        self.inner.raft.found(voters).boxed()
+        self.inner.raft.bootstrap(voters).boxed()
     }
 
     fn elect_first(&self) -> BoxFuture<'_, ()> {
@@ -291,7 +303,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupInner<C, SM> {
-    async fn shut_down(&self) -> Result<(), OperationError> {
+    async fn shutdown(&self) -> Result<(), OperationError> {
         let origin = &self.client.origin;
         origin.close();
         drop(lock(&self.registration).take());

@@ -261,6 +261,6 @@ mod tests {
         sent(manager.step_down(group, deadline));
         sent(manager.balance(deadline));
         sent(manager.drain(1, deadline));
-        sent(manager.shut_down());
+        sent(manager.shutdown());
     }
 }

@@ -33,7 +33,7 @@
 //! let spec = GroupSpec::new(name, id, settings, log, machine, MemorySnapshots::new());
 //! let orders = manager.start_group(spec).await?;
 //! # orders.raft().initialize(BTreeMap::from([(1, ())])).await?;
-//! # manager.remove_group(orders.name()).await?;
+//! # manager.stop_group(orders.name()).await?;
 //! # drop(store.group::<openraft_memstore::TypeConfig>(id)?);
 //! # transport.shutdown(std::time::Duration::from_secs(10)).await;
 //!

@@ -25,7 +25,7 @@ use place::Place;
 
 /// Runs any number of Raft groups, with any type configs, on one transport.
 ///
-/// May be cloned to obtain another handle to the same manager. Call [`RaftManager::shut_down`]
+/// May be cloned to obtain another handle to the same manager. Call [`RaftManager::shutdown`]
 /// before shutting down the transport, because dropping the handles is not a graceful shutdown.
 /// When the last handle is dropped, groups with no remaining [`Group`] handle stop in an
 /// unspecified order. A manager that has a cluster keeps running without any handles.
@@ -243,7 +243,7 @@ impl RaftManager {
         let group = Group::start(transport, config, spec, ids, left, keep_nodes).await?;
         let client = group.inner.client.clone();
         if let Err(stopping) = place.fill(Arc::new(group.clone()), client) {
-            drop(group.shut_down().await);
+            drop(group.shutdown().await);
             return Err(stopping);
         }
         self.raise(Event::GroupOpened {
@@ -262,7 +262,7 @@ impl RaftManager {
     ///
     /// `members` returns the group's current members whenever the leader has to be found. It is
     /// called often and must not block.
-    pub fn far_group(
+    pub fn group_client(
         &self,
         name: GroupName,
         id: GroupId,
@@ -291,14 +291,14 @@ impl RaftManager {
     }
 
     /// Returns a typed handle for proposing to a group that this node does not host. See
-    /// [`RaftManager::far_group`] for `members`.
+    /// [`RaftManager::group_client`] for `members`.
     pub fn remote_group<C>(
         &self,
         name: GroupName,
         id: GroupId,
         members: impl Fn() -> Vec<u64> + Send + Sync + 'static,
     ) -> RemoteGroup<C> {
-        RemoteGroup::new(self.far_group(name, id, members))
+        RemoteGroup::new(self.group_client(name, id, members))
     }
 
     fn reserve(&self, name: &GroupName, id: GroupId) -> Result<Place<'_>, StartGroupError> {
@@ -338,10 +338,10 @@ impl RaftManager {
     ///
     /// If the future is dropped, the group is closed and its Raft continues to shut down, but its
     /// name and ID stay reserved. Call again to release them.
-    pub async fn remove_group(&self, name: &GroupName) -> Result<(), OperationError> {
+    pub async fn stop_group(&self, name: &GroupName) -> Result<(), OperationError> {
         let group = self.operations(name)?;
         // The ID stays reserved until the Raft has shut down.
-        let result = group.shut_down().await;
+        let result = group.shutdown().await;
         self.shared.groups().by_name.remove(name);
         self.raise(Event::GroupClosed {
             group: name.clone(),
@@ -434,7 +434,7 @@ impl RaftManager {
     pub(crate) async fn end_cluster(&self) {
         let cluster = self.shared.cluster().take();
         if let Some(cluster) = cluster {
-            cluster.shut_down().await;
+            cluster.shutdown().await;
         }
     }
 

@@ -56,7 +56,7 @@ impl NewGroup {
     }
 
     /// Sets the voter that bootstraps the group.
-    pub const fn founded_by(mut self, node: u64) -> Self {
+    pub const fn bootstrapped_by(mut self, node: u64) -> Self {
         self.founder = node;
         self
     }

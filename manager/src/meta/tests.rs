@@ -225,7 +225,7 @@ fn late_command_does_not_affect_a_new_group_with_the_same_name() {
     };
     state.apply(&remove_group("orders/0", 2)).unwrap();
     // Node 1 could bootstrap this group too, because node 2 never registered.
-    let next = NewGroup::new(name("orders/0"), [1, 2]).founded_by(2);
+    let next = NewGroup::new(name("orders/0"), [1, 2]).bootstrapped_by(2);
     state.apply(&MetaCommand::CreateGroup(next)).unwrap();
     let before = state.clone();
     for late in [

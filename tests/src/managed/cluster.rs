@@ -151,14 +151,15 @@ impl ManagedCluster {
             .partition(|id| self.spec.learners.contains(id));
         let groups = self.spec.groups.iter().zip(voters.iter().cycle());
         let groups = groups.map(|(name, &founder)| {
-            let mut group = NewGroup::new(name.clone(), voters.iter().copied()).founded_by(founder);
+            let mut group =
+                NewGroup::new(name.clone(), voters.iter().copied()).bootstrapped_by(founder);
             group.learners.clone_from(&learners);
             group
         });
         let records = members.iter().map(|&member| self.record(member));
         let spec = ClusterSpec::new(node, records).with_groups(groups.collect::<Vec<_>>());
         if self.spec.forced.contains(&node) {
-            spec.force_found()
+            spec.force_bootstrap()
         } else {
             spec
         }
@@ -313,7 +314,7 @@ impl ManagedCluster {
         let manager = node.manager;
         self.remains.spawn(async move {
             sleep(REMAINS).await;
-            drop(manager.shut_down().await);
+            drop(manager.shutdown().await);
         });
     }
 

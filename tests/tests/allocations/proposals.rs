@@ -35,7 +35,7 @@ async fn group_of_one(cluster: &SimCluster) -> (RaftManager, TestGroup) {
     );
     let group = manager.start_group(spec).await.expect("the group starts");
     let voter = NodeRecord::new(1, [cluster.address(1).to_string()]);
-    group.found(vec![voter]).await.expect("bootstrapped");
+    group.bootstrap(vec![voter]).await.expect("bootstrapped");
     (manager, group)
 }
 

@@ -52,7 +52,7 @@ async fn a_snapshot_and_a_purge_report_what_they_did() {
     let kept = start_group(&managed.managers[&1], "kept", 2, &raft).await;
     let group = &kept.expect("the group starts").group;
     group
-        .found(vec![managed.record(1)])
+        .bootstrap(vec![managed.record(1)])
         .await
         .expect("bootstrapped");
     let purge = |upto| GroupAction::Purge { upto };

@@ -108,7 +108,7 @@ impl Managed {
         };
         let voters = on.iter().map(|&node| managed.record(node)).collect();
         let founder = managed.group(on[0]);
-        founder.found(voters).await.expect("bootstrapped");
+        founder.bootstrap(voters).await.expect("bootstrapped");
         managed.led().await;
         managed
     }

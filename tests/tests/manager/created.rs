@@ -483,7 +483,10 @@ async fn node_is_removed_only_after_bootstrapping_its_groups() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     cluster.node(3).opened.delay(&queue(), 3 * SECOND);
     let manager = &cluster.node(1).manager;
-    let created = create(manager, NewGroup::new(queue(), [1, 2, 3]).founded_by(3));
+    let created = create(
+        manager,
+        NewGroup::new(queue(), [1, 2, 3]).bootstrapped_by(3),
+    );
     let removed = async {
         let is_noted = |it: &ManagedCluster| it.node(1).state().groups.contains_key(&queue());
         cluster

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
 use quicraft_manager::{
-    ClientSession, FarGroup, GroupOperations as _, GroupRole, GroupStep, OperationError,
+    ClientSession, GroupClient, GroupOperations as _, GroupRole, GroupStep, OperationError,
     RaftManagerConfig, RemoteGroup, RequestError, RequestOptions, SessionLimits,
 };
 use quicraft_tests::managed::{ManagedCluster, ManagedSpec, orders};
@@ -116,7 +116,7 @@ async fn request_finds_a_group_opened_locally_in_the_meantime() {
         let raft = &managed.cluster.spec().raft;
         let member = start_group(manager, "orders/1", 2, raft).await;
         let member = member.expect("the group starts");
-        let founded = member.group.found(vec![managed.record(1)]).await;
+        let founded = member.group.bootstrap(vec![managed.record(1)]).await;
         founded.expect("bootstrapped");
     };
     let (written, ()) = tokio::join!(group.propose(Command::new("x"), until()), opening);
@@ -131,8 +131,8 @@ async fn node_that_hosts_nothing_can_administer_a_group() {
     let leader = managed.led().await;
     let members = Arc::new(Mutex::new(vec![5, 1, 2, 3]));
     let named = Arc::clone(&members);
-    let far: FarGroup =
-        managed.managers[&5].far_group(name("orders/0"), GroupId::new(1), move || {
+    let far: GroupClient =
+        managed.managers[&5].group_client(name("orders/0"), GroupId::new(1), move || {
             named.lock().expect("the lock is not poisoned").clone()
         });
     let deadline = || Instant::now() + LIMIT;
@@ -181,7 +181,7 @@ async fn request_for_an_unknown_group_fails_at_the_deadline() {
     let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     let manager = &managed.managers[&4];
     for members in [vec![], vec![1, 2, 3], vec![4]] {
-        let far = manager.far_group(name("no"), GroupId::new(9), move || members.clone());
+        let far = manager.group_client(name("no"), GroupId::new(9), move || members.clone());
         let start = Instant::now();
         let error = far
             .progress(start + LIMIT)

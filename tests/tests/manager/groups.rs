@@ -67,10 +67,10 @@ async fn removed_group_serves_no_requests() {
     let (follower, leader) = managed.follower_and_leader().await;
     let manager = &managed.managers[&leader];
     manager
-        .remove_group(&name("orders/0"))
+        .stop_group(&name("orders/0"))
         .await
         .expect("removed");
-    let again = manager.remove_group(&name("orders/0")).await;
+    let again = manager.stop_group(&name("orders/0")).await;
     assert!(
         matches!(again, Err(OperationError::UnknownGroup { .. })),
         "{again:?}"
@@ -117,7 +117,7 @@ async fn shutdown_timeout_fails_pending_requests_without_panicking() {
             managed.cluster.cut(leader, other);
         }
         let manager = &managed.managers[&leader];
-        manager.remove_group(&name("orders/0")).await
+        manager.stop_group(&name("orders/0")).await
     };
     let (written, removed) = tokio::join!(writing, removing);
     assert!(
@@ -139,7 +139,7 @@ async fn shutdown_stops_all_groups_and_refuses_new_ones() {
             .await
             .expect("started");
     }
-    let results = manager.shut_down().await;
+    let results = manager.shutdown().await;
     assert_eq!(results.len(), 70);
     for result in results {
         result
@@ -152,7 +152,7 @@ async fn shutdown_stops_all_groups_and_refuses_new_ones() {
         matches!(late, Some(StartGroupError::ShuttingDown { .. })),
         "{late:?}"
     );
-    assert_eq!(manager.shut_down().await.len(), 0);
+    assert_eq!(manager.shutdown().await.len(), 0);
 }
 
 /// At most `parallelism` groups are processed concurrently, and results are sorted by group name.

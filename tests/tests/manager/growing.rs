@@ -226,7 +226,7 @@ async fn excluded_returns_on_shutdown() {
     let cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = &cluster.node(3).manager;
     let waiting = timeout(LIMIT, manager.excluded());
-    let (told, _) = tokio::join!(waiting, manager.shut_down());
+    let (told, _) = tokio::join!(waiting, manager.shutdown());
     let why = told
         .expect("the wait ends")
         .expect("the node is in a cluster");

@@ -253,7 +253,7 @@ async fn shutdown_transfers_leadership_first() {
     let proposing = group[&1].group.propose(Command::new("last"), options());
     let stopping = async {
         sleep(MS).await;
-        let stopping = shards.managers[&1].shut_down();
+        let stopping = shards.managers[&1].shutdown();
         shards.most_leaderless(stopping).await
     };
     let late = async {
@@ -310,7 +310,7 @@ async fn a_shutdown_of_the_last_node_is_bounded() {
     shards.cluster.pause(3);
     sleep(Duration::from_secs(4)).await;
     let start = Instant::now();
-    let results = manager.shut_down().await;
+    let results = manager.shutdown().await;
     let drain = manager.config().drain_timeout;
     assert!(start.elapsed() <= drain + 100 * MS, "{:?}", start.elapsed());
     let mut refusals = results.into_iter().map(|one| {
@@ -337,7 +337,7 @@ async fn sequential_shutdown_does_not_wait_for_stopped_nodes() {
     let mut shards = Shards::start(2, RaftManagerConfig::default()).await;
     for node in 1..=3 {
         let start = Instant::now();
-        let stopped = shards.managers[&node].shut_down().await;
+        let stopped = shards.managers[&node].shutdown().await;
         assert!(
             start.elapsed() < ROUND_TRIP * 5,
             "node {node}: {stopped:?}, {:?}",

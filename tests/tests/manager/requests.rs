@@ -152,7 +152,7 @@ async fn graceful_leader_stop_does_not_fail_peer_requests() {
             metrics.changed().await.expect("still running");
         }
         let orders = name("orders/0");
-        let removed = managed.managers[&leader].remove_group(&orders).await;
+        let removed = managed.managers[&leader].stop_group(&orders).await;
         removed.expect("the group stops gracefully");
         let ended = Instant::now();
         managed.cluster.switch.heal();
@@ -187,7 +187,7 @@ async fn no_request_waits_for_a_leader_that_was_replaced() {
         members.insert(*node, member.expect("the group starts"));
     }
     let voters = [1, 2, 3].map(|node| managed.record(node));
-    let founded = members[&1].group.found(voters.into()).await;
+    let founded = members[&1].group.bootstrap(voters.into()).await;
     founded.expect("bootstrapped");
     let first = members[&1].group.propose(Command::new("a"), until(LIMIT));
     let leader = first.await.expect("the group has a leader").leader;
@@ -259,7 +259,7 @@ async fn gracefully_stopping_leader_responds_to_forwarded_commands() {
             1,
             "it is not committed"
         );
-        managed.managers[&leader].shut_down().await;
+        managed.managers[&leader].shutdown().await;
     };
     let (proposed, ()) = tokio::join!(group.propose(Command::new("b"), until(LIMIT)), stopping);
     let proposed = proposed.expect("the outcome is known");

@@ -177,9 +177,9 @@ async fn opening_and_closing_groups_emits_events() {
     let raft = &managed.cluster.spec().raft;
     start_group(manager, "late", 9, raft).await.expect("opened");
     assert_eq!(manager.report().groups.len(), 2);
-    manager.remove_group(&name("late")).await.expect("removed");
+    manager.stop_group(&name("late")).await.expect("removed");
     assert_eq!(manager.report().groups.len(), 1);
-    drop(manager.shut_down().await);
+    drop(manager.shutdown().await);
     let mut told = seen(&mut events);
     told.retain(|event| event.name().starts_with("group_"));
     let names: Vec<_> = told.iter().map(Event::name).collect();
@@ -336,7 +336,7 @@ async fn metrics_report_commands_lag_and_links() {
     alone.await.expect_err("alone");
     assert_eq!(commands("unknown"), 1.0);
     assert_eq!(recorded.last("quicraft_events_total{event=peer_dead}"), 1.0);
-    drop(managed.managers[&leader].shut_down().await);
+    drop(managed.managers[&leader].shutdown().await);
     assert!(
         recorded.last(&silent).is_nan(),
         "the value is unknown without a leader"

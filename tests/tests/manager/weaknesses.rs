@@ -46,7 +46,7 @@ async fn w01_a_node_is_added_to_groups_that_others_lead() {
         let of = |node| managed.managers[&node].operations(&name(&text));
         let group = of(1).expect("the group is open");
         let voters = (1..=3).map(|node| managed.record(node)).collect();
-        group.found(voters).await.expect("bootstrapped");
+        group.bootstrap(voters).await.expect("bootstrapped");
         let deadline = Instant::now() + LIMIT;
         group
             .transfer(leader, deadline)

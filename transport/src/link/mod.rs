@@ -48,13 +48,13 @@ pub(crate) use {
 };
 
 /// Former name of [`AppendStreamSender`].
-#[deprecated(note = "it is called `AppendStreamSender` now")]
+#[deprecated(note = "renamed to `AppendStreamSender`")]
 pub type SessionSender = AppendStreamSender;
 
 /// Former name of [`AppendStreamReceiver`].
-#[deprecated(note = "it is called `AppendStreamReceiver` now")]
+#[deprecated(note = "renamed to `AppendStreamReceiver`")]
 pub type SessionReceiver = AppendStreamReceiver;
 
 /// Former name of [`SnapshotStreamBody`].
-#[deprecated(note = "it is called `SnapshotStreamBody` now")]
+#[deprecated(note = "renamed to `SnapshotStreamBody`")]
 pub type TransferBody = SnapshotStreamBody;

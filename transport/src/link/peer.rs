@@ -154,7 +154,7 @@ impl Peer {
     }
 
     /// Former name of [`Peer::append_stream`].
-    #[deprecated(note = "it is called `append_stream` now")]
+    #[deprecated(note = "renamed to `append_stream`")]
     pub fn session(
         &self,
         group: GroupId,
@@ -169,7 +169,7 @@ impl Peer {
     /// # Errors
     ///
     /// See [`Peer::snapshot_stream`].
-    #[deprecated(note = "it is called `snapshot_stream` now")]
+    #[deprecated(note = "renamed to `snapshot_stream`")]
     pub async fn transfer<R>(
         &self,
         request: Request,
@@ -185,7 +185,7 @@ impl Peer {
     }
 
     /// Former name of [`Peer::wait_connected`].
-    #[deprecated(note = "it is called `wait_connected` now")]
+    #[deprecated(note = "renamed to `wait_connected`")]
     pub async fn back(&self, deadline: Instant) -> bool {
         self.wait_connected(deadline).await
     }

@@ -78,7 +78,7 @@ impl Managed {
 
     pub(crate) async fn stop(self) -> Result<(), Failure> {
         for manager in self.managers {
-            manager.shut_down().await;
+            manager.shutdown().await;
         }
         for transport in self.transports.into_values() {
             transport.shutdown(Duration::from_secs(5)).await;

@@ -162,7 +162,7 @@ impl Cluster {
         let groups = (0..).zip(groups).map(|(number, (name, &founder))| {
             let voters = members.iter().copied();
             let voters = voters.filter(|&node| node == founder || !begins_alone(number));
-            NewGroup::new(name.clone(), voters).founded_by(founder)
+            NewGroup::new(name.clone(), voters).bootstrapped_by(founder)
         });
         let records = members.iter().map(|&member| self.record(member));
         let spec = ClusterSpec::new(node, records);
@@ -397,7 +397,7 @@ impl Cluster {
         while self.leftovers.try_join_next().is_some() {}
         self.leftovers.spawn(async move {
             sleep(LEFTOVER_LIFETIME).await;
-            drop(manager.shut_down().await);
+            drop(manager.shutdown().await);
         });
     }
 
@@ -407,7 +407,7 @@ impl Cluster {
             return;
         };
         self.serving.close(id);
-        let stopping = timeout(limit, node.manager.shut_down()).await;
+        let stopping = timeout(limit, node.manager.shutdown()).await;
         node.power.fail();
         let _late = stopping.is_err();
         self.remove_crashed(id, Tail::Kept);

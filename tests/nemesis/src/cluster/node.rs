@@ -141,7 +141,7 @@ impl Opener {
                 let voters = voters.filter(|member| group.voters.contains(&member.node));
                 let opened = manager.operations(&group.name);
                 let opened = opened.map_err(|error| error.to_string())?;
-                let bootstrapped = opened.found(voters.cloned().collect()).await;
+                let bootstrapped = opened.bootstrap(voters.cloned().collect()).await;
                 bootstrapped.map_err(|error| error.to_string())?;
             }
         }

@@ -302,7 +302,7 @@ impl AppendStreamSender {
     }
 
     /// Former name of [`AppendStreamSender::release_idle`].
-    #[deprecated(note = "it is called `release_idle` now")]
+    #[deprecated(note = "renamed to `release_idle`")]
     pub fn rest(&mut self) {
         self.release_idle();
     }
