@@ -1,9 +1,7 @@
-//! Rate limiting for log lines about refused certificates. Anyone who can reach the socket can
+//! Rate limiting for log lines about refused handshakes. Anyone who can reach the socket can
 //! cause refusals, and must not be able to fill the disk that way.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-
-use rustls_pki_types::UnixTime;
 
 /// The maximum number of log lines per second. This is enough to show every refused peer of a large
 /// cluster after a bad rotation. At about 200 bytes per line, an attack produces less than 200 MB
@@ -14,8 +12,8 @@ const LINES_PER_SECOND: u64 = 10;
 ///
 /// The two counters are not updated atomically together, so under contention the limit may be off
 /// by a line. That is harmless.
-#[derive(Debug)]
-pub(crate) struct LogLimit {
+#[derive(Debug, Default)]
+pub struct LogLimit {
     second: AtomicU64,
     asked: AtomicU64,
 }
@@ -29,9 +27,8 @@ impl LogLimit {
     }
 
     /// Returns `None` if this line should be suppressed, and otherwise the number of lines
-    /// suppressed before it.
-    pub(crate) fn admit(&self, now: UnixTime) -> Option<u64> {
-        let now = now.as_secs();
+    /// suppressed before it. `now` is the current time in seconds, from any fixed origin.
+    pub fn admit(&self, now: u64) -> Option<u64> {
         if self.second.swap(now, Ordering::AcqRel) != now {
             let asked = self.asked.swap(1, Ordering::AcqRel);
             return Some(asked.saturating_sub(LINES_PER_SECOND));
@@ -44,17 +41,16 @@ impl LogLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::from_timestamp;
 
     #[test]
     fn lines_over_the_limit_are_suppressed_and_counted() {
         let limit = LogLimit::new();
         for _ in 0..LINES_PER_SECOND {
-            assert_eq!(limit.admit(from_timestamp(7)), Some(0));
+            assert_eq!(limit.admit(7), Some(0));
         }
-        assert_eq!(limit.admit(from_timestamp(7)), None);
-        assert_eq!(limit.admit(from_timestamp(7)), None);
-        assert_eq!(limit.admit(from_timestamp(8)), Some(2));
-        assert_eq!(limit.admit(from_timestamp(9)), Some(0));
+        assert_eq!(limit.admit(7), None);
+        assert_eq!(limit.admit(7), None);
+        assert_eq!(limit.admit(8), Some(2));
+        assert_eq!(limit.admit(9), Some(0));
     }
 }

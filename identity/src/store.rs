@@ -2,6 +2,7 @@
 //! handshakes. The owner of established links is notified so that it can revalidate them.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use arc_swap::ArcSwap;
@@ -9,6 +10,7 @@ use rustls_pki_types::UnixTime;
 use thiserror::Error;
 
 use crate::log_limit::LogLimit;
+use crate::{CertificateDer, PeerCertificate};
 use crate::{CertificateRefusal, CredentialError, Credentials, NodeIdentity, PeerRole, WallClock};
 
 /// A callback that is invoked for every refused certificate.
@@ -146,17 +148,28 @@ impl CredentialStore {
     }
 
     /// Reports a refusal to the observer and, subject to the rate limit, to the log.
-    pub(crate) fn report_refusal(&self, role: PeerRole, refusal: &CertificateRefusal) {
+    pub(crate) fn report_refusal(
+        &self,
+        role: PeerRole,
+        address: Option<SocketAddr>,
+        certificate: &CertificateDer<'_>,
+        refusal: &CertificateRefusal,
+    ) {
         if let Some(observer) = self.observer.get() {
             observer(role, refusal);
         }
-        let Some(left_out) = self.log_limit.admit(self.now()) else {
+        let Some(left_out) = self.log_limit.admit(self.now().as_secs()) else {
             return;
         };
+        // The certificate was refused, so its contents are only claims.
+        let claimed = PeerCertificate::from_chain(std::slice::from_ref(certificate)).ok();
         tracing::warn!(
             target: "quicraft::link",
             node = %self.identity.node(),
             %role,
+            address = address.map(display),
+            claimed_peer = claimed.as_ref().map(|it| it.identity().node().get()),
+            serial = claimed.as_ref().map(|it| display(it.serial())),
             reason = refusal.label(),
             left_out,
             "refused a peer's certificate: {refusal}"

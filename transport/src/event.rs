@@ -3,10 +3,13 @@
 //! Events are purely informational and never affect the transport's behaviour.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use quicraft_identity::internal::LogLimit;
 use quicraft_identity::{CertificateRefusal, CrlStage, NodeId, PeerRole};
 use tokio::sync::broadcast;
+use tokio::time::Instant;
 
 use crate::GroupId;
 use crate::admission::AdmissionRefusal;
@@ -412,6 +415,18 @@ impl Event {
         }
     }
 
+    /// Returns whether a peer sent no certificate or broke the protocol. The certificate verifier
+    /// never sees the first case, and so does not log it.
+    fn is_peer_error(&self) -> bool {
+        match self {
+            Self::CertificateRefused { reason, .. } => {
+                *reason == CertificateRefusal::NoCertificate.label()
+            }
+            Self::LinkDown { code, .. } => *code == Some(CloseCode::ProtocolError),
+            _ => false,
+        }
+    }
+
     /// Returns whether the event needs an operator's immediate attention.
     const fn is_alarm(&self) -> bool {
         matches!(
@@ -439,12 +454,19 @@ impl Event {
 pub(crate) struct Events {
     node: NodeId,
     sender: broadcast::Sender<Event>,
+    started: Instant,
+    peer_errors: Arc<LogLimit>,
 }
 
 impl Events {
     pub(crate) fn new(node: NodeId) -> Self {
         let (sender, _) = broadcast::channel(EVENTS_KEPT_MAX);
-        Self { node, sender }
+        Self {
+            node,
+            sender,
+            started: Instant::now(),
+            peer_errors: Arc::default(),
+        }
     }
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Event> {
@@ -469,12 +491,27 @@ impl Events {
 
     /// Raises an event without blocking.
     pub(crate) fn raise(&self, event: Event) {
+        let is_peer_error = event.is_peer_error();
+        self.dispatch(event, is_peer_error);
+    }
+
+    /// Raises an event that a misbehaving peer has caused. It is logged as a warning, with a rate
+    /// limit because anyone who can reach the socket can cause one.
+    pub(crate) fn raise_peer_error(&self, event: Event) {
+        self.dispatch(event, true);
+    }
+
+    fn dispatch(&self, event: Event, is_peer_error: bool) {
         let (node, name) = (self.node.get(), event.name());
         let text = EventText(&event);
         if event.is_alarm() {
             tracing::error!(target: "quicraft::link", node, event = name, "{text}");
         } else if event.lasts() {
             tracing::warn!(target: "quicraft::link", node, event = name, "{text}");
+        } else if is_peer_error
+            && let Some(left_out) = self.peer_errors.admit(self.started.elapsed().as_secs())
+        {
+            tracing::warn!(target: "quicraft::link", node, event = name, left_out, "{text}");
         } else {
             tracing::debug!(target: "quicraft::link", node, event = name, "{text}");
         }
@@ -511,6 +548,28 @@ mod tests {
             assert_eq!(
                 theirs.is_alarm(),
                 code == CloseCode::DuplicateNode,
+                "{code}"
+            );
+        }
+    }
+
+    #[test]
+    fn missing_certificate_and_protocol_error_are_peer_errors() {
+        let (peer, address) = (NodeId::new(2).unwrap(), ([127, 0, 0, 1], 7_000).into());
+        let refused = |refusal| Event::certificate_refused(address, PeerRole::Dialer, &refusal);
+        assert!(refused(CertificateRefusal::NoCertificate).is_peer_error());
+        // The verifier has already logged this one.
+        assert!(!refused(CertificateRefusal::BadSignature).is_peer_error());
+        for &code in CloseCode::ALL {
+            let down = Event::LinkDown {
+                peer,
+                address,
+                reason: String::new(),
+                code: Some(code),
+            };
+            assert_eq!(
+                down.is_peer_error(),
+                code == CloseCode::ProtocolError,
                 "{code}"
             );
         }

@@ -60,7 +60,7 @@ impl fmt::Display for EventText<'_> {
                 )
             }
             Event::CertificateRefused { address, role, reason, detail } => {
-                write!(f, "rejected the certificate of {address} ({role:?}, {reason}): {detail}")
+                write!(f, "rejected the certificate of {address} ({role}, {reason}): {detail}")
             }
             Event::RefusedByPeer { peer, code, class } => {
                 let next = match class {

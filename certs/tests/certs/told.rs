@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
 use quicraft_certs::{
-    CredentialStore, PeerRole, WallClock, client_config, server_config, server_name,
+    CredentialStore, PeerRole, RefusalNote, WallClock, client_config, client_config_noting,
+    server_config, server_name,
 };
 use tracing::field::{Field, Visit};
 use tracing::{Event, Metadata, Subscriber, span};
@@ -123,6 +124,21 @@ fn observer_is_notified_of_every_refusal() {
     }
     let expected = vec![(PeerRole::Acceptor, "unknown_issuer"); 12];
     assert_eq!(*observed.lock().unwrap(), expected);
+}
+
+#[test]
+fn refusal_is_logged_with_the_address_node_and_serial_number() {
+    let clock = WallClock::system();
+    let (ours, theirs) = (authority(&clock), authority(&clock));
+    let (one, two) = (store(&ours, 1), store(&theirs, 2));
+    let note = RefusalNote::for_address("192.0.2.7:7001".parse().unwrap());
+    let client = client_config_noting(&one, &note).unwrap();
+    let name = server_name(one.identity().cluster(), node(2));
+    let (_, log) = logged(|| Handshake::run(client, server_config(&two).unwrap(), name));
+    let serial = format!("serial={}", two.current().certificate().serial());
+    for part in ["address=192.0.2.7:7001", "claimed_peer=2", &serial] {
+        assert!(log.contains(part), "{part} in {log}");
+    }
 }
 
 /// Anyone who can reach the socket can cause refusals, but must not be able to fill the disk.

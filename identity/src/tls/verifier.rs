@@ -36,7 +36,7 @@ impl StoreVerifier {
         let credentials = self.store.current();
         check(role, end_entity, intermediates, credentials.trust(), now)
             .map(drop)
-            .map_err(|refusal| self.refuse(role, refusal))
+            .map_err(|refusal| self.refuse(role, end_entity, refusal))
     }
 
     /// Verifies the handshake signature. The underlying errors name algorithms, so they are
@@ -50,12 +50,18 @@ impl StoreVerifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &provider().signature_verification_algorithms;
         verify_tls13_signature(message, certificate, signature, algorithms)
-            .map_err(|_| self.refuse(role, CertificateRefusal::BadSignature))
+            .map_err(|_| self.refuse(role, certificate, CertificateRefusal::BadSignature))
     }
 
-    fn refuse(&self, role: PeerRole, refusal: CertificateRefusal) -> Error {
+    fn refuse(
+        &self,
+        role: PeerRole,
+        certificate: &CertificateDer<'_>,
+        refusal: CertificateRefusal,
+    ) -> Error {
         self.note.write(&refusal);
-        self.store.report_refusal(role, &refusal);
+        self.store
+            .report_refusal(role, self.note.address(), certificate, &refusal);
         refusal.into()
     }
 }

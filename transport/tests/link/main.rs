@@ -9,6 +9,7 @@
 mod answers;
 mod data_folder;
 mod factory;
+mod refusals;
 mod requests;
 
 use std::io;

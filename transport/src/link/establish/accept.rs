@@ -68,13 +68,18 @@ async fn admit(
     hellos: Arc<Mutex<Hellos>>,
 ) {
     let address = incoming.remote_address();
-    let reason = match shake_hands(&local, incoming, &place, &hellos).await {
+    let failure = match shake_hands(&local, incoming, &place, &hellos).await {
         // A refusal has already raised its own event.
         Ok(()) | Err(HandshakeFailure::Refused(_)) => return,
-        Err(failure) => failure.to_string(),
+        Err(failure) => failure,
     };
+    let reason = failure.to_string();
     let event = Event::HandshakeFailed { address, reason };
-    local.events.raise(event);
+    match failure {
+        // TLS or QUIC rejected the connection, for example because the peer is not a Quicraft node.
+        HandshakeFailure::Lost { refused: true, .. } => local.events.raise_peer_error(event),
+        _ => local.events.raise(event),
+    }
 }
 
 /// Runs the acceptor's side of the handshake, including TLS. Failures other than refusals carry
@@ -88,7 +93,7 @@ async fn shake_hands(
     let begun = Begun::now(local);
     let address = incoming.remote_address();
     let limit = local.config.tls_limit();
-    let note = RefusalNote::new();
+    let note = RefusalNote::for_address(address);
     let server = local.quic.server(&note, place);
     let server = server.map_err(|error| HandshakeFailure::lost(error.0))?;
     let connecting = incoming.accept_with(server);

@@ -150,7 +150,7 @@ async fn dial_one(
     let cluster = local.credentials.identity().cluster().clone();
     let name = quicraft_identity::server_name(&cluster, peer.id());
     let endpoint = local.endpoint().ok_or_else(stops)?;
-    let note = RefusalNote::new();
+    let note = RefusalNote::for_address(target);
     let client = local.quic.client(&note);
     let client = client.map_err(|error| HandshakeFailure::NoAddress(error.0))?;
     let connecting = endpoint

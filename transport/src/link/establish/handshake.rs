@@ -56,9 +56,10 @@ pub(crate) async fn dial_side(
     generation: u64,
 ) -> Result<(), HandshakeFailure> {
     let quic = unproven.quic.clone();
-    let result = dial_messages(peer, unproven, generation).await;
+    let mut stream = None;
+    let result = dial_messages(peer, unproven, generation, &mut stream).await;
     let result = result.map_err(|failure| failure.unless_forged(&quic));
-    close_refused(&quic, &result);
+    close_refused(&quic, &result, stream);
     result
 }
 
@@ -66,10 +67,11 @@ async fn dial_messages(
     peer: &Peer,
     unproven: Unproven,
     generation: u64,
+    held: &mut Option<MessageStream>,
 ) -> Result<(), HandshakeFailure> {
     let local = &peer.local;
     let quic = unproven.quic.clone();
-    let mut stream = MessageStream::new(local, &quic, quic.open_bi()).await?;
+    let stream = held.insert(MessageStream::new(local, &quic, quic.open_bi()).await?);
     let hello = Hello {
         version_min: local.versions.min(),
         version_max: local.versions.max(),
@@ -92,7 +94,9 @@ async fn dial_messages(
         adopted.link.close(CloseCode::ProtocolError);
         return Err(error);
     }
-    start(adopted, stream.send, stream.recv);
+    if let Some(stream) = held.take() {
+        start(adopted, stream.send, stream.recv);
+    }
     Ok(())
 }
 
@@ -104,7 +108,8 @@ pub(crate) async fn accept_side(
 ) -> Result<(), HandshakeFailure> {
     let quic = unproven.quic.clone();
     let certified = unproven.certificate.identity().node();
-    let result = accept_messages(local, unproven).await;
+    let mut stream = None;
+    let result = accept_messages(local, unproven, &mut stream).await;
     match (&result, local.known_peer(certified)) {
         (Err(HandshakeFailure::Refused(refusal)), Some(peer)) => {
             peer.was_refused(quic.remote_address(), refusal);
@@ -117,16 +122,17 @@ pub(crate) async fn accept_side(
         (Err(HandshakeFailure::ByPeer { code, .. }), Some(peer)) => peer.refused_us(*code),
         _ => {}
     }
-    close_refused(&quic, &result);
+    close_refused(&quic, &result, stream);
     result
 }
 
 async fn accept_messages(
     local: &Arc<LocalNode>,
     unproven: Unproven,
+    held: &mut Option<MessageStream>,
 ) -> Result<(), HandshakeFailure> {
     let quic = unproven.quic.clone();
-    let mut stream = MessageStream::new(local, &quic, quic.accept_bi()).await?;
+    let stream = held.insert(MessageStream::new(local, &quic, quic.accept_bi()).await?);
     let hello = stream
         .read(HandshakeMessage::Hello, Hello::decode, Duration::ZERO)
         .await?;
@@ -162,7 +168,9 @@ async fn accept_messages(
     }
     let adopted = adopt(&peer, unproven, screened, candidate, theirs, false)?;
     local.found(peer.id(), Learned::Linked, [quic.remote_address()]);
-    start(adopted, stream.send, stream.recv);
+    if let Some(stream) = held.take() {
+        start(adopted, stream.send, stream.recv);
+    }
     Ok(())
 }
 
@@ -184,7 +192,15 @@ fn candidate(
     }
 }
 
-fn close_refused(quic: &quinn::Connection, result: &Result<(), HandshakeFailure>) {
+/// Closes the connection if this node has refused the peer, and only then drops the handshake stream.
+///
+/// Dropping the stream finishes it. If the peer saw that before the close, it would report a
+/// truncated message instead of the close code.
+fn close_refused(
+    quic: &quinn::Connection,
+    result: &Result<(), HandshakeFailure>,
+    _stream: Option<MessageStream>,
+) {
     if let Err(HandshakeFailure::Refused(refusal)) = result {
         // C4: the close reason reveals no details. The code is specific, so that both operators can
         // see it, but the explanation stays in the local log.
@@ -197,18 +213,18 @@ fn close_refused(quic: &quinn::Connection, result: &Result<(), HandshakeFailure>
 }
 
 /// The stream that carries the handshake, and afterwards the Control lane.
-struct MessageStream<'a> {
-    quic: &'a quinn::Connection,
+struct MessageStream {
+    quic: quinn::Connection,
     send: SendStream,
     recv: RecvStream,
     /// H5: the timeout for each message.
     limit: Duration,
 }
 
-impl<'a> MessageStream<'a> {
+impl MessageStream {
     async fn new(
         local: &LocalNode,
-        quic: &'a quinn::Connection,
+        quic: &quinn::Connection,
         opened: impl Future<Output = Result<(SendStream, RecvStream), ConnectionError>>,
     ) -> Result<Self, HandshakeFailure> {
         let limit = local.config.message_limit();
@@ -223,7 +239,7 @@ impl<'a> MessageStream<'a> {
             .map_err(|error| HandshakeFailure::ended(&error))?;
         drop(send.set_priority(CONTROL_PRIORITY));
         Ok(Self {
-            quic,
+            quic: quic.clone(),
             send,
             recv,
             limit,
@@ -234,7 +250,7 @@ impl<'a> MessageStream<'a> {
         let written = timeout(self.limit, self.send.write_all(&message)).await;
         let late = "a handshake message could not be sent";
         let written = written.map_err(|_| refusal(CloseCode::HelloTimeout, late))?;
-        written.map_err(|error| HandshakeFailure::broken(self.quic, &error))
+        written.map_err(|error| HandshakeFailure::broken(&self.quic, &error))
     }
 
     /// Reads one message. The prefix is read first, so that the length is validated before the rest
@@ -245,7 +261,7 @@ impl<'a> MessageStream<'a> {
         decode: impl FnOnce(&[u8]) -> Result<T, HandshakeError>,
         longer: Duration,
     ) -> Result<T, HandshakeFailure> {
-        let broken = |error| HandshakeFailure::broken(self.quic, &error);
+        let broken = |error| HandshakeFailure::broken(&self.quic, &error);
         let reading = async {
             let mut prefix = [0; HANDSHAKE_PREFIX_BYTES];
             self.recv.read_exact(&mut prefix).await.map_err(broken)?;
