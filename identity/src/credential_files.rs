@@ -63,15 +63,17 @@ impl CredentialFiles {
         self
     }
 
-    /// Returns the current sizes and modification times of the files. The stamp also changes when a
-    /// file's metadata becomes unreadable, or readable again.
+    /// Returns a stamp that changes whenever one of the files is modified or replaced, or when its
+    /// metadata becomes unreadable or readable again.
+    ///
+    /// On Unix, the stamp changes even if the new file has the same size and modification time.
     pub fn stamp(&self) -> FileStamp {
         let paths = [&self.ca, &self.cert, &self.key]
             .into_iter()
             .chain(&self.crl);
         let look = |path: &PathBuf| {
             let data = fs::metadata(path).ok()?;
-            Some((data.len(), data.modified().ok()?))
+            Some((data.len(), data.modified().ok()?, version(&data)))
         };
         FileStamp(paths.map(look).collect())
     }
@@ -87,7 +89,23 @@ impl CredentialFiles {
 /// A snapshot of the credential files' metadata. Compare two stamps to detect a change without
 /// reading the files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FileStamp(Vec<Option<(u64, SystemTime)>>);
+pub struct FileStamp(Vec<Option<(u64, SystemTime, Version)>>);
+
+/// The inode number and the time of the last status change, in seconds and nanoseconds.
+type Version = (u64, i64, i64);
+
+/// Returns the parts of the metadata that a program cannot set. Some tools give every file the same
+/// modification time, and a renewed certificate often has the same size as the old one.
+#[cfg(unix)]
+fn version(metadata: &Metadata) -> Version {
+    use std::os::unix::fs::MetadataExt;
+    (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
+}
+
+#[cfg(not(unix))]
+const fn version(_metadata: &Metadata) -> Version {
+    (0, 0, 0)
+}
 
 /// Reads a PEM private key file into a buffer that is zeroed on drop.
 ///

@@ -48,9 +48,7 @@ pub(crate) async fn read(
 
 /// Loads the files, then polls them and reloads them whenever one changes.
 ///
-/// Rejected files are retried on every poll, because they can become valid without appearing to
-/// change: fixing a key's permissions changes neither its size nor its modification time, and a
-/// certificate can become valid as time passes.
+/// Rejected files are retried on every poll, because a certificate can become valid as time passes.
 #[expect(clippy::infinite_loop, reason = "the task ends with the transport")]
 pub(crate) async fn follow(
     store: Arc<CredentialStore>,

@@ -474,3 +474,22 @@ fn max_intermediates_over_the_limit_is_refused() {
     ));
     assert_eq!(TrustLimits::default().max_intermediates, 1);
 }
+
+#[cfg(unix)]
+#[test]
+fn stamp_changes_when_a_file_is_replaced_by_one_of_equal_size_and_time() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.crt");
+    let files = CredentialFiles::new(&path, &path, &path);
+    let publish = |text: &str| {
+        let staged = directory.path().join("staged");
+        fs::write(&staged, text).unwrap();
+        let file = fs::File::options().write(true).open(&staged).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        fs::rename(staged, &path).unwrap();
+        files.stamp()
+    };
+    let old = publish("old");
+    assert_eq!(files.stamp(), old);
+    assert_ne!(publish("new"), old);
+}
