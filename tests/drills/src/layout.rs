@@ -110,6 +110,8 @@ impl Place {
 #[must_use]
 pub struct Layout {
     program: PathBuf,
+    /// Runs the nodes with even IDs instead of `program`.
+    mixed_with: Option<PathBuf>,
     groups: u64,
     places: BTreeMap<u64, Place>,
     /// Port overrides: for each `(node, peer)`, the port at which the node expects the peer.
@@ -144,6 +146,7 @@ impl Layout {
         }
         Ok(Self {
             program,
+            mixed_with: None,
             groups,
             places,
             overrides: BTreeMap::new(),
@@ -160,6 +163,18 @@ impl Layout {
     pub fn run_by(mut self, program: impl Into<PathBuf>) -> Self {
         self.program = program.into();
         self
+    }
+
+    /// Sets another executable that runs the nodes with even IDs.
+    pub fn mixed_with(mut self, program: Option<PathBuf>) -> Self {
+        self.mixed_with = program;
+        self
+    }
+
+    /// Returns the executable that runs the node with the given ID.
+    pub fn program_of(&self, node: u64) -> &Path {
+        let other = self.mixed_with.as_ref().filter(|_| node.is_multiple_of(2));
+        other.unwrap_or(&self.program)
     }
 
     /// Sets how many application calls (outside Raft) each node makes to its peers per second.
@@ -236,6 +251,7 @@ impl Layout {
         Ok(Self {
             overrides: self.overrides.clone(),
             program: self.program.clone(),
+            mixed_with: self.mixed_with.clone(),
             calls_per_second: self.calls_per_second,
             drill_changes: self.drill_changes,
             tuning: self.tuning,

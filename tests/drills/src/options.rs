@@ -76,6 +76,9 @@ pub struct Options {
     /// up
     #[arg(long)]
     pub rolling_restart: bool,
+    /// Run the nodes with even IDs from this other build of kv-cluster, to test a mixed cluster
+    #[arg(long, value_name = "PATH")]
+    pub mixed_with: Option<std::path::PathBuf>,
     /// Maximum writes per second with --grow, --shrink or --rolling-restart; writing continues
     /// until the changes are complete
     #[arg(long, default_value_t = 1_000, value_parser = RangedU64ValueParser::<u64>::new().range(1..=1_000_000))]

@@ -60,9 +60,8 @@ impl Job {
             }
             Self::Main(options) => {
                 check(options)?;
-                Nodes::laid_out(
-                    Layout::new(options.nodes, options.groups)?.running(options.openraft),
-                )
+                let layout = Layout::new(options.nodes, options.groups)?.running(options.openraft);
+                Nodes::laid_out(layout.mixed_with(options.mixed_with.clone()))
             }
             Self::BadDays(options) => Nodes::prepare(options.nodes, options.groups),
             Self::Fire(options) => Nodes::laid_out(options.layout()?),

@@ -194,7 +194,7 @@ impl Nodes {
         let Some(node) = self.nodes.get_mut(node) else {
             return Ok(());
         };
-        let program = self.layout.program();
+        let program = self.layout.program_of(node.id);
         let path = node.log();
         let log = File::options()
             .create(true)
