@@ -2,13 +2,13 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots seeds soak upgrade released-api release pods fire sabotage mutants coverage fuzz alerts manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots seeds soak upgrade released-api latest-deps openraft-stable readme release pods fire sabotage mutants coverage fuzz alerts manifests fmt clippy features doc deny guard guard-baseline test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
 
 help: ## List the available targets.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 verify: checks ## Run all CI checks and tests, without modifying any source file.
 	@$(MAKE) --no-print-directory test
@@ -21,6 +21,7 @@ checks: ## Run all CI checks except the tests (part of verify).
 	@$(MAKE) --no-print-directory clippy
 	@$(MAKE) --no-print-directory features
 	@$(MAKE) --no-print-directory doc
+	@$(MAKE) --no-print-directory readme
 	@$(MAKE) --no-print-directory guard
 
 verify-aws: ## Lint and test with the optional aws-lc-rs crypto provider (not part of verify).
@@ -41,13 +42,22 @@ CLUSTER := cargo run --quiet --release --locked -p quicraft-examples --bin kv-cl
 soak: ## Load five nodes for MINUTES (default 30) with mild faults; report to target/soak.
 	$(CLUSTER) soak --minutes $(MINUTES) --seed $(SEED) --json
 
-FROM ?= 25a1ee9
+FROM ?= 25a1ee9 b5741c3
 
-upgrade: ## Upgrade a cluster from release FROM under load, and roll one node back.
-	$(CLUSTER) upgrade --from $(FROM) --json
+upgrade: ## Upgrade a cluster under load from each release in FROM, and roll one node back.
+	for release in $(FROM); do $(CLUSTER) upgrade --from $$release --json || exit 1; done
 
-released-api: ## Compile the examples of release FROM against this code, and run the small ones.
-	tests/released/run $(FROM)
+released-api: ## Compile the examples of each release in FROM against this code, and run some.
+	for release in $(FROM); do tests/released/run $$release || exit 1; done
+
+readme: ## Build and run the README's example in a crate of its own (part of verify).
+	tests/readme/run locked
+
+latest-deps: ## Build and run the README's example with the newest dependencies that resolve.
+	tests/readme/run latest
+
+openraft-stable: ## Test the libraries with openraft 0.10.2, and a cluster of both versions.
+	tests/openraft-stable/run
 
 release: ## Package the crates, run the failover demo from them, and list the remaining steps.
 	tests/packages/run

@@ -99,14 +99,13 @@
 //! | Feature | Default | Description |
 //! | --- | --- | --- |
 //! | `openraft-010` | on | The network for openraft 0.10, in [`openraft_010`]. All types in the application's type config must support serde. |
-//! | `openraft-09` | | The network for the stable openraft 0.9, in `openraft_09`. Can be combined with `openraft-010`. |
+//! | `openraft-09` | | The network for openraft 0.9, in `openraft_09`. Can be combined with `openraft-010`. |
 //! | `issuing` | on, also enabled by `openraft-09` | Makes [`certs`] a re-export of `quicraft-certs`, which can issue certificates. Disabling it removes the `rcgen` dependency. |
 //! | `aws-lc-rs` | | Uses aws-lc-rs instead of ring, with the post-quantum key exchange X25519MLKEM768. |
 //! | `dangerous-key-log` | | Writes all TLS session keys to the file named by `SSLKEYLOGFILE`. For debugging only. |
 //! | `fuzzing` | | Exposes internals to this project's tests. Not part of the public API. |
 //!
-//! openraft 0.10 is an alpha release. An application that uses only 0.9 can leave it out of the
-//! dependency tree:
+//! An application that uses only openraft 0.9 should leave 0.10 out of the dependency tree:
 //!
 //! ```toml
 //! quicraft-transport = { version = "0.1", default-features = false, features = ["openraft-09"] }

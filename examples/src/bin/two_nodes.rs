@@ -15,7 +15,7 @@ use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, serve};
 use quicraft_transport::{GroupId, Registration, Roster, RosterEntry, Transport};
 
 const GROUP: GroupId = GroupId::new(1);
-const LIMIT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Node {
     raft: Raft<TypeConfig, Arc<MemStateMachine>>,
@@ -23,35 +23,30 @@ struct Node {
     _serving: Registration,
 }
 
-/// Returns the Raft configuration. A leader replicates entries before they are on its own disk, so
-/// it must not resume leading after a crash.
-fn raft_config() -> Arc<Config> {
-    Arc::new(Config {
-        enable_leader_restore: Some(false),
-        enable_pre_vote: Some(true),
-        ..Config::default()
-    })
-}
-
 async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
-    // Issue this node's certificate in memory. A real application would load it from files.
+    // Issue this node's certificate in memory. A real application loads it from files, and
+    // also calls `.incarnation(Incarnation::persisted(data_dir)?)` if its log is durable.
     let credentials = authority.issue(NodeId::new(id)?)?.credentials(authority)?;
     let transport = Transport::builder(CredentialStore::new(credentials))
         .bind("127.0.0.1:0".parse()?)
         .roster(Roster::closed())
         .start()?;
 
-    // To switch to Quicraft, create the factory, pass it to openraft and serve the group.
+    let config = Arc::new(Config {
+        // A leader replicates entries before they are on its own disk, so it must be elected
+        // again after a crash.
+        enable_leader_restore: Some(false),
+        enable_pre_vote: Some(true),
+        ..Config::default()
+    });
     let (log, machine) = new_mem_store();
-    let raft_config = raft_config();
-    let network = RaftFactory::new(&transport.handle(), GROUP, MemorySnapshots::new());
-    let raft = Raft::new(id, raft_config, network, log, machine).await?;
-    let serving = serve(
-        &transport.handle(),
-        GROUP,
-        raft.clone(),
-        MemorySnapshots::new(),
-    )?;
+    let handle = transport.handle();
+
+    // These three lines put an openraft group on Quicraft.
+    let network = RaftFactory::new(&handle, GROUP, MemorySnapshots::new());
+    let raft = Raft::new(id, config, network, log, machine).await?;
+    let serving = serve(&handle, GROUP, raft.clone(), MemorySnapshots::new())?;
+
     Ok(Node {
         raft,
         transport,
@@ -62,52 +57,35 @@ async fn start(authority: &Authority, id: u64) -> Result<Node, Box<dyn Error>> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let authority = Authority::new(ClusterName::new("two-nodes.example")?)?;
-    let nodes = [start(&authority, 1).await?, start(&authority, 2).await?];
+    let (one, two) = (start(&authority, 1).await?, start(&authority, 2).await?);
 
-    // Add each node to the other's roster, which both gives its address and allows it to connect.
-    for (here, there) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
-        let address = there.transport.local_addr().ok_or("no address")?.into();
-        let entry = RosterEntry::new(there.transport.node_id(), vec![address]);
-        here.transport.roster().insert(entry)?;
+    // A roster entry gives a peer's address and allows that peer to connect.
+    for (node, peer) in [(&one, &two), (&two, &one)] {
+        let address = peer.transport.local_addr().ok_or("no address")?.into();
+        let entry = RosterEntry::new(peer.transport.node_id(), vec![address]);
+        node.transport.roster().insert(entry)?;
     }
 
-    let members = BTreeMap::from([(1, ()), (2, ())]);
-    nodes[0].raft.initialize(members).await?;
-    nodes[0]
-        .raft
-        .wait(Some(LIMIT))
-        .leader_with_quorum_acked(None, "to lead")
+    one.raft
+        .initialize(BTreeMap::from([(1, ()), (2, ())]))
         .await?;
+    let wait = one.raft.wait(Some(TIMEOUT));
+    wait.leader_with_quorum_acked(None, "an election").await?;
 
     let request = ClientRequest {
         client: "me".into(),
         serial: 1,
         status: "hello".into(),
     };
-    let written = nodes[0].raft.client_write(request).await?;
-    let index = Some(written.log_id.index);
-    nodes[1]
-        .raft
-        .wait(Some(LIMIT))
-        .applied_index_at_least(index, "to replicate")
+    let index = one.raft.client_write(request).await?.log_id.index;
+    let wait = two.raft.wait(Some(TIMEOUT));
+    wait.applied_index_at_least(Some(index), "replication")
         .await?;
-    println!(
-        "log entry {} is on both nodes, over one link:",
-        written.log_id.index
-    );
-    for link in nodes[0].transport.status() {
-        println!(
-            "  node 1 to node {}: {:?}, round trip {:?}",
-            link.peer, link.state, link.rtt
-        );
-    }
+    println!("log entry {index} is on both nodes");
 
-    for Node {
-        raft, transport, ..
-    } in nodes
-    {
-        raft.shutdown().await?;
-        transport.shutdown(LIMIT).await;
+    for node in [one, two] {
+        node.raft.shutdown().await?;
+        node.transport.shutdown(TIMEOUT).await;
     }
     Ok(())
 }
