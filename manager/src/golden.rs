@@ -312,7 +312,7 @@ fn check(rows: &[Row], source: &'static str) {
     assert_eq!(known, shown, "a method has no golden bytes");
 }
 
-/// M1, M2: requests to a group.
+/// Protocol rules M1, M2: requests to a group.
 #[test]
 fn every_method_of_a_group_has_golden_bytes() {
     check(&rows_of_groups(), include_str!("forward/wire.rs"));
@@ -332,7 +332,7 @@ fn every_method_of_a_group_has_golden_bytes() {
     }
 }
 
-/// M1, M3, M4, M6: requests to a node.
+/// Protocol rules M1, M3, M4, M6: requests to a node.
 #[test]
 fn every_method_of_a_node_has_golden_bytes() {
     check(&rows_of_nodes(), include_str!("control/wire.rs"));
@@ -364,7 +364,7 @@ fn every_method_of_a_node_has_golden_bytes() {
     ]);
 }
 
-/// M1: the types used in changes to a group.
+/// Protocol rule M1: the types used in changes to a group.
 #[test]
 fn steps_refusals_and_actions_have_golden_bytes() {
     all_variants(&[
@@ -729,7 +729,7 @@ fn heartbeat() -> UnsafeTiming {
     }
 }
 
-/// M1: the enums in a node's report.
+/// Protocol rule M1: the enums in a node's report.
 #[test]
 fn report_enums_have_golden_bytes() {
     all_variants(&[

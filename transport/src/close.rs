@@ -143,7 +143,7 @@ pub enum StreamCode {
 
 impl StreamCode {
     pub(crate) fn varint(self) -> VarInt {
-        // S1: stream codes are numbered from 0x200.
+        // Protocol rule S1: stream codes are numbered from 0x200.
         VarInt::from_u32(0x200 + self as u32)
     }
 }
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(CloseCode::from_wire(u64::MAX), None);
     }
 
-    /// S1: stream codes do not overlap with link close codes.
+    /// Protocol rule S1: stream codes do not overlap with link close codes.
     #[test]
     fn stream_codes_are_stable_and_distinct_from_close_codes() {
         let codes = [
@@ -178,7 +178,7 @@ mod tests {
         }
     }
 
-    /// C2: only codes that need an operator's intervention are fatal.
+    /// Protocol rule C2: only codes that need an operator's intervention are fatal.
     #[test]
     fn codes_that_need_an_operator_are_fatal() {
         assert_eq!(CloseCode::Removed.class(), CloseClass::Fatal);

@@ -529,7 +529,8 @@ impl Events {
 mod tests {
     use super::*;
 
-    /// A7: a duplicate node is an error on both sides, and every persistent refusal is logged.
+    /// Protocol rule A7: a duplicate node is an error on both sides, and every persistent refusal
+    /// is logged.
     #[test]
     fn persistent_refusals_are_logged_on_both_sides() {
         let peer = NodeId::new(2).unwrap();

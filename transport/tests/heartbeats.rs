@@ -225,7 +225,7 @@ fn unreachable(answer: Answer) -> String {
     }
 }
 
-/// R15: the heartbeats of all groups are batched.
+/// Protocol rule R15: the heartbeats of all groups are batched.
 #[tokio::test]
 async fn heartbeats_of_a_thousand_groups_are_sent_in_few_frames() {
     let pair = Pair::start(1..=1_000).await;
@@ -239,7 +239,7 @@ async fn heartbeats_of_a_thousand_groups_are_sent_in_few_frames() {
     }
 }
 
-/// R15: late responses are sent in separate frames.
+/// Protocol rule R15: late responses are sent in separate frames.
 #[tokio::test]
 async fn slow_group_does_not_delay_other_groups() {
     let pair = Pair::start(1..=100).await;
@@ -271,7 +271,7 @@ async fn slow_group_does_not_delay_other_groups() {
     assert!(is_matched(&beat(&mut again[0], LIMIT).await));
 }
 
-/// R1, R3: one group's failure does not affect the others.
+/// Protocol rules R1, R3: one group's failure does not affect the others.
 #[tokio::test]
 async fn each_group_gets_its_own_response() {
     let odd = [
@@ -313,7 +313,8 @@ async fn each_group_gets_its_own_response() {
     assert_eq!(panicked, BTreeSet::from([PANICS_AT_ONCE, PANICS_LATER]));
 }
 
-/// R7: an append with entries is never sent as a heartbeat, even by a heartbeat client.
+/// Protocol rule R7: an append with entries is never sent as a heartbeat, even by a heartbeat
+/// client.
 #[tokio::test]
 async fn heartbeat_client_sends_entries_as_a_regular_append() {
     let pair = Pair::start([1]).await;
@@ -422,7 +423,7 @@ async fn shutdown_fails_pending_heartbeats() {
     }
 }
 
-/// R15: the group ID of the node's heartbeat service is reserved.
+/// Protocol rule R15: the group ID of the node's heartbeat service is reserved.
 #[tokio::test]
 async fn heartbeat_group_id_cannot_be_registered() {
     let pair = Pair::start([]).await;

@@ -110,7 +110,7 @@ fn carry(from: &mut Connection, to: &mut Connection, error: &mut Option<Error>) 
     }
 }
 
-/// T2, T3: both ends authenticate each other over TLS 1.3.
+/// Protocol rules T2, T3: both ends authenticate each other over TLS 1.3.
 #[test]
 fn both_ends_authenticate_each_other() {
     let authority = authority(&WallClock::system());
@@ -147,7 +147,7 @@ fn handshake_succeeds_with_an_intermediate() {
 }
 
 /// The acceptor's identity is checked after TLS, where a mismatch has its own close code.
-/// T3: the URI identifies the acceptor.
+/// Protocol rule T3: the URI identifies the acceptor.
 #[test]
 fn server_name_is_not_used_for_authentication() {
     let authority = authority(&WallClock::system());
@@ -239,7 +239,7 @@ fn a_certificate_without_its_key_is_refused() {
     assert_eq!(ends.client_error, Some(bad));
 }
 
-/// T2: a dialer must present a certificate.
+/// Protocol rule T2: a dialer must present a certificate.
 #[test]
 fn dialer_without_a_certificate_is_refused_and_gets_no_ca_hints() {
     let authority = authority(&WallClock::system());
@@ -270,7 +270,7 @@ fn dialer_without_a_certificate_is_refused_and_gets_no_ca_hints() {
     assert_eq!(hints.lock().unwrap().last(), Some(&0));
 }
 
-/// T2: both ends must use the expected ALPN protocol.
+/// Protocol rule T2: both ends must use the expected ALPN protocol.
 #[test]
 fn missing_or_wrong_alpn_is_refused() {
     let authority = authority(&WallClock::system());
@@ -330,7 +330,7 @@ fn key_log_is_written_only_with_the_feature_enabled() {
     assert_eq!(!secrets.is_empty(), cfg!(feature = "dangerous-key-log"));
 }
 
-/// T2: session tickets, resumption and 0-RTT are disabled.
+/// Protocol rule T2: session tickets, resumption and 0-RTT are disabled.
 #[test]
 fn nothing_is_resumed() {
     let authority = authority(&WallClock::system());

@@ -206,7 +206,7 @@ mod tests {
     const JOINING: Option<NodeStanding> = Some(NodeStanding::Joining);
     const MEMBER: Option<NodeStanding> = Some(NodeStanding::Member);
 
-    /// M5: only one node bootstraps, and only if no cluster exists.
+    /// Protocol rule M5: only one node bootstraps, and only if no cluster exists.
     #[test]
     fn only_the_lowest_id_bootstraps_and_only_when_all_are_empty() {
         let found = Ok(Verdict::Found { uid: 0 });
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(judged(&begun, &heard), Ok(Verdict::Found { uid: 7 }));
     }
 
-    /// M3, M4: a node that registered earlier and is now empty has lost its disk.
+    /// Protocol rules M3, M4: a node that registered earlier and is now empty has lost its disk.
     #[test]
     fn joining_node_is_admitted_unless_it_lost_its_disk() {
         let via = |via: &[u64]| {

@@ -128,7 +128,7 @@ pub(crate) fn encoded(value: &impl Serialize) -> Result<Bytes, CodecError> {
 mod tests {
     use super::*;
 
-    /// M2: a response is a tag followed by a value.
+    /// Protocol rule M2: a response is a tag followed by a value.
     #[test]
     fn responses_round_trip() {
         let answers = [

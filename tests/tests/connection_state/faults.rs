@@ -42,7 +42,8 @@ fn a_roster_that_bars_and_admits() {
     explore(&pair("a bar", [1, 1], |b| b.bars = 1), 4);
 }
 
-/// A7: of two processes with the same identity, the one already admitted keeps its link.
+/// Protocol rule A7: of two processes with the same identity, the one already admitted keeps its
+/// link.
 #[test]
 fn a_clone_of_the_same_epoch() {
     explore(&pair("a clone", [0, 1], |_| {}).cloned(1, 2), 4);

@@ -252,7 +252,7 @@ async fn refused(
 #[tokio::test(start_paused = true)]
 async fn only_idempotent_commands_are_retried_after_a_member_fails() {
     let managed = Managed::start_of(4, &[2, 3], RaftManagerConfig::default()).await;
-    // M2: a failure response with its reason.
+    // Protocol rule M2: a failure response with its reason.
     let failing = Arc::new(Counted {
         asked: AtomicUsize::new(0),
         answer: Ok(Bytes::from_static(&[4, 1, b'x'])),
@@ -287,7 +287,8 @@ async fn command_with_an_oversized_response_is_not_retried() {
     }
 }
 
-/// R3: some refusals mean that the command may have run, and it is then not sent again.
+/// Protocol rule R3: some refusals mean that the command may have run, and it is then not sent
+/// again.
 #[tokio::test(start_paused = true)]
 async fn command_is_not_retried_if_a_refusal_means_it_may_have_run() {
     let managed = Managed::start(&[3], RaftManagerConfig::default()).await;

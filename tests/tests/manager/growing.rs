@@ -274,8 +274,8 @@ async fn w09_new_node_connects_to_peers_not_configured_with_it() {
     }
 }
 
-/// M6: while a node is down, new nodes are added and all but one of its known peers are removed. It
-/// rejoins even though it does not know the leader.
+/// Protocol rule M6: while a node is down, new nodes are added and all but one of its known peers
+/// are removed. It rejoins even though it does not know the leader.
 #[tokio::test(start_paused = true)]
 async fn w09_returning_node_accepts_an_unknown_leader() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 2)).await;

@@ -411,8 +411,8 @@ async fn oversized_command_is_refused() {
     assert!(matches!(past, RequestError::TooLarge { .. }), "{past}");
 }
 
-/// M1: the leader checks the size of a command itself, because the sender may have different
-/// limits.
+/// Protocol rule M1: the leader checks the size of a command itself, because the sender may have
+/// different limits.
 #[tokio::test(start_paused = true)]
 async fn oversized_forwarded_command_is_refused() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;

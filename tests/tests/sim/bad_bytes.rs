@@ -104,7 +104,7 @@ async fn assert_alive(connection: &Connection) {
     assert!(connection.close_reason().is_none());
 }
 
-/// H5: each handshake message has a timeout.
+/// Protocol rule H5: each handshake message has a timeout.
 #[tokio::test(start_paused = true)]
 async fn stalled_handshake_times_out() {
     let victim = Victim::new().await;
@@ -125,7 +125,7 @@ async fn stalled_handshake_times_out() {
 }
 
 /// A peer cannot open a second stream until it is admitted.
-/// T5, H6: a peer gets few resources before it is authenticated.
+/// Protocol rules T5, H6: a peer gets few resources before it is authenticated.
 #[tokio::test(start_paused = true)]
 async fn second_stream_is_blocked_until_confirm() {
     let victim = Victim::new().await;
@@ -142,7 +142,7 @@ async fn second_stream_is_blocked_until_confirm() {
 }
 
 /// All groups share the Control lane, so a malformed frame on it closes the link.
-/// L2, F4, F5: an error that ends the Control stream ends the link.
+/// Protocol rules L2, F4, F5: an error that ends the Control stream ends the link.
 #[tokio::test(start_paused = true)]
 async fn bad_bytes_on_control_end_the_link() {
     let victim = Victim::new().await;
@@ -194,7 +194,7 @@ async fn bad_bytes_on_control_end_the_link() {
 }
 
 /// On other lanes, malformed input ends only the stream, with a refusal if the header was readable.
-/// L5, L11, S1, S2: the stream ends and the link stays up.
+/// Protocol rules L5, L11, S1, S2: the stream ends and the link stays up.
 #[tokio::test(start_paused = true)]
 async fn bad_bytes_on_other_lanes_end_their_stream() {
     let victim = Victim::new().await;
@@ -236,7 +236,7 @@ async fn bad_bytes_on_other_lanes_end_their_stream() {
 }
 
 /// Malformed input after the first request of an append session ends that session.
-/// L7, L11, S2: the stream ends and the link stays up.
+/// Protocol rules L7, L11, S2: the stream ends and the link stays up.
 #[tokio::test(start_paused = true)]
 async fn bad_bytes_inside_a_session_end_it() {
     let victim = Victim::new().await;
@@ -277,7 +277,8 @@ async fn bad_bytes_inside_a_session_end_it() {
     assert_alive(&connection).await;
 }
 
-/// S1: a transfer shorter than its announced length is refused, and excess bytes are ignored.
+/// Protocol rule S1: a transfer shorter than its announced length is refused, and excess bytes are
+/// ignored.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_that_lies_about_its_length_is_refused() {
     let victim = Victim::new().await;
@@ -334,7 +335,7 @@ async fn stop_code(send: &SendStream) -> u64 {
 }
 
 /// A node that is refused with `NOT_MEMBER` emits an event and retries.
-/// A2, C2, C4: retry-after.
+/// Protocol rules A2, C2, C4: retry-after.
 #[tokio::test(start_paused = true)]
 async fn non_member_is_admitted_once_added_to_the_roster() {
     let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
@@ -409,7 +410,7 @@ async fn non_member_is_admitted_once_added_to_the_roster() {
 }
 
 /// A peer that never reads would force the node to buffer every response, so its link is closed.
-/// L2: the Control lane.
+/// Protocol rule L2: the Control lane.
 #[tokio::test(start_paused = true)]
 async fn peer_that_does_not_read_responses_loses_the_link() {
     let victim = Victim::new().await;
@@ -424,7 +425,7 @@ async fn peer_that_does_not_read_responses_loses_the_link() {
 
 /// Bytes that have been read no longer count against the flow-control window, so incomplete frames
 /// could use memory on every stream. The link survives at the limit and closes one byte past it.
-/// L9: the limit on a peer's bytes in flight.
+/// Protocol rule L9: the limit on a peer's bytes in flight.
 #[tokio::test(start_paused = true)]
 async fn peer_with_too_many_incomplete_frames_loses_the_link() {
     let victim = Victim::new().await;

@@ -160,7 +160,7 @@ fn seeds() -> Vec<u64> {
 
 /// Each call gets exactly one response or fails by its deadline. Ten seconds after the last fault,
 /// both ends of each pair agree on a single link.
-/// A6, A7, A8, A11: under any faults.
+/// Protocol rules A6, A7, A8, A11: under any faults.
 #[test]
 fn one_link_and_no_call_twice_whatever_happens() {
     let seeds = seeds();

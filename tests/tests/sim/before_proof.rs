@@ -60,7 +60,7 @@ fn call() -> Bytes {
 
 /// A call sent before admission stays unread on the stream. It reaches no service if the peer is
 /// refused, and reaches its service once if the peer is admitted.
-/// H6: nothing is served before `Confirm`.
+/// Protocol rule H6: nothing is served before `Confirm`.
 #[tokio::test(start_paused = true)]
 async fn no_service_sees_a_byte_before_confirm() {
     let victim = Victim::new().await;
@@ -116,7 +116,7 @@ fn random(state: &mut u64) -> u64 {
 
 /// However a `Hello` is corrupted, the connection closes with a Quicraft close code, and the
 /// acceptor emits an event with the same code.
-/// C1: a link ends with a code.
+/// Protocol rule C1: a link ends with a code.
 #[tokio::test(start_paused = true)]
 async fn a_refused_dialer_always_learns_a_code() {
     let victim = Victim::new().await;

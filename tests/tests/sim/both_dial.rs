@@ -41,7 +41,7 @@ async fn lead_in_turn(cluster: &SimCluster) {
 
 /// Firewalls let only the node with the larger ID connect. Raft still works at startup, after the
 /// links are lost, and after crashes.
-/// A11: either end may dial.
+/// Protocol rule A11: either end may dial.
 #[tokio::test(start_paused = true)]
 async fn raft_works_where_only_the_larger_id_can_open() {
     let spec = SimSpec {
@@ -107,7 +107,7 @@ async fn two_firewalls_open_for_each_other() {
 
 /// Both ends dial at the same instant and immediately start making calls. No packets are lost, so
 /// no call may fail, whichever dial wins and however asymmetric the path is.
-/// H6, A6, A8, A11: simultaneous dials.
+/// Protocol rules H6, A6, A8, A11: simultaneous dials.
 #[tokio::test(start_paused = true)]
 async fn simultaneous_dials_make_one_link_and_fail_no_call() {
     let crossing = (0..=40).step_by(5).map(|ms| (20, ms, 0));
@@ -138,7 +138,7 @@ async fn simultaneous_dials_make_one_link_and_fail_no_call() {
 
 /// One end closes the link and the close is lost. The half-open connection must not block a new
 /// one, whichever end closed.
-/// A6: a half-open connection loses.
+/// Protocol rule A6: a half-open connection loses.
 #[tokio::test(start_paused = true)]
 async fn a_stranded_close_does_not_block_the_next_link() {
     for (closing, deaf) in [(1, 2), (2, 1)] {

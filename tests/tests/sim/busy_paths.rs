@@ -86,8 +86,8 @@ async fn snapshot(from: &SimNode, to: u64, bytes: u64) -> Result<Bytes, CallErro
         .await
 }
 
-/// L1: calls share bandwidth with appends, both on the shared stream (small calls) and on a
-/// dedicated one (large calls).
+/// Protocol rule L1: calls share bandwidth with appends, both on the shared stream (small calls)
+/// and on a dedicated one (large calls).
 #[tokio::test(start_paused = true)]
 async fn calls_progress_during_appends() {
     let pair = Pair::new().await;
@@ -104,8 +104,8 @@ async fn calls_progress_during_appends() {
     during_appends(one, 2, calls).await;
 }
 
-/// L1: a snapshot shares bandwidth with continuous appends. Otherwise the follower would never
-/// catch up.
+/// Protocol rule L1: a snapshot shares bandwidth with continuous appends. Otherwise the follower
+/// would never catch up.
 #[tokio::test(start_paused = true)]
 async fn snapshot_progresses_during_appends() {
     let pair = Pair::new().await;
@@ -121,7 +121,8 @@ async fn snapshot_progresses_during_appends() {
     assert!((alone..alone * 3).contains(&took), "{took:?}");
 }
 
-/// L1: a snapshot's progress reports are not delayed when its receiver saturates the return path.
+/// Protocol rule L1: a snapshot's progress reports are not delayed when its receiver saturates the
+/// return path.
 #[tokio::test(start_paused = true)]
 async fn snapshot_progress_reports_are_not_blocked_by_appends() {
     let pair = Pair::new().await;
@@ -138,8 +139,8 @@ async fn snapshot_progress_reports_are_not_blocked_by_appends() {
     assert!(took < alone * 2, "{took:?}");
 }
 
-/// L1, L5: a snapshot's head is not queued behind appends. If a later stream arrives first, the
-/// receiver waits at most 2 s for the head.
+/// Protocol rules L1, L5: a snapshot's head is not queued behind appends. If a later stream arrives
+/// first, the receiver waits at most 2 s for the head.
 #[tokio::test(start_paused = true)]
 async fn snapshot_head_is_not_blocked_by_appends() {
     let pair = Pair::new().await;

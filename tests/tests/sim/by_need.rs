@@ -204,7 +204,7 @@ fn handshakes(cluster: &SimCluster) -> u64 {
 
 /// All nodes of a large cluster start at the same instant and form a mesh, with about one handshake
 /// per pair.
-/// T6: the handshake limits do not prevent this.
+/// Protocol rule T6: the handshake limits do not prevent this.
 #[tokio::test(start_paused = true)]
 async fn a_storm_of_dials_makes_a_mesh() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(STORM, 0, ROUND_TRIP)).await;

@@ -223,7 +223,8 @@ fn is_refused(frame: &Frame, id: u64, code: RefusalCode) -> bool {
         && (frame.header.id, RefusalCode::from_wire(frame.header.method)) == (id, code)
 }
 
-/// L6: responses are sent when they are ready, regardless of the order of the requests.
+/// Protocol rule L6: responses are sent when they are ready, regardless of the order of the
+/// requests.
 #[tokio::test(start_paused = true)]
 async fn slow_call_does_not_block_others_and_can_be_cancelled() {
     let mut fixture = Fixture::new().await;
@@ -248,7 +249,7 @@ async fn slow_call_does_not_block_others_and_can_be_cancelled() {
     assert_eq!(fixture.node().link(STRANGER).peer_streams, 1);
 }
 
-/// L6: resetting or stopping a stream cancels all of its handlers.
+/// Protocol rule L6: resetting or stopping a stream cancels all of its handlers.
 #[tokio::test(start_paused = true)]
 async fn the_end_of_a_stream_stops_its_handlers() {
     let mut fixture = Fixture::new().await;
@@ -271,7 +272,7 @@ async fn the_end_of_a_stream_stops_its_handlers() {
     }
 }
 
-/// L6: finishing the caller's side of the stream does not cancel its calls.
+/// Protocol rule L6: finishing the caller's side of the stream does not cancel its calls.
 #[tokio::test(start_paused = true)]
 async fn calls_complete_after_the_caller_finishes_the_stream() {
     let fixture = Fixture::new().await;
@@ -284,7 +285,7 @@ async fn calls_complete_after_the_caller_finishes_the_stream() {
     assert_eq!(wire.next().await, None);
 }
 
-/// L12: a handler is cancelled at its deadline, and the others continue.
+/// Protocol rule L12: a handler is cancelled at its deadline, and the others continue.
 #[tokio::test(start_paused = true)]
 async fn a_handler_is_stopped_at_its_deadline() {
     let mut fixture = Fixture::new().await;
@@ -302,8 +303,8 @@ async fn a_handler_is_stopped_at_its_deadline() {
     assert_eq!(wire.frame().await.body, "later");
 }
 
-/// L5, L12: a small frame that is incomplete at its deadline is refused once it is complete, and
-/// blocks no other call. A large one ends its stream.
+/// Protocol rules L5, L12: a small frame that is incomplete at its deadline is refused once it is
+/// complete, and blocks no other call. A large one ends its stream.
 #[tokio::test(start_paused = true)]
 async fn a_body_that_comes_too_late_is_refused() {
     let fixture = Fixture::new().await;
@@ -334,8 +335,8 @@ async fn a_body_that_comes_too_late_is_refused() {
     }
 }
 
-/// L9: a large reply holds budget until the caller acknowledges it. Small replies overtake a large
-/// one that is waiting for budget.
+/// Protocol rule L9: a large reply holds budget until the caller acknowledges it. Small replies
+/// overtake a large one that is waiting for budget.
 #[tokio::test(start_paused = true)]
 async fn waiting_large_reply_does_not_block_small_replies() {
     let mut fixture = Fixture::new().await;
@@ -370,7 +371,7 @@ async fn waiting_large_reply_does_not_block_small_replies() {
     assert!(fixture.dropped.try_recv().is_err());
 }
 
-/// L9: a caller has one minute to acknowledge a large reply.
+/// Protocol rule L9: a caller has one minute to acknowledge a large reply.
 #[tokio::test(start_paused = true)]
 async fn unacknowledged_reply_ends_its_stream() {
     let fixture = Fixture::new().await;
@@ -385,8 +386,8 @@ async fn unacknowledged_reply_ends_its_stream() {
     fixture.assert_alive().await;
 }
 
-/// L6: a peer may have `CALLS_IN_FLIGHT_MAX` calls running across all its streams. Further calls
-/// are refused.
+/// Protocol rule L6: a peer may have `CALLS_IN_FLIGHT_MAX` calls running across all its streams.
+/// Further calls are refused.
 #[tokio::test(start_paused = true)]
 async fn call_beyond_the_in_flight_limit_is_refused() {
     let mut fixture = Fixture::new().await;
@@ -409,8 +410,8 @@ async fn call_beyond_the_in_flight_limit_is_refused() {
     assert_eq!(other.frame().await.body, "in its place");
 }
 
-/// L6: a node stops reading from a peer that does not read its responses, and loses no request or
-/// response.
+/// Protocol rule L6: a node stops reading from a peer that does not read its responses, and loses
+/// no request or response.
 #[tokio::test(start_paused = true)]
 async fn unread_responses_apply_backpressure() {
     const CALLS: u64 = 4 * CALL_ANSWERS_MAX as u64;
@@ -451,8 +452,8 @@ async fn unread_responses_apply_backpressure() {
     fixture.assert_alive().await;
 }
 
-/// L6, L11: a protocol error ends the stream. If a refusal can be sent, it follows the responses
-/// that are already ready.
+/// Protocol rules L6, L11: a protocol error ends the stream. If a refusal can be sent, it follows
+/// the responses that are already ready.
 #[tokio::test(start_paused = true)]
 async fn malformed_frame_after_a_call_ends_the_stream_and_its_calls() {
     let mut fixture = Fixture::new().await;
@@ -492,7 +493,8 @@ async fn malformed_frame_after_a_call_ends_the_stream_and_its_calls() {
     fixture.assert_alive().await;
 }
 
-/// L6: calls up to a size limit share a stream, and responses may arrive in any order.
+/// Protocol rule L6: calls up to a size limit share a stream, and responses may arrive in any
+/// order.
 #[tokio::test(start_paused = true)]
 async fn small_calls_share_a_stream_and_a_large_one_has_its_own() {
     let fixture = Fixture::new().await;
@@ -532,7 +534,8 @@ async fn small_calls_share_a_stream_and_a_large_one_has_its_own() {
     assert_eq!(large.expect("a response"), too_large);
 }
 
-/// L5, L12: refusing a large call before its whole body has arrived does not affect the next call.
+/// Protocol rules L5, L12: refusing a large call before its whole body has arrived does not affect
+/// the next call.
 #[tokio::test(start_paused = true)]
 async fn stream_of_a_refused_large_call_is_not_reused() {
     let fixture = Fixture::new().await;
@@ -568,7 +571,8 @@ async fn stream_of_a_refused_large_call_is_not_reused() {
     assert_eq!(answer, body);
 }
 
-/// L6: dropping a call sends a `Cancel` if the request was sent, and nothing otherwise.
+/// Protocol rule L6: dropping a call sends a `Cancel` if the request was sent, and nothing
+/// otherwise.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_dropped_is_cancelled() {
     let fixture = Fixture::new().await;
@@ -598,7 +602,7 @@ async fn a_call_that_is_dropped_is_cancelled() {
     assert!(wire.is_silent().await);
 }
 
-/// L6: a response to an old call never completes a newer call.
+/// Protocol rule L6: a response to an old call never completes a newer call.
 #[tokio::test(start_paused = true)]
 async fn late_response_is_discarded() {
     let fixture = Fixture::new().await;
@@ -621,7 +625,7 @@ async fn late_response_is_discarded() {
     assert!(asked.header.id > late.header.id, "ids rise");
 }
 
-/// L9: a caller acknowledges replies larger than `REPLY_FREE_BYTES_MAX`.
+/// Protocol rule L9: a caller acknowledges replies larger than `REPLY_FREE_BYTES_MAX`.
 #[tokio::test(start_paused = true)]
 async fn a_large_reply_is_acknowledged() {
     let fixture = Fixture::new().await;
@@ -661,8 +665,8 @@ async fn a_large_reply_is_acknowledged() {
 /// A way for the peer to break the shared stream.
 type Spoil = fn(Wire, Frame) -> BoxFuture<'static, Wire>;
 
-/// S2, L6: an error on the shared stream ends that stream and the calls already sent on it, but not
-/// the link.
+/// Protocol rules S2, L6: an error on the shared stream ends that stream and the calls already sent
+/// on it, but not the link.
 #[tokio::test(start_paused = true)]
 async fn error_on_the_shared_stream_ends_only_that_stream() {
     let fixture = Fixture::new().await;
@@ -750,8 +754,8 @@ async fn error_on_the_shared_stream_ends_only_that_stream() {
     }
 }
 
-/// L6: if the peer stops the shared stream, its responses are still read, and later calls use a new
-/// stream.
+/// Protocol rule L6: if the peer stops the shared stream, its responses are still read, and later
+/// calls use a new stream.
 #[tokio::test(start_paused = true)]
 async fn responses_on_a_stopped_stream_are_received() {
     let fixture = Fixture::new().await;
@@ -775,7 +779,7 @@ async fn responses_on_a_stopped_stream_are_received() {
     assert_eq!(answer.expect("a response"), "second");
 }
 
-/// L6: calls that are ready together share datagrams, and so do their responses.
+/// Protocol rule L6: calls that are ready together share datagrams, and so do their responses.
 #[tokio::test(start_paused = true)]
 async fn concurrent_calls_and_responses_are_coalesced() {
     const CALLS: usize = 200;

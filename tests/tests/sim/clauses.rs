@@ -30,7 +30,7 @@ fn stranger(cluster: &SimCluster, address: SocketAddr) -> Stranger {
 
 /// A QUIC version 2 Initial packet gets a Version Negotiation response. It lists version 1 and a
 /// reserved greasing version (RFC 9000, section 6.3).
-/// T1: only QUIC version 1 is supported.
+/// Protocol rule T1: only QUIC version 1 is supported.
 #[tokio::test(start_paused = true)]
 async fn another_version_of_quic_is_refused() {
     let cluster = victim().await;
@@ -66,7 +66,7 @@ async fn another_version_of_quic_is_refused() {
     assert_eq!(spoken, [1]);
 }
 
-/// T4: bidirectional streams only.
+/// Protocol rule T4: bidirectional streams only.
 #[tokio::test(start_paused = true)]
 async fn there_are_no_unidirectional_streams_and_no_datagrams() {
     let cluster = victim().await;
@@ -84,7 +84,8 @@ async fn there_are_no_unidirectional_streams_and_no_datagrams() {
         .expect("a stream");
 }
 
-/// L10: the stream limit is the sum over all lanes, in addition to the Control stream.
+/// Protocol rule L10: the stream limit is the sum over all lanes, in addition to the Control
+/// stream.
 #[tokio::test(start_paused = true)]
 async fn admitted_peer_can_open_the_streams_of_all_lanes() {
     let cluster = victim().await;
@@ -103,7 +104,7 @@ async fn admitted_peer_can_open_the_streams_of_all_lanes() {
     assert_eq!(open.len(), STREAMS_MAX);
 }
 
-/// A9: the link closes promptly, and both ends see the close code.
+/// Protocol rule A9: the link closes promptly, and both ends see the close code.
 #[tokio::test(start_paused = true)]
 async fn removed_or_suspended_peer_loses_its_link_within_a_second() {
     for (bans, banned) in [(1, 2), (2, 1)] {

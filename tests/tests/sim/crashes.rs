@@ -17,7 +17,7 @@ fn is_down(event: &Event, node: u64) -> bool {
 /// A restarted process responds to packets for its previous incarnation with a stateless reset.
 /// Peers can verify the reset because the keys are persisted. Otherwise they would keep the old
 /// link until the idle timeout.
-/// T7: keys persist across restarts.
+/// Protocol rule T7: keys persist across restarts.
 #[tokio::test(start_paused = true)]
 async fn a_survivor_learns_of_a_crash_in_one_round_trip() {
     let mut cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP)).await;

@@ -50,7 +50,7 @@ async fn gone(node: &SimNode, other: u64, since: Instant) -> Duration {
     since.elapsed()
 }
 
-/// C1: a revoked peer receives `REVOKED` and waits for new credentials.
+/// Protocol rule C1: a revoked peer receives `REVOKED` and waits for new credentials.
 #[tokio::test(start_paused = true)]
 async fn a_revoked_peer_loses_its_link_and_returns_with_a_new_certificate() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
@@ -87,7 +87,7 @@ async fn a_revoked_peer_loses_its_link_and_returns_with_a_new_certificate() {
 
 /// A peer with a node's key could start a handshake and delay its last message until the existing
 /// links have been revalidated. It is still refused, and displaces no other connection.
-/// A9: the conditions for admission must continue to hold.
+/// Protocol rule A9: the conditions for admission must continue to hold.
 #[tokio::test(start_paused = true)]
 async fn pending_handshake_is_refused_after_trust_changes() {
     for code in [CloseCode::Revoked, CloseCode::Untrusted] {
@@ -141,7 +141,7 @@ async fn expires_at(one: &SimNode, clock: &WallClock, ends: u64) {
     assert_eq!(close.code, Some(CloseCode::CertificateExpired));
 }
 
-/// C1: `CERTIFICATE_EXPIRED`.
+/// Protocol rule C1: `CERTIFICATE_EXPIRED`.
 #[tokio::test(start_paused = true)]
 async fn an_expired_peer_loses_its_link_within_a_second() {
     let (cluster, clock) = by_clock().await;
@@ -180,7 +180,7 @@ fn issued_by(
 }
 
 /// The peer's own certificate is still valid for months.
-/// A9: a CA in the chain has expired.
+/// Protocol rule A9: a CA in the chain has expired.
 #[tokio::test(start_paused = true)]
 async fn peer_with_an_expired_ca_loses_its_link_within_a_second() {
     let (cluster, clock) = by_clock().await;
@@ -203,7 +203,8 @@ async fn peer_with_an_expired_ca_loses_its_link_within_a_second() {
     expires_at(one, &clock, ending.not_after()).await;
 }
 
-/// A9: a handshake that started before the CA expired is refused when it would become the link.
+/// Protocol rule A9: a handshake that started before the CA expired is refused when it would become
+/// the link.
 #[tokio::test(start_paused = true)]
 async fn pending_handshake_is_refused_after_its_ca_expires() {
     let (mut cluster, clock) = by_clock().await;
@@ -232,7 +233,7 @@ async fn pending_handshake_is_refused_after_its_ca_expires() {
 
 /// An event is emitted when a CRL is about to expire, when it expires, and when new connections
 /// start being refused. Existing links stay up.
-/// A9: a stale CRL closes no link.
+/// Protocol rule A9: a stale CRL closes no link.
 #[tokio::test(start_paused = true)]
 async fn expiring_crl_emits_events_and_closes_no_link() {
     let (cluster, clock) = by_clock().await;
@@ -290,7 +291,7 @@ async fn expiring_crl_emits_events_and_closes_no_link() {
     assert_eq!(stages().await, []);
 }
 
-/// A9: the peer's key differs from the newly pinned key.
+/// Protocol rule A9: the peer's key differs from the newly pinned key.
 #[tokio::test(start_paused = true)]
 async fn a_peer_with_another_key_than_the_pin_loses_its_link() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, 10 * MS)).await;
@@ -389,7 +390,7 @@ fn link_ids(node: &SimNode) -> Vec<(u64, Option<u128>)> {
     links.collect()
 }
 
-/// A3: with `pin_first_key`, only the first key that a peer presents is accepted.
+/// Protocol rule A3: with `pin_first_key`, only the first key that a peer presents is accepted.
 #[tokio::test(start_paused = true)]
 async fn the_first_key_of_a_peer_is_pinned() {
     let mut spec = SimSpec::new(2, 0, 10 * MS);

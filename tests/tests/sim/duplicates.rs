@@ -68,7 +68,7 @@ fn assert_refusals_reported(here: &mut Receiver<Event>, there: &mut Receiver<Eve
 /// The duplicate has the same epoch, a higher one, or none. While both processes run, the original
 /// keeps its links, serves all calls and is probed at most once a second, and both ends report the
 /// refusals. Once the original is gone, the duplicate is admitted.
-/// A7: duplicates never alternate.
+/// Protocol rule A7: duplicates never alternate.
 #[tokio::test(start_paused = true)]
 async fn an_answering_incumbent_is_never_displaced() {
     for (persisted, starts) in [(true, 1), (true, 2), (false, 0)] {

@@ -131,7 +131,7 @@ async fn call_on_a_replaced_connection_reports_replacement() {
 
 /// A progress report that does not advance is ignored, and one that exceeds the bytes sent is
 /// clamped and counts once. A peer therefore cannot keep a session alive without reading.
-/// L7: invalid progress reports.
+/// Protocol rule L7: invalid progress reports.
 #[tokio::test(start_paused = true)]
 async fn invalid_progress_reports_do_not_keep_a_session_alive() {
     let fixture = Fixture::new().await;
@@ -176,8 +176,8 @@ async fn invalid_progress_reports_do_not_keep_a_session_alive() {
     assert_eq!(took, last + STALL);
 }
 
-/// L7: when openraft drops an append session, its stream is reset so that unneeded data is not
-/// sent.
+/// Protocol rule L7: when openraft drops an append session, its stream is reset so that unneeded
+/// data is not sent.
 #[tokio::test(start_paused = true)]
 async fn dropped_append_session_resets_its_stream() {
     let fixture = Fixture::new().await;
@@ -242,7 +242,7 @@ impl Service for Held {
 
 /// A request made while the link is being replaced is sent only after earlier requests have their
 /// responses. It could otherwise overtake them on the new connection.
-/// L7: a session preserves its order across streams.
+/// Protocol rule L7: a session preserves its order across streams.
 #[tokio::test(start_paused = true)]
 async fn a_session_keeps_its_order_when_its_link_is_replaced() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;
@@ -423,7 +423,7 @@ async fn assert_away(from: &SimNode) {
 }
 
 /// With no calls in flight, the graceful close overtakes the going-away notice.
-/// L4: going away.
+/// Protocol rule L4: going away.
 #[tokio::test(start_paused = true)]
 async fn peer_that_shuts_down_is_immediately_unreachable() {
     let mut cluster = silent_pair().await;
@@ -449,7 +449,7 @@ async fn peer_that_shuts_down_is_immediately_unreachable() {
 
 /// The peer still has a call in flight, so its going-away notice arrives first. New calls are
 /// refused, and the call in flight completes.
-/// L4: going away.
+/// Protocol rule L4: going away.
 #[tokio::test(start_paused = true)]
 async fn peer_that_is_going_away_is_immediately_unreachable() {
     let mut cluster = silent_pair().await;

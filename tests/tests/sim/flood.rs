@@ -79,7 +79,7 @@ async fn attacked(hosts: u8, ports: u16, validated: bool) -> (Duration, f64) {
 
 /// 5,000 handshakes come from one port, from 5,000 ports, from one port that responds to Retry
 /// packets, and from ten hosts that do.
-/// T6: an unauthenticated peer gets almost nothing.
+/// Protocol rule T6: an unauthenticated peer gets almost nothing.
 #[tokio::test(start_paused = true)]
 async fn a_peer_gets_in_through_a_flood() {
     for (hosts, ports, validated) in [

@@ -13,7 +13,7 @@ const BYTES: u64 = 40 * MIB;
 /// Unread bytes fill the stream and connection windows. One stream is limited by its own window,
 /// but without a budget several could fill the connection's window. A heartbeat would then wait for
 /// credit that arrives at disk speed.
-/// L1, L9: budgets and priorities.
+/// Protocol rules L1, L9: budgets and priorities.
 #[tokio::test(start_paused = true)]
 async fn heartbeats_pass_a_saturating_snapshot() {
     heartbeats_pass(Load::Snapshots, &[1, 4], 10 * MS).await;
@@ -22,7 +22,7 @@ async fn heartbeats_pass_a_saturating_snapshot() {
 /// Heartbeats compete with 8 MiB append requests from one or two groups. Each request fills the
 /// path for seven round trips while the congestion controller probes for bandwidth, so a little
 /// more delay is allowed.
-/// L1, L9: budgets and priorities.
+/// Protocol rules L1, L9: budgets and priorities.
 #[tokio::test(start_paused = true)]
 async fn heartbeats_pass_large_appends() {
     heartbeats_pass(Load::Appends, &[1, 2], 15 * MS).await;

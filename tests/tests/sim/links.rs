@@ -44,7 +44,7 @@ async fn same_link(one: &SimNode, two: &SimNode) {
 }
 
 /// Both ends start calling immediately, so their dials may cross.
-/// A11: there is one link, whichever end calls first.
+/// Protocol rule A11: there is one link, whichever end calls first.
 #[tokio::test(start_paused = true)]
 async fn one_link_per_pair() {
     let mut answered = 0;

@@ -39,8 +39,8 @@ async fn all_know(cluster: &SimCluster, expected: Option<u64>) {
     }
 }
 
-/// V5: the lowest release rises when the last node is upgraded, and falls when any node is rolled
-/// back.
+/// Protocol rule V5: the lowest release rises when the last node is upgraded, and falls when any
+/// node is rolled back.
 #[tokio::test(start_paused = true)]
 async fn lowest_release_follows_upgrades_and_rollbacks() {
     let mut cluster = cluster(1).await;

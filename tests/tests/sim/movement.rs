@@ -85,7 +85,7 @@ async fn a_node_that_restarts_elsewhere_is_found_by_the_roster() {
 
 /// The peers need no update, because the moved node dials them. They first probe the links to its
 /// previous incarnation, which takes a second on this short path.
-/// A7, A11: the node is found through its own dial.
+/// Protocol rules A7, A11: the node is found through its own dial.
 #[tokio::test(start_paused = true)]
 async fn node_that_restarts_elsewhere_reconnects_by_dialling() {
     for id in [1, 3] {
@@ -209,7 +209,7 @@ async fn rebound(migration: bool) -> (SimCluster, Callers, u64) {
     (cluster, callers, dialer)
 }
 
-/// T4: connections migrate if the `migration` setting is enabled.
+/// Protocol rule T4: connections migrate if the `migration` setting is enabled.
 #[tokio::test(start_paused = true)]
 async fn with_migration_a_new_address_of_the_dialer_keeps_the_link() {
     let (cluster, callers, dialer) = rebound(true).await;
@@ -230,7 +230,7 @@ async fn with_migration_a_new_address_of_the_dialer_keeps_the_link() {
     assert_eq!(seen, Some(address(11)), "the link uses the new address");
 }
 
-/// T4: connections do not migrate.
+/// Protocol rule T4: connections do not migrate.
 #[tokio::test(start_paused = true)]
 async fn without_migration_the_link_is_replaced() {
     let (cluster, callers, dialer) = rebound(false).await;

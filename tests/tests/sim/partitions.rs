@@ -85,7 +85,7 @@ async fn calls_to_a_dead_peer_fail_fast_without_extra_dials() {
         }
         // The backoff grows to half a second, and each dial waits a second for a response.
         assert!(dials <= 10, "{dials} dials in {lasting:?}");
-        // A11: a node dials whether its ID is the smaller or the larger one.
+        // Protocol rule A11: a node dials whether its ID is the smaller or the larger one.
         assert!(dials > 0, "node {} does not dial", asking.id);
         cluster.switch.heal();
         asking.link_up(down).await;

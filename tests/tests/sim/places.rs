@@ -112,7 +112,7 @@ async fn expect(node: &Node, number: u8, expected: Option<Duration>, case: &str)
     assert_eq!(became, expected, "{case}");
 }
 
-/// T6: which peers must validate their address first.
+/// Protocol rule T6: which peers must validate their address first.
 #[tokio::test(start_paused = true)]
 async fn address_validation_is_required_past_the_soft_limit() {
     for (pending, expected) in [
@@ -131,7 +131,7 @@ async fn address_validation_is_required_past_the_soft_limit() {
     }
 }
 
-/// T6: which peers may use the reserve, and which get no response.
+/// Protocol rule T6: which peers may use the reserve, and which get no response.
 #[tokio::test(start_paused = true)]
 async fn the_reserve_is_kept_for_known_peers() {
     let validated = STRANGERS - HANDSHAKES_SOFT_MAX;
@@ -163,7 +163,7 @@ async fn the_reserve_is_kept_for_known_peers() {
 
 /// A peer is known at its roster address, at the addresses that its name resolves to, and at any
 /// other address that it connected from, for as long as it is in the roster.
-/// T6: the definition of a known peer.
+/// Protocol rule T6: the definition of a known peer.
 #[tokio::test(start_paused = true)]
 async fn peer_is_known_at_listed_and_observed_addresses() {
     const ELSEWHERE: u8 = 50;
@@ -199,7 +199,7 @@ async fn peer_is_known_at_listed_and_observed_addresses() {
     }
 }
 
-/// T6: the per-source limit applies to both unknown addresses and known peers.
+/// Protocol rule T6: the per-source limit applies to both unknown addresses and known peers.
 #[tokio::test(start_paused = true)]
 async fn handshakes_are_limited_per_source() {
     for (number, neighbour) in [(STRANGER, 98), (2, 3)] {
@@ -229,7 +229,7 @@ async fn handshakes_are_limited_per_source() {
 }
 
 /// A slot is freed once its handshake has failed and quinn has discarded the connection.
-/// T6: the TLS handshake has a timeout.
+/// Protocol rule T6: the TLS handshake has a timeout.
 #[tokio::test(start_paused = true)]
 async fn slot_is_freed_after_the_handshake_timeout() {
     let mut node = Node::new().await;
@@ -294,7 +294,7 @@ async fn overloaded(connections: &[Connection]) {
 }
 
 /// The number of connections that have not yet sent a `Hello` is limited per node and in total.
-/// T6: limits before authentication.
+/// Protocol rule T6: limits before authentication.
 #[tokio::test(start_paused = true)]
 async fn pending_hellos_are_bounded() {
     let nodes = (HELLOS_PENDING_MAX / HELLOS_PER_NODE_MAX) as u64;

@@ -63,7 +63,7 @@ async fn linked(one: &SimNode, run: &Transport) {
 }
 
 /// A disk restored from a backup has an older epoch.
-/// A4, A10: the node is refused until an operator intervenes.
+/// Protocol rules A4, A10: the node is refused until an operator intervenes.
 #[tokio::test(start_paused = true)]
 async fn a_node_from_a_backup_is_refused_until_its_peers_forget_its_epochs() {
     let spec = SimSpec::new(2, 0, ROUND_TRIP);
@@ -102,7 +102,7 @@ fn with_crl(
 /// An attacker with the key of a stopped node is admitted, and can lock the real node out by using
 /// a high epoch. After the operator revokes the certificate and forgets the peer, the attacker is
 /// disconnected within a second and the real node reconnects.
-/// A4, A9: a stolen key.
+/// Protocol rules A4, A9: a stolen key.
 #[tokio::test(start_paused = true)]
 async fn revoking_a_stolen_key_lets_the_real_node_return() {
     let mut cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;

@@ -119,7 +119,7 @@ async fn with_hanging_logs(hanging: usize) -> (Latencies, Latencies) {
 }
 
 /// The backlog repeatedly fills one group's share of the link.
-/// L9: the per-session share of the budget.
+/// Protocol rule L9: the per-session share of the budget.
 #[tokio::test(start_paused = true)]
 async fn a_log_that_hangs_does_not_disturb_other_groups() {
     let (first, later) = with_hanging_logs(1).await;

@@ -150,7 +150,7 @@ fn is_timeout(answer: &Result<Bytes, CallError>) -> bool {
 }
 
 /// The largest entry takes half a minute to send, yet does not hit the five-second stall limit.
-/// L5, L7: the receiver reports progress as the bytes arrive.
+/// Protocol rules L5, L7: the receiver reports progress as the bytes arrive.
 #[tokio::test(start_paused = true)]
 async fn a_large_request_crosses_a_slow_path() {
     let pair = Pair::slow().await;
@@ -175,7 +175,7 @@ fn received(node: &SimNode, lane: Lane) -> u64 {
 
 /// Several sessions queue more than the lane's budget, and all requests succeed. Waiting for budget
 /// does not time out while the lane makes progress.
-/// L9: the budget.
+/// Protocol rule L9: the budget.
 #[tokio::test(start_paused = true)]
 async fn many_large_requests_share_a_slow_path() {
     let pair = Pair::on(Some(megabits(8)), |_| {}).await;
@@ -189,8 +189,8 @@ async fn many_large_requests_share_a_slow_path() {
     }
 }
 
-/// L5: a request opens its stream only after it has budget. Otherwise a later stream, here a
-/// call's, would start the receiver's 2 s timeout for the first header.
+/// Protocol rule L5: a request opens its stream only after it has budget. Otherwise a later stream,
+/// here a call's, would start the receiver's 2 s timeout for the first header.
 #[tokio::test(start_paused = true)]
 async fn request_waiting_for_budget_does_not_hit_the_header_timeout() {
     let pair = Pair::on(Some(megabits(8)), |_| {}).await;
@@ -207,7 +207,8 @@ async fn request_waiting_for_budget_does_not_hit_the_header_timeout() {
 
 /// One group fills the lane with maximum-size entries. Another group's small appends wait only for
 /// what is already in flight, which is at most the lane's budget.
-/// L1, L9: streams within a lane share bandwidth fairly, and so do waiters for its budget.
+/// Protocol rules L1, L9: streams within a lane share bandwidth fairly, and so do waiters for its
+/// budget.
 #[tokio::test(start_paused = true)]
 async fn a_group_that_floods_does_not_starve_another() {
     let pair = Pair::on(Some(megabits(100)), |_| {}).await;
@@ -287,7 +288,7 @@ async fn a_link_keeps_its_speed_over_an_idle_second() {
 }
 
 /// A request that arrives promptly gets a response without a progress report.
-/// L7: no extra frames are sent.
+/// Protocol rule L7: no extra frames are sent.
 #[tokio::test(start_paused = true)]
 async fn requests_on_a_fast_path_are_not_reported() {
     let pair = Pair::on(Some(megabits(1_000)), |_| {}).await;
@@ -363,7 +364,7 @@ async fn other_traffic_does_not_keep_a_stuck_session_alive() {
 
 /// A call has a deadline but no stall limit, so a large call on a slow path can use all of that
 /// time.
-/// L5, L6, L12: only the deadline applies.
+/// Protocol rules L5, L6, L12: only the deadline applies.
 #[tokio::test(start_paused = true)]
 async fn large_call_is_limited_only_by_its_deadline() {
     let pair = Pair::slow().await;
@@ -383,7 +384,7 @@ async fn large_call_is_limited_only_by_its_deadline() {
 
 /// At 16 KiB/s, each chunk takes four seconds, and two transfers share the rate. Their stall limit
 /// is three seconds, but time spent in the sender's rate limiter does not count.
-/// L8: the sender's own waits.
+/// Protocol rule L8: the sender's own waits.
 #[tokio::test(start_paused = true)]
 async fn a_low_rate_does_not_stall_a_snapshot() {
     let limit = Duration::from_secs(3);

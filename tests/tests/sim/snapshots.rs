@@ -118,7 +118,8 @@ pub(super) async fn left_behind(cluster: &SimCluster, mib: u64) -> (&SimNode, &S
     (leader, lagging)
 }
 
-/// R11, R14: three interruptions, by each end and by the network, lose only the bytes in flight.
+/// Protocol rules R11, R14: three interruptions, by each end and by the network, lose only the
+/// bytes in flight.
 #[tokio::test(start_paused = true)]
 async fn w18_snapshot_survives_three_interruptions() {
     const SNAPSHOT: u64 = 24;
@@ -173,7 +174,8 @@ async fn w18_snapshot_survives_three_interruptions() {
     );
 }
 
-/// R14: a receiver that has lost its partial snapshot receives the whole snapshot again.
+/// Protocol rule R14: a receiver that has lost its partial snapshot receives the whole snapshot
+/// again.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_survives_a_restart_of_its_receiver() {
     let mut cluster = SimCluster::start(spec(3)).await;
@@ -226,8 +228,8 @@ where
     factory.new_snapshot_client(to, &BasicNode::default()).await
 }
 
-/// R11: a receiver that sees a higher vote during the transfer installs nothing, and neither end
-/// reports success.
+/// Protocol rule R11: a receiver that sees a higher vote during the transfer installs nothing, and
+/// neither end reports success.
 #[tokio::test(start_paused = true)]
 async fn snapshot_outvoted_in_transit_is_not_reported_as_installed() {
     let cluster = SimCluster::start_unlinked(spec(2)).await;
@@ -250,8 +252,8 @@ async fn snapshot_outvoted_in_transit_is_not_reported_as_installed() {
     assert_eq!(events.each_mut().map(ended), [["snapshot_failed"]; 2]);
 }
 
-/// R14: a partial snapshot whose bytes differ from the new one is discarded, and the transfer
-/// starts over.
+/// Protocol rule R14: a partial snapshot whose bytes differ from the new one is discarded, and the
+/// transfer starts over.
 #[tokio::test(start_paused = true)]
 async fn mismatched_partial_snapshot_is_discarded() {
     let cluster = SimCluster::start_unlinked(spec(2)).await;
@@ -374,8 +376,8 @@ async fn source_that_hangs_while_resuming_times_out() {
     sent.expect("a free slot").expect("the transfer resumes");
 }
 
-/// R14: the receiver keeps a partial snapshot while the sender hashes its prefix, even beyond
-/// `PARTIAL_SNAPSHOT_AGE_MAX`.
+/// Protocol rule R14: the receiver keeps a partial snapshot while the sender hashes its prefix,
+/// even beyond `PARTIAL_SNAPSHOT_AGE_MAX`.
 #[tokio::test(start_paused = true)]
 async fn partial_snapshot_is_kept_while_the_sender_hashes_it() {
     let cluster = with_a_part(spec(2)).await;

@@ -66,7 +66,7 @@ async fn dropping_the_transport_ends_all_its_tasks() {
 }
 
 /// A shutdown lets an in-flight call finish, notifies the peers immediately, and joins all tasks.
-/// L4: going away.
+/// Protocol rule L4: going away.
 #[tokio::test(start_paused = true)]
 async fn graceful_shutdown_notifies_the_peers() {
     let mut cluster = SimCluster::start_unlinked(SimSpec::new(3, 0, 10 * MS)).await;

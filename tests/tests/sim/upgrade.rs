@@ -160,7 +160,7 @@ async fn write(group: u64, begun: usize, running: Arc<Mutex<Running>>) -> (u64, 
 
 /// Upgrades through two releases, with one rollback. Every pair always has a common version, and no
 /// acknowledged write is lost.
-/// V3, V4: each pair uses its highest common version.
+/// Protocol rules V3, V4: each pair uses its highest common version.
 #[tokio::test(start_paused = true)]
 async fn nodes_are_upgraded_one_by_one_under_load() {
     let mut upgrade = Upgrade::of(3, GROUPS).await;
@@ -216,7 +216,7 @@ impl Refusals {
 /// Both ends refuse each other, report the code and a message, and stop dialling. Installing the
 /// intermediate release fixes this immediately, because an accepted dial ends the other end's
 /// backoff.
-/// V3, V4: releases further apart have no version in common.
+/// Protocol rules V3, V4: releases further apart have no version in common.
 #[tokio::test(start_paused = true)]
 async fn skipped_release_is_refused_until_the_intermediate_one_is_installed() {
     let mut spec = SimSpec::new(2, 0, ROUND_TRIP);

@@ -44,9 +44,12 @@ fn clauses(document: &str) -> Vec<Clause> {
 }
 
 /// Returns the clauses that a comment cites. A citation is a list of clauses at the start of the
-/// comment, followed by a colon, as in `F1 to F3: the layout` or `L7, R8: responses are ordered`.
+/// comment, followed by a colon, as in `Protocol rules L7, R8: responses are ordered`. The first two
+/// words are optional, and a range is written as `F1 to F3`.
 fn cited(comment: &str) -> Vec<Clause> {
     let text = comment.trim().trim_start_matches(['/', '!']).trim_start();
+    let text = text.trim_start_matches("Protocol rules ");
+    let text = text.trim_start_matches("Protocol rule ");
     let Some((list, _)) = text.split_once(':') else {
         return Vec::new();
     };

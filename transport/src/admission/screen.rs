@@ -169,9 +169,9 @@ fn protocol(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<u16, AdmissionRefus
         CloseCode::WrongCluster,
         || format!("the peer's cluster uid is {theirs:032x}, but this node's is {ours:032x}"),
     )?;
-    // V3: the peer's codec and Raft message version are those of its lowest protocol version. An
-    // acceptor that does not support that version cannot check them. The dialer then checks those
-    // in the `Welcome`, which refer to the negotiated version.
+    // Protocol rule V3: the peer's codec and Raft message version are those of its lowest protocol
+    // version. An acceptor that does not support that version cannot check them. The dialer then
+    // checks those in the `Welcome`, which refer to the negotiated version.
     if me.versions.contains(low) {
         require(intro.codec == me.codec, CloseCode::CodecMismatch, || {
             format!(
@@ -296,7 +296,7 @@ mod tests {
             .map_err(|refusal| refusal.code)
     }
 
-    /// A1 to A3, H3: each rule refuses with its own close code.
+    /// Protocol rules A1 to A3, H3: each rule refuses with its own close code.
     #[test]
     fn each_rule_has_its_code() {
         let pinned = |pin| Standing::Member { pin: Some(pin) };
@@ -370,14 +370,15 @@ mod tests {
         }
     }
 
-    /// A1: a node that has no cluster ID yet sends 0, and can connect to a bootstrapped cluster.
+    /// Protocol rule A1: a node that has no cluster ID yet sends 0, and can connect to a
+    /// bootstrapped cluster.
     #[test]
     fn node_without_a_cluster_uid_is_admitted() {
         assert!(verdict(MEMBER, |_, intro| intro.cluster_uid = 0).is_ok());
     }
 
-    /// V3: the highest common version is chosen. The codec and Raft message version in a `Hello`
-    /// are checked only if this node supports the peer's lowest version.
+    /// Protocol rule V3: the highest common version is chosen. The codec and Raft message version
+    /// in a `Hello` are checked only if this node supports the peer's lowest version.
     #[test]
     fn overlapping_ranges_negotiate_the_highest_version() {
         let mut me = me();
@@ -422,7 +423,7 @@ mod tests {
         }
     }
 
-    /// A1: the locally logged detail names both version ranges.
+    /// Protocol rule A1: the locally logged detail names both version ranges.
     #[test]
     fn version_mismatch_reports_both_ranges() {
         let mut me = me();

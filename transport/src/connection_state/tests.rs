@@ -143,7 +143,8 @@ fn grace_period_ends_without_a_dial_if_the_peer_is_no_longer_needed() {
     assert_eq!(*sample.machine.state(), ConnectionState::Idle);
 }
 
-/// A4, A6, A10: generations and epochs are remembered, and an operator can reset the epoch.
+/// Protocol rules A4, A6, A10: generations and epochs are remembered, and an operator can reset the
+/// epoch.
 #[test]
 fn generation_exceeds_those_seen_and_forget_admits_an_older_epoch() {
     let mut sample = Sample::up(1, true, true);
@@ -424,8 +425,8 @@ fn drained_connection_does_not_count_towards_the_draining_limit() {
     assert_eq!(sample.lose(2, ours), []);
 }
 
-/// A8: each draining connection is closed once, at its own deadline, whatever happens to the
-/// others.
+/// Protocol rule A8: each draining connection is closed once, at its own deadline, whatever happens
+/// to the others.
 #[test]
 fn each_draining_connection_is_closed_only_once() {
     let close = |number| ConnectionAction::Close(id(number), CloseCode::Retired);

@@ -241,7 +241,8 @@ mod tests {
         }
     }
 
-    /// F5: a body at the limit is accepted, and a larger one is rejected before it arrives.
+    /// Protocol rule F5: a body at the limit is accepted, and a larger one is rejected before it
+    /// arrives.
     #[test]
     fn body_is_accepted_at_the_limit_and_rejected_above_it() {
         let mut assembler = FrameAssembler::new(100);
@@ -261,7 +262,7 @@ mod tests {
         ));
     }
 
-    /// F5: memory use depends on the bytes received, not on the announced length.
+    /// Protocol rule F5: memory use depends on the bytes received, not on the announced length.
     #[test]
     fn an_announced_length_allocates_nothing() {
         let mut assembler = FrameAssembler::new(usize::MAX);
@@ -335,7 +336,7 @@ mod tests {
         assert_eq!(assembler.arriving(), None);
     }
 
-    /// L8: raw bytes follow the first frame of a transfer.
+    /// Protocol rule L8: raw bytes follow the first frame of a transfer.
     #[test]
     fn into_rest_returns_the_bytes_after_the_last_frame() {
         let mut assembler = FrameAssembler::new(5);

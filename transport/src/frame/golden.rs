@@ -84,7 +84,7 @@ fn frames() -> Vec<(Frame, &'static str)> {
     ]
 }
 
-/// F1 to F3: each frame kind encodes to its golden bytes and decodes back from them.
+/// Protocol rules F1 to F3: each frame kind encodes to its golden bytes and decodes back from them.
 #[test]
 fn frames_match_their_golden_bytes() {
     for (frame, golden) in frames() {
@@ -100,7 +100,7 @@ fn frames_match_their_golden_bytes() {
     }
 }
 
-/// F3, L1: every frame kind and every lane is covered by golden bytes.
+/// Protocol rules F3, L1: every frame kind and every lane is covered by golden bytes.
 #[test]
 fn every_kind_and_every_lane_has_golden_bytes() {
     let goldens: Vec<_> = frames().iter().map(|(_, golden)| bytes(golden)).collect();
@@ -127,7 +127,7 @@ fn every_kind_and_every_lane_has_golden_bytes() {
     assert_eq!(known, (10, Lane::ALL.len()));
 }
 
-/// L1: the lane numbers and the names used in logs and metrics are stable.
+/// Protocol rule L1: the lane numbers and the names used in logs and metrics are stable.
 #[test]
 fn lane_numbers_and_names_are_stable() {
     let lanes = Lane::ALL.map(|lane| (lane.index(), lane.name()));
@@ -156,7 +156,7 @@ const INTRODUCTION: &str = "00000000000000000000000000000001 0000000000000002 \
      00000000000000000000000000000003 0000000000000004 0000000000000005 0000000000000006 \
      07 0008 00010009 0000000a 0c 70726f642e6578616d706c65 000000000000000b";
 
-/// H1 to H3: the three handshake messages encode every field in the specified order.
+/// Protocol rules H1 to H3: the three handshake messages encode every field in the specified order.
 #[test]
 fn handshake_messages_match_their_golden_bytes() {
     let hello = Hello {

@@ -193,7 +193,7 @@ impl Introduction {
             frame_bytes_max: fields.try_get_u32().map_err(short("frame limit"))?,
             entry_bytes_max: fields.try_get_u32().map_err(short("entry limit"))?,
             cluster: cluster(fields)?,
-            // V5: release `25a1ee9` ends the message here, without this field.
+            // Protocol rule V5: release `25a1ee9` ends the message here, without this field.
             release: match fields.is_empty() {
                 true => 0,
                 false => fields.try_get_u64().map_err(short("release"))?,
@@ -371,7 +371,7 @@ mod tests {
         );
     }
 
-    /// H4, V2: a later version may append fields.
+    /// Protocol rules H4, V2: a later version may append fields.
     #[test]
     fn later_fields_are_skipped() {
         let hello = hello();
@@ -380,7 +380,7 @@ mod tests {
         assert_eq!(Hello::decode(&bytes), Ok(hello));
     }
 
-    /// V5: a message without the release field is complete, and its release is 0.
+    /// Protocol rule V5: a message without the release field is complete, and its release is 0.
     #[test]
     fn truncated_hello_is_rejected_unless_only_the_release_is_missing() {
         let bytes = fields(&hello().encode(), HandshakeMessage::Hello);
@@ -395,7 +395,7 @@ mod tests {
         assert_eq!(hello.map(|hello| hello.introduction.release), Ok(0));
     }
 
-    /// H2: the limit is checked on the prefix, before the rest is read.
+    /// Protocol rule H2: the limit is checked on the prefix, before the rest is read.
     #[test]
     fn length_is_accepted_at_the_limit_and_rejected_above_it() {
         let limit = HELLO_BYTES_MAX - HANDSHAKE_PREFIX_BYTES;
@@ -414,7 +414,7 @@ mod tests {
         );
     }
 
-    /// H2, H4: invalid values are rejected.
+    /// Protocol rules H2, H4: invalid values are rejected.
     #[test]
     fn id_zero_and_a_foreign_magic_are_refused() {
         let mut bytes = fields(&hello().encode(), HandshakeMessage::Hello);
@@ -434,7 +434,8 @@ mod tests {
         );
     }
 
-    /// H4: a generation near the maximum is rejected, because no later dial could outrank it.
+    /// Protocol rule H4: a generation near the maximum is rejected, because no later dial could
+    /// outrank it.
     #[test]
     fn generation_must_be_below_the_limit() {
         let decoded = |generation: u64| {
@@ -452,7 +453,8 @@ mod tests {
         }
     }
 
-    /// H4: a peer must accept at least a full-size Control frame and a non-empty log entry.
+    /// Protocol rule H4: a peer must accept at least a full-size Control frame and a non-empty log
+    /// entry.
     #[test]
     fn announced_limits_below_the_minimum_are_rejected() {
         let decoded = |frame_bytes_max: usize, entry_bytes_max: u32| {

@@ -12,9 +12,9 @@ pub const TRACE_BYTES: usize = 24;
 
 const FLAG_TRACE: u16 = 0x0001;
 
-/// L1: the priority of the Control stream. quinn sends higher-priority streams first. All other
-/// streams keep the default of 0 and take turns packet by packet. If any had a lower priority, it
-/// would starve whenever log replication saturates a slow path.
+/// Protocol rule L1: the priority of the Control stream. quinn sends higher-priority streams first.
+/// All other streams keep the default of 0 and take turns packet by packet. If any had a lower
+/// priority, it would starve whenever log replication saturates a slow path.
 pub(crate) const CONTROL_PRIORITY: i32 = 1;
 
 /// A class of traffic with its own streams and bounds.
@@ -284,7 +284,8 @@ mod tests {
         }
     }
 
-    /// F4: values that this protocol version does not define are rejected, not ignored.
+    /// Protocol rule F4: values that this protocol version does not define are rejected, not
+    /// ignored.
     #[test]
     fn unknown_bits_are_refused() {
         let mut buffer = BytesMut::new();

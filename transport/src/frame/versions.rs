@@ -9,7 +9,7 @@ pub const PROTOCOL_VERSION: u16 = 5;
 /// Returns the version of the Raft message format for a protocol version. The two numbers are
 /// equal, so that neither can change without the other.
 pub const fn raft_wire_of(version: u16) -> u16 {
-    // V3: each protocol version has its own Raft message version.
+    // Protocol rule V3: each protocol version has its own Raft message version.
     version
 }
 
@@ -23,7 +23,7 @@ pub struct Versions {
 impl Versions {
     /// The versions that this crate supports: 3 to [`PROTOCOL_VERSION`].
     pub const SPOKEN: Self = Self {
-        // V4: supporting the versions of all releases allows rolling upgrades.
+        // Protocol rule V4: supporting the versions of all releases allows rolling upgrades.
         min: 3,
         max: PROTOCOL_VERSION,
     };
@@ -83,26 +83,26 @@ mod tests {
         Versions::new(min, max).unwrap()
     }
 
-    /// V1: the golden bytes and the order of frames belong to this protocol version.
+    /// Protocol rule V1: the golden bytes and the order of frames belong to this protocol version.
     #[test]
     fn golden_version() {
         assert_eq!(PROTOCOL_VERSION, 5);
     }
 
-    /// V4: a release supports its own protocol version and the previous one.
+    /// Protocol rule V4: a release supports its own protocol version and the previous one.
     #[test]
     fn current_and_previous_versions_are_supported() {
         assert_eq!((Versions::SPOKEN.min(), Versions::SPOKEN.max()), (3, 5));
         assert_eq!(Versions::new(4, 3), None);
     }
 
-    /// V3: each protocol version announces the matching Raft message version.
+    /// Protocol rule V3: each protocol version announces the matching Raft message version.
     #[test]
     fn raft_wire_version_equals_protocol_version() {
         assert_eq!((raft_wire_of(3), raft_wire_of(4)), (3, 4));
     }
 
-    /// V3: negotiation picks the highest version that both sides support.
+    /// Protocol rule V3: negotiation picks the highest version that both sides support.
     #[test]
     fn highest_common_version_is_chosen() {
         let table = [
@@ -131,7 +131,8 @@ mod tests {
     }
 
     proptest! {
-        /// V3: both sides pick the same version, and it is the highest one in both ranges.
+        /// Protocol rule V3: both sides pick the same version, and it is the highest one in both
+        /// ranges.
         #[test]
         fn both_sides_choose_the_same_version(a: u16, b: u16, c: u16, d: u16) {
             let one = versions(a.min(b), a.max(b));

@@ -130,7 +130,7 @@ where
         }
     }
 
-    /// R18: handles an append, with or without entries.
+    /// Protocol rule R18: handles an append, with or without entries.
     async fn append(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = decode_append::<C>(body, form_of(context.method));
         let request =
@@ -148,7 +148,7 @@ where
         encode(&VoteReply::from(response)).map_err(internal)
     }
 
-    /// R14: reports how much of a snapshot this node already has.
+    /// Protocol rule R14: reports how much of a snapshot this node already has.
     async fn snapshot_offer(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = SnapshotOfferRequest::<C::NodeId>::decode(body).map_err(undecodable)?;
         self.dispatcher.check_origin(context, &request.vote)?;
@@ -160,7 +160,7 @@ where
         self.dispatcher.offer(context, request, applied).await
     }
 
-    /// R11: receives and installs a snapshot, or the remainder of one.
+    /// Protocol rule R11: receives and installs a snapshot, or the remainder of one.
     async fn receive_snapshot(
         self,
         context: CallContext,

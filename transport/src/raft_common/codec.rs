@@ -249,7 +249,7 @@ mod tests {
         ));
     }
 
-    /// R5: memory use is proportional to the input.
+    /// Protocol rule R5: memory use is proportional to the input.
     #[test]
     fn a_short_input_cannot_claim_more_than_its_share() {
         // An unterminated string claims one byte more than a small input may. The error must be the
@@ -279,7 +279,7 @@ mod tests {
         }
     }
 
-    /// R5: every byte must be consumed.
+    /// Protocol rule R5: every byte must be consumed.
     #[test]
     fn trailing_bytes_are_refused() {
         let mut bytes = encoded(&7_u64);
@@ -298,7 +298,7 @@ mod tests {
         }
     }
 
-    /// R5: a value is at most 16 MiB.
+    /// Protocol rule R5: a value is at most 16 MiB.
     #[test]
     fn the_length_limit_holds_at_the_limit_and_one_past_it() {
         // The text has a 5-byte length prefix.

@@ -62,7 +62,7 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         }
     }
 
-    /// R13: checks that the sender is the node that `vote` names.
+    /// Protocol rule R13: checks that the sender is the node that `vote` names.
     pub(crate) fn check_origin(
         &self,
         context: &CallContext,
@@ -107,8 +107,8 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         refusal
     }
 
-    /// R14: reports how much of a snapshot is stored here, or that its contents are already
-    /// `applied`.
+    /// Protocol rule R14: reports how much of a snapshot is stored here, or that its contents are
+    /// already `applied`.
     pub(crate) async fn offer(
         &self,
         context: &CallContext,
@@ -125,8 +125,8 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         reply.encode().map_err(internal)
     }
 
-    /// R11: receives a snapshot starting at `offset`. `install` passes the data to the `Raft` and
-    /// returns the resulting vote.
+    /// Protocol rule R11: receives a snapshot starting at `offset`. `install` passes the data to
+    /// the `Raft` and returns the resulting vote.
     pub(crate) async fn receive<F>(
         &self,
         context: &CallContext,
@@ -237,8 +237,8 @@ pub(crate) fn internal(error: impl fmt::Display) -> Refusal {
     Refusal::new(RefusalCode::Internal, error.to_string())
 }
 
-/// R17: builds the refusal for a method that is not a Raft method or belongs to the other openraft
-/// version.
+/// Protocol rule R17: builds the refusal for a method that is not a Raft method or belongs to the
+/// other openraft version.
 pub(crate) fn not_served(method: u16, here: Line) -> Refusal {
     match Line::of(method) {
         Some(there) if there != here => Refusal::new(

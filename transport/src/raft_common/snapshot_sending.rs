@@ -166,8 +166,8 @@ where
         }
     }
 
-    /// R14: repeats the offer request, so that the peer's partial snapshot does not expire during
-    /// hashing.
+    /// Protocol rule R14: repeats the offer request, so that the peer's partial snapshot does not
+    /// expire during hashing.
     async fn still_offered(&self, length: u64, offer: &Offer) -> Result<(), CallFailure> {
         match self.ask(length, false).await {
             Ok(SnapshotOfferReply::Kept(kept)) if kept == *offer => Ok(()),
@@ -262,8 +262,8 @@ mod tests {
         usable(answer, length).unwrap() == SnapshotOfferReply::Nothing
     }
 
-    /// R14: an offer may cover the whole snapshot, leaving only the hash to send. A longer offer is
-    /// ignored.
+    /// Protocol rule R14: an offer may cover the whole snapshot, leaving only the hash to send. A
+    /// longer offer is ignored.
     #[test]
     fn an_offer_is_taken_up_to_the_length_and_not_one_past_it() {
         for offset in [1, 999, 1_000] {
@@ -278,7 +278,7 @@ mod tests {
         assert!(starts_at_0(kept(0), 0));
     }
 
-    /// R14: a missing offer does not block the transfer.
+    /// Protocol rule R14: a missing offer does not block the transfer.
     #[test]
     fn peer_without_an_offer_receives_the_whole_snapshot() {
         let nothing = Ok(SnapshotOfferReply::Nothing);

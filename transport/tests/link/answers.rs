@@ -59,8 +59,8 @@ async fn default_service_refuses_every_request() {
     assert_eq!(peer.status().links_total, 1);
 }
 
-/// F5: a response at the lane's limit is delivered. A larger one becomes a refusal, and the link
-/// stays up.
+/// Protocol rule F5: a response at the lane's limit is delivered. A larger one becomes a refusal,
+/// and the link stays up.
 #[tokio::test]
 async fn response_at_the_limit_passes_and_a_larger_one_is_refused() {
     let pair = pair().await;

@@ -199,7 +199,7 @@ fn refused(expected: RefusalCode, error: CallError) {
     }
 }
 
-/// H7, L3, L6: calls work in both directions on the Control and Call lanes.
+/// Protocol rules H7, L3, L6: calls work in both directions on the Control and Call lanes.
 #[tokio::test]
 async fn calls_flow_both_ways_on_one_link() {
     let pair = pair().await;
@@ -226,7 +226,7 @@ async fn calls_flow_both_ways_on_one_link() {
     assert_eq!(pair.two.peer(id(1)).status().links_max, 1);
 }
 
-/// R1, R2, S2, L12: a refusal is a normal response, and the link stays up.
+/// Protocol rules R1, R2, S2, L12: a refusal is a normal response, and the link stays up.
 #[tokio::test]
 async fn refusals_are_typed_and_keep_the_link_up() {
     let pair = pair().await;
@@ -259,7 +259,7 @@ async fn refusals_are_typed_and_keep_the_link_up() {
     assert_eq!(pair.one.peer(id(2)).status().links_total, 1);
 }
 
-/// F5, H8: request bodies at a lane's limit and one byte over it.
+/// Protocol rules F5, H8: request bodies at a lane's limit and one byte over it.
 #[tokio::test]
 async fn body_at_the_limit_passes_and_a_larger_one_fails_locally() {
     let pair = pair().await;
@@ -280,7 +280,7 @@ async fn body_at_the_limit_passes_and_a_larger_one_fails_locally() {
     }
 }
 
-/// L7: an append session.
+/// Protocol rule L7: an append session.
 #[tokio::test]
 async fn a_session_answers_in_order_and_outlives_its_stream() {
     let pair = pair().await;
@@ -301,8 +301,8 @@ async fn a_session_answers_in_order_and_outlives_its_stream() {
     assert!(receiver.next().await.is_none());
 }
 
-/// L8, L9: a transfer can exceed the lane's budget, because the budget is returned as data is
-/// consumed.
+/// Protocol rules L8, L9: a transfer can exceed the lane's budget, because the budget is returned
+/// as data is consumed.
 #[tokio::test]
 async fn transfer_larger_than_the_budget_arrives_intact() {
     let pair = pair().await;
@@ -341,7 +341,7 @@ async fn datagrams_grow_to_a_jumbo_frame_where_the_path_carries_it() {
     timeout(LIMIT, grown).await.expect("datagrams that grow");
 }
 
-/// L4: a peer announces that it is shutting down.
+/// Protocol rule L4: a peer announces that it is shutting down.
 #[tokio::test]
 async fn shutdown_notifies_the_peer() {
     let Pair { one, two, _serving } = pair().await;
@@ -393,7 +393,8 @@ async fn peer_can_be_called_right_after_its_roster_insert() {
     assert_eq!(answer.await.unwrap(), "first");
 }
 
-/// L3, L4: a full lane refuses new calls immediately, while calls in flight continue.
+/// Protocol rules L3, L4: a full lane refuses new calls immediately, while calls in flight
+/// continue.
 #[tokio::test]
 async fn call_on_a_full_lane_is_refused_immediately() {
     let pair = pair().await;
@@ -434,7 +435,8 @@ fn full(answer: Poll<Result<Bytes, CallError>>) -> usize {
     }
 }
 
-/// L6: an unresponsive group uses only its share of the lane, and other groups are still served.
+/// Protocol rule L6: an unresponsive group uses only its share of the lane, and other groups are
+/// still served.
 #[tokio::test]
 async fn calls_of_a_group_are_bounded_and_leave_room_to_the_others() {
     let pair = pair().await;
@@ -456,7 +458,7 @@ async fn calls_of_a_group_are_bounded_and_leave_room_to_the_others() {
     assert_eq!(ask(GROUP, 0).await.unwrap(), "x");
 }
 
-/// L9: one group's unanswered large calls do not block other groups' small calls.
+/// Protocol rule L9: one group's unanswered large calls do not block other groups' small calls.
 #[tokio::test]
 async fn unanswered_large_calls_leave_room_for_small_ones() {
     let pair = pair().await;
@@ -483,7 +485,7 @@ async fn unanswered_large_calls_leave_room_for_small_ones() {
     assert_eq!(answer.unwrap(), body);
 }
 
-/// L7: a session stops accepting requests while its window is full.
+/// Protocol rule L7: a session stops accepting requests while its window is full.
 #[tokio::test]
 async fn a_session_takes_as_many_requests_as_its_window_and_not_one_more() {
     let pair = pair().await;
@@ -497,7 +499,8 @@ async fn a_session_takes_as_many_requests_as_its_window_and_not_one_more() {
     assert!(futures_util::poll!(past.as_mut()).is_pending());
 }
 
-/// L9: a transfer beyond the link's concurrency limit waits, and fails at its stall timeout.
+/// Protocol rule L9: a transfer beyond the link's concurrency limit waits, and fails at its stall
+/// timeout.
 #[tokio::test]
 async fn transfers_of_a_link_are_bounded() {
     let pair = pair().await;

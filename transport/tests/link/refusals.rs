@@ -5,7 +5,7 @@ use quicraft_transport::close::CloseCode;
 
 use super::*;
 
-/// C4: the dialer must see the close code, not the end of the handshake stream.
+/// Protocol rule C4: the dialer must see the close code, not the end of the handshake stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn dialer_always_receives_the_close_code() {
     let authority = Authority::new(ClusterName::new("refusals.example").unwrap()).unwrap();

@@ -6,8 +6,8 @@ use super::*;
 
 const MIB: usize = 1 << 20;
 
-/// L9: large calls share 7 MiB of their lane, and a call that does not fit waits until its
-/// deadline. The error then shows that nothing was sent.
+/// Protocol rule L9: large calls share 7 MiB of their lane, and a call that does not fit waits
+/// until its deadline. The error then shows that nothing was sent.
 #[tokio::test]
 async fn a_large_call_waits_for_room() {
     let pair = pair().await;
@@ -36,8 +36,8 @@ async fn a_large_call_waits_for_room() {
     assert_eq!(second.await.unwrap().len(), 5 * MIB);
 }
 
-/// L9: responses have their own budget. Both ends use their entire call budget on a maximum-size
-/// call, and each still gets an equally large response.
+/// Protocol rule L9: responses have their own budget. Both ends use their entire call budget on a
+/// maximum-size call, and each still gets an equally large response.
 #[tokio::test]
 async fn large_calls_that_cross_are_answered() {
     let pair = pair().await;
@@ -50,7 +50,8 @@ async fn large_calls_that_cross_are_answered() {
     assert_eq!(answered, (limit, limit));
 }
 
-/// F5: a request over the limit is never sent. It ends the session, but the link stays up.
+/// Protocol rule F5: a request over the limit is never sent. It ends the session, but the link
+/// stays up.
 #[tokio::test]
 async fn requests_over_the_limit_fail_locally() {
     let pair = pair().await;

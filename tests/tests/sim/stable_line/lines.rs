@@ -42,7 +42,7 @@ async fn refused(
     }
 }
 
-/// R17: both openraft versions share a link, and each refuses the other's messages.
+/// Protocol rule R17: both openraft versions share a link, and each refuses the other's messages.
 #[tokio::test(start_paused = true)]
 async fn openraft_versions_share_a_link_but_not_a_group() {
     // Group 1 uses openraft 0.10, and group 2 uses 0.9.
@@ -66,7 +66,8 @@ async fn openraft_versions_share_a_link_but_not_a_group() {
     assert_eq!(of_none.code, RefusalCode::UnknownMethod);
 }
 
-/// R13: an openraft 0.9 message is also accepted only from the node that it names as its sender.
+/// Protocol rule R13: an openraft 0.9 message is also accepted only from the node that it names as
+/// its sender.
 #[tokio::test(start_paused = true)]
 async fn a_forged_origin_is_refused() {
     let cluster = SimCluster::start(SimSpec::new(3, 0, 10 * MS)).await;

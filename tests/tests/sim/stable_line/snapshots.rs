@@ -29,7 +29,8 @@ fn sent(from: &SimNode, to: u64) -> u64 {
     snapshots.map_or(0, |lane| lane.sent_bytes)
 }
 
-/// R11, R14: after an interruption, only the bytes that were in flight are sent again.
+/// Protocol rules R11, R14: after an interruption, only the bytes that were in flight are sent
+/// again.
 #[tokio::test(start_paused = true)]
 async fn snapshot_resumes_after_an_interruption() {
     // 1 MiB takes 84 ms, so the transfer can be interrupted partway.
@@ -94,7 +95,8 @@ async fn snapshot_resumes_after_an_interruption() {
     assert!(total <= allowed, "{total} bytes were sent");
 }
 
-/// R11: a receiver with a higher vote installs nothing, and neither end reports success.
+/// Protocol rule R11: a receiver with a higher vote installs nothing, and neither end reports
+/// success.
 #[tokio::test(start_paused = true)]
 async fn outvoted_snapshot_is_not_reported_as_installed() {
     let cluster = SimCluster::start_unlinked(SimSpec::new(2, 0, ROUND_TRIP)).await;

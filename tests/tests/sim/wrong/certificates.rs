@@ -807,7 +807,7 @@ fn asked(connection: &quinn::Connection) -> u64 {
     }
 }
 
-/// T3, A1, C3, C4: each invalid certificate, presented by a dialer.
+/// Protocol rules T3, A1, C3, C4: each invalid certificate, presented by a dialer.
 #[tokio::test(start_paused = true)]
 async fn a_dialer_with_a_wrong_certificate_is_refused() {
     let rows = TABLE.iter();
@@ -815,7 +815,7 @@ async fn a_dialer_with_a_wrong_certificate_is_refused() {
     all(possible.map(dials)).await;
 }
 
-/// T3, A1, C3, C4: each invalid certificate, presented by an acceptor.
+/// Protocol rules T3, A1, C3, C4: each invalid certificate, presented by an acceptor.
 #[tokio::test(start_paused = true)]
 async fn an_acceptor_with_a_wrong_certificate_is_refused() {
     let rows = TABLE.iter();

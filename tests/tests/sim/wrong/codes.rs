@@ -148,7 +148,7 @@ async fn waits(judge: &mut Judge, what: &str, from: Duration, to: Duration) -> S
     reason
 }
 
-/// C2, C4: each close code, sent to a dialer in response to its `Hello`.
+/// Protocol rules C2, C4: each close code, sent to a dialer in response to its `Hello`.
 #[tokio::test(start_paused = true)]
 async fn a_dialer_acts_on_the_class_of_its_refusal() {
     all(CloseCode::ALL.iter().map(is_refused)).await;
@@ -170,13 +170,13 @@ async fn accepts_and_is_refused(code: &'static CloseCode) {
     judge.has_no_link(what);
 }
 
-/// C2: each close code, sent to an acceptor in response to its `Welcome`.
+/// Protocol rule C2: each close code, sent to an acceptor in response to its `Welcome`.
 #[tokio::test(start_paused = true)]
 async fn refused_acceptor_reports_the_refusal() {
     all(CloseCode::ALL.iter().map(accepts_and_is_refused)).await;
 }
 
-/// C2, C4: the peer chooses the retry delay, within bounds.
+/// Protocol rules C2, C4: the peer chooses the retry delay, within bounds.
 #[tokio::test(start_paused = true)]
 async fn dialer_honours_the_requested_retry_delay() {
     for (text, wait) in [
@@ -244,13 +244,13 @@ const ERRORS: &[CertificateError] = &[
     CertificateError::ApplicationVerificationFailure,
 ];
 
-/// C3: every kind of alert that a verifier can cause.
+/// Protocol rule C3: every kind of alert that a verifier can cause.
 #[tokio::test(start_paused = true)]
 async fn tls_alert_is_not_treated_as_fatal() {
     all(ERRORS.iter().map(is_refused_in_tls)).await;
 }
 
-/// C3: one peer uses a different ALPN protocol, and another refuses all connections.
+/// Protocol rule C3: one peer uses a different ALPN protocol, and another refuses all connections.
 #[tokio::test(start_paused = true)]
 async fn alpn_mismatch_and_connection_refusal_are_not_fatal() {
     let (mut judge, refusing) = setup(|manners| manners.alpn = vec![b"quicraft/9".to_vec()]).await;
@@ -283,7 +283,7 @@ async fn is_forged(closing: Closing) {
     );
 }
 
-/// C3: no forged Initial packet is treated as fatal, even if it carries a close code.
+/// Protocol rule C3: no forged Initial packet is treated as fatal, even if it carries a close code.
 #[tokio::test(start_paused = true)]
 async fn forged_initial_packet_is_not_treated_as_fatal() {
     let codes = CloseCode::ALL.iter();
@@ -294,8 +294,9 @@ async fn forged_initial_packet_is_not_treated_as_fatal() {
     all(codes.chain(errors).map(is_forged)).await;
 }
 
-/// C3: the same holds for a forged packet that arrives after TLS but before the Initial keys are
-/// discarded. An on-path attacker can deliver it together with the acceptor's last TLS packet.
+/// Protocol rule C3: the same holds for a forged packet that arrives after TLS but before the
+/// Initial keys are discarded. An on-path attacker can deliver it together with the acceptor's last
+/// TLS packet.
 #[tokio::test(start_paused = true)]
 async fn forged_packet_after_tls_is_not_treated_as_fatal() {
     let mut reasons = Vec::new();
@@ -342,7 +343,7 @@ async fn accepts_and_is_refused_in_tls(error: &'static CertificateError) {
     judge.has_no_link(&what);
 }
 
-/// C3: the same alerts, sent by a dialer.
+/// Protocol rule C3: the same alerts, sent by a dialer.
 #[tokio::test(start_paused = true)]
 async fn an_alert_of_a_dialer_changes_nothing() {
     all(ERRORS.iter().map(accepts_and_is_refused_in_tls)).await;

@@ -396,13 +396,13 @@ async fn accepts(row: &'static Row) {
     }
 }
 
-/// A1 to A3, H2 to H5, C4: each invalid `Hello`.
+/// Protocol rules A1 to A3, H2 to H5, C4: each invalid `Hello`.
 #[tokio::test(start_paused = true)]
 async fn a_wrong_hello_is_refused() {
     all(TABLE.iter().map(dials)).await;
 }
 
-/// A1 to A3, H2 to H5, C4: each invalid `Welcome`.
+/// Protocol rules A1 to A3, H2 to H5, C4: each invalid `Welcome`.
 #[tokio::test(start_paused = true)]
 async fn a_wrong_welcome_is_refused() {
     all(TABLE.iter().map(accepts)).await;
@@ -452,7 +452,7 @@ async fn confirms(row: &'static (&str, fn() -> Vec<u8>, CloseCode)) {
     judge.has_no_link(what);
 }
 
-/// H3, H5: each invalid `Confirm`. Only a dialer sends this message.
+/// Protocol rules H3, H5: each invalid `Confirm`. Only a dialer sends this message.
 #[tokio::test(start_paused = true)]
 async fn a_wrong_confirm_is_refused() {
     all(CONFIRMS.iter().map(confirms)).await;
@@ -639,21 +639,21 @@ async fn meets_an_acceptor(row: &'static Meeting) {
     );
 }
 
-/// A4, A6, A7: admitting a dialer depends on the peer's earlier connections.
+/// Protocol rules A4, A6, A7: admitting a dialer depends on the peer's earlier connections.
 #[tokio::test(start_paused = true)]
 async fn stale_or_duplicate_dialer_is_refused() {
     all(MEETINGS.iter().map(meets_a_dialer)).await;
 }
 
-/// A4, A7: the same applies to an acceptor.
+/// Protocol rules A4, A7: the same applies to an acceptor.
 #[tokio::test(start_paused = true)]
 async fn stale_or_duplicate_acceptor_is_refused() {
     let rows = MEETINGS.iter().filter(|row| row.as_acceptor);
     all(rows.map(meets_an_acceptor)).await;
 }
 
-/// A7: while one new incarnation is being checked, another is refused as busy. The unresponsive
-/// existing link is closed with `REPLACED`.
+/// Protocol rule A7: while one new incarnation is being checked, another is refused as busy. The
+/// unresponsive existing link is closed with `REPLACED`.
 #[tokio::test(start_paused = true)]
 async fn third_incarnation_must_wait_while_a_second_is_checked() {
     let (mut judge, wrong) = setup().await;

@@ -100,14 +100,14 @@ async fn accepts(release: &'static Release) {
     }
 }
 
-/// V1, V2, V3: the versions that the peer announces decide the outcome, and unknown trailing bytes
-/// are ignored.
+/// Protocol rules V1, V2, V3: the versions that the peer announces decide the outcome, and unknown
+/// trailing bytes are ignored.
 #[tokio::test(start_paused = true)]
 async fn another_release_that_dials_is_served_or_refused() {
     all(RELEASES.iter().map(dials)).await;
 }
 
-/// V1, V2, V3: the same applies when the peer is the acceptor.
+/// Protocol rules V1, V2, V3: the same applies when the peer is the acceptor.
 #[tokio::test(start_paused = true)]
 async fn another_release_that_is_dialled_is_served_or_refused() {
     all(RELEASES.iter().map(accepts)).await;
@@ -157,7 +157,7 @@ async fn answered(recv: &mut RecvStream, sent: &str, expected: &str) {
 }
 
 /// A replayed version 3 node is served on every lane, with the exact bytes that it expects.
-/// V1: byte for byte.
+/// Protocol rule V1: byte for byte.
 #[tokio::test(start_paused = true)]
 async fn recorded_version_3_node_is_served_on_every_lane() {
     let spec = SimSpec {
@@ -172,7 +172,7 @@ async fn recorded_version_3_node_is_served_on_every_lane() {
         .find(|release| release.what == "version 3 alone");
     let hello = bytes(release.expect("recorded").hello);
     let (connection, mut send, mut recv) = node.say(address(1), &hello).await;
-    // H4: version 3 knows 97 bytes of fields, and skips the 8 that follow.
+    // Protocol rule H4: version 3 knows 97 bytes of fields, and skips the 8 that follow.
     let welcome = read(&mut recv, 8 + 97 + 8).await;
     assert_eq!(hex(&welcome[..10]), "5143465402000069".to_owned() + "0003");
     assert_eq!(
@@ -185,7 +185,7 @@ async fn recorded_version_3_node_is_served_on_every_lane() {
         send.write_all(&bytes(sent)).await.expect("sent");
         answered(&mut recv, sent, expected).await;
     }
-    // V5: the peer counts as release 0.
+    // Protocol rule V5: the peer counts as release 0.
     let peer = cluster.node(1).link(2);
     assert_eq!((peer.version, peer.release), (Some(3), Some(0)));
     for (sent, ends, expected) in STREAMS {

@@ -66,7 +66,7 @@ pub enum Reception {
 
 /// Decides how to handle a connection attempt, given the currently occupied slots.
 pub const fn receive(limits: &PlaceLimits, taken: PlacesTaken, knock: &Knock) -> Reception {
-    // T6: decide whether the attempt is ignored or must validate its address first.
+    // Protocol rule T6: decide whether the attempt is ignored or must validate its address first.
     let room_for_strangers = taken.strangers < limits.max - limits.reserved;
     if !knock.validated {
         if taken.all < limits.soft {

@@ -28,7 +28,7 @@ fn taken(all: usize, strangers: usize, of_source: usize) -> PlacesTaken {
     }
 }
 
-/// T6: each limit is checked on both sides of its boundary.
+/// Protocol rule T6: each limit is checked on both sides of its boundary.
 #[test]
 fn each_limit_is_enforced_at_its_boundary() {
     use Reception::{Accept, Ignore, Refuse, Retry};
@@ -159,7 +159,7 @@ fn run(
 }
 
 proptest! {
-    /// T6: no limit is exceeded, in any order of attempts.
+    /// Protocol rule T6: no limit is exceeded, in any order of attempts.
     #[test]
     fn no_limit_is_exceeded(limits in limits(), steps in steps()) {
         run(limits, steps, |_, attempt, _, held| {

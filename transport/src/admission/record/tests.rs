@@ -32,7 +32,7 @@ fn code(verdict: Verdict) -> CloseCode {
     }
 }
 
-/// A4, A10: an older epoch is refused until the recorded epoch is forgotten.
+/// Protocol rules A4, A10: an older epoch is refused until the recorded epoch is forgotten.
 #[test]
 fn rule_4_lower_epoch_including_zero_is_stale() {
     let now = Instant::now();
@@ -53,7 +53,7 @@ fn rule_4_lower_epoch_including_zero_is_stale() {
     assert_eq!(record.judge(&candidate(2, 2, 4, 1), now), Verdict::Admit);
 }
 
-/// A5: a candidate is admitted if the peer has no connection.
+/// Protocol rule A5: a candidate is admitted if the peer has no connection.
 #[test]
 fn rule_5_candidate_is_admitted_without_an_incumbent() {
     let mut record = PeerRecord::new();
@@ -61,7 +61,7 @@ fn rule_5_candidate_is_admitted_without_an_incumbent() {
     assert_eq!(record.link(), Some(ConnectionId::new(1)));
 }
 
-/// A6, A8: between connections of the same boot, the higher rank wins.
+/// Protocol rules A6, A8: between connections of the same boot, the higher rank wins.
 #[test]
 fn rule_6_only_a_higher_rank_wins_and_the_former_link_drains() {
     let now = Instant::now();
@@ -89,7 +89,8 @@ fn rule_6_only_a_higher_rank_wins_and_the_former_link_drains() {
     assert_eq!(record.next_generation(), 7);
 }
 
-/// A6: generations seen on any connection of the same boot count, but those of other boots do not.
+/// Protocol rule A6: generations seen on any connection of the same boot count, but those of other
+/// boots do not.
 #[test]
 fn the_next_generation_is_above_all_that_were_seen_of_the_boot() {
     let mut record = PeerRecord::new();
@@ -106,7 +107,7 @@ fn the_next_generation_is_above_all_that_were_seen_of_the_boot() {
     assert_eq!(record.next_generation(), 14);
 }
 
-/// A7: two boots with the same epoch are duplicates.
+/// Protocol rule A7: two boots with the same epoch are duplicates.
 #[test]
 fn rule_7_the_same_epoch_is_a_duplicate_without_a_probe() {
     let now = Instant::now();
@@ -128,7 +129,7 @@ fn rule_7_the_same_epoch_is_a_duplicate_without_a_probe() {
     );
 }
 
-/// A7: an incumbent that responds to the probe keeps its link.
+/// Protocol rule A7: an incumbent that responds to the probe keeps its link.
 #[test]
 fn rule_7_responsive_incumbent_stays_and_is_not_probed_for_a_second() {
     let start = Instant::now();
@@ -161,7 +162,7 @@ fn rule_7_responsive_incumbent_stays_and_is_not_probed_for_a_second() {
     assert!(matches!(verdict, Verdict::Probe { .. }));
 }
 
-/// A7: a failed probe does not close a connection that was not probed.
+/// Protocol rule A7: a failed probe does not close a connection that was not probed.
 #[test]
 fn rule_7_a_connection_that_came_during_the_probe_outlives_it() {
     let now = Instant::now();
@@ -182,7 +183,7 @@ fn rule_7_a_connection_that_came_during_the_probe_outlives_it() {
     assert_eq!(record.judge(&newcomer, now), Verdict::Probe { incumbents });
 }
 
-/// A7: an incumbent that does not respond is replaced.
+/// Protocol rule A7: an incumbent that does not respond is replaced.
 #[test]
 fn rule_7_a_silent_incumbent_is_closed_and_a_second_crash_within_the_second_is_admitted() {
     let now = Instant::now();
@@ -200,7 +201,7 @@ fn rule_7_a_silent_incumbent_is_closed_and_a_second_crash_within_the_second_is_a
     }
 }
 
-/// A8: at most four connections drain at a time.
+/// Protocol rule A8: at most four connections drain at a time.
 #[test]
 fn draining_connections_are_bounded() {
     let mut record = PeerRecord::new();
@@ -335,8 +336,9 @@ fn after(steps: Vec<Step>) -> (PeerRecord, Instant, u64) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
-    /// A7: a node that has really restarted is always admitted. This is immediate if it has no
-    /// connection, and otherwise takes one probe, which it waits at most a second to start.
+    /// Protocol rule A7: a node that has really restarted is always admitted. This is immediate if
+    /// it has no connection, and otherwise takes one probe, which it waits at most a second to
+    /// start.
     #[test]
     fn a_true_restart_is_always_admitted(
         steps in proptest::collection::vec(step(), 0..60),
@@ -371,8 +373,9 @@ proptest! {
         prop_assert_eq!(record.link(), Some(newcomer.connection));
     }
 
-    /// A7: if several live processes claim one node ID, the first keeps the link however they
-    /// redial. It is probed at most once per second, and the others are told why they are refused.
+    /// Protocol rule A7: if several live processes claim one node ID, the first keeps the link
+    /// however they redial. It is probed at most once per second, and the others are told why they
+    /// are refused.
     #[test]
     fn live_duplicates_never_take_over_the_link(
         attempts in proptest::collection::vec((0_u8..4, 0_u8..3, 0_u16..1_500), 1..80),

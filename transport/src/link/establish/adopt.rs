@@ -117,7 +117,7 @@ fn check(link: &Connection, trust: TrustMark) -> Result<(), AdmissionRefusal> {
     if let Some(code) = standing.refuses(link.handshake.certificate.key_hash()) {
         return Err(AdmissionRefusal::new(code, "the roster has changed"));
     }
-    // A9: the certificate that admitted the peer must still be valid.
+    // Protocol rule A9: the certificate that admitted the peer must still be valid.
     match trust_mark(local) == trust {
         true => Ok(()),
         false => recheck(link),

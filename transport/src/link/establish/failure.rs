@@ -137,7 +137,7 @@ impl HandshakeFailure {
         }
         let required = TransportErrorCode::crypto(CERTIFICATE_REQUIRED);
         match error {
-            // C3: Initial packets can carry a close code, and their keys are public.
+            // Protocol rule C3: Initial packets can carry a close code, and their keys are public.
             ConnectionError::ApplicationClosed(_) => Self::forged(describe(error)),
             // TLS rejects a dialer without a certificate before calling the verifier, so there is
             // no note.
@@ -218,7 +218,7 @@ mod tests {
         HandshakeFailure::ended(&closed(code, text)).dial_error()
     }
 
-    /// C3: errors that anyone on the path can forge never park a peer.
+    /// Protocol rule C3: errors that anyone on the path can forge never park a peer.
     #[test]
     fn transport_errors_are_at_most_forgeable() {
         let refused = refused_by_transport(TransportErrorCode::CONNECTION_REFUSED);
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(ours(CloseCode::Superseded), DialError::Superseded);
     }
 
-    /// C3: only an authenticated close can park a peer.
+    /// Protocol rule C3: only an authenticated close can park a peer.
     #[test]
     fn fatal_code_is_trusted_only_after_tls_is_confirmed() {
         let after = |code, confirmed| {
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(reset.dial_error(), DialError::Retry);
     }
 
-    /// C2, C4: the close reason carries the retry delay, and the delay is capped.
+    /// Protocol rules C2, C4: the close reason carries the retry delay, and the delay is capped.
     #[test]
     fn requested_retry_delay_is_parsed_and_capped() {
         let wait = |text| refused_by_peer(CloseCode::Busy, text);

@@ -76,7 +76,8 @@ async fn dial_messages(
         version_min: local.versions.min(),
         version_max: local.versions.max(),
         to: peer.id(),
-        // V3: the codec and Raft message version in a `Hello` are those of the lowest version.
+        // Protocol rule V3: the codec and Raft message version in a `Hello` are those of the lowest
+        // version.
         introduction: introduce(local, generation, local.versions.min()),
     };
     stream.write(hello.encode()).await?;
@@ -88,7 +89,7 @@ async fn dial_messages(
     let screened = unproven.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
     let candidate = candidate(local, theirs, generation, true);
     probe::judge(peer, &candidate).await?;
-    // H6: the dialer adopts at Welcome, the acceptor at Confirm.
+    // Protocol rule H6: the dialer adopts at Welcome, the acceptor at Confirm.
     let adopted = adopt(peer, unproven, screened, candidate, theirs, true)?;
     if let Err(error) = stream.write(Confirm::new(generation).encode()).await {
         adopted.link.close(CloseCode::ProtocolError);
@@ -153,7 +154,7 @@ async fn accept_messages(
         error = quic.closed() => return Err(HandshakeFailure::ended(&error)),
     }
     let welcome = Welcome {
-        // V3: the highest version that both sides support.
+        // Protocol rule V3: the highest version that both sides support.
         version: screened.version,
         you: peer.id(),
         introduction: introduce(local, generation, screened.version),
@@ -202,8 +203,8 @@ fn close_refused(
     _stream: Option<MessageStream>,
 ) {
     if let Err(HandshakeFailure::Refused(refusal)) = result {
-        // C4: the close reason reveals no details. The code is specific, so that both operators can
-        // see it, but the explanation stays in the local log.
+        // Protocol rule C4: the close reason reveals no details. The code is specific, so that both
+        // operators can see it, but the explanation stays in the local log.
         let text = match refusal.code.class() {
             CloseClass::RetryAfter => wait_text(refusal.retry_after),
             CloseClass::Retry | CloseClass::Fatal => String::new(),
@@ -217,7 +218,7 @@ struct MessageStream {
     quic: quinn::Connection,
     send: SendStream,
     recv: RecvStream,
-    /// H5: the timeout for each message.
+    /// Protocol rule H5: the timeout for each message.
     limit: Duration,
 }
 

@@ -45,7 +45,7 @@ pub(crate) async fn roster_loop(local: Arc<LocalNode>) {
 /// Updates the peer's state machine from the roster, and closes any connections that are no longer
 /// allowed.
 fn evict(peer: &Peer) {
-    // A9: a peer that is no longer admitted loses its connections.
+    // Protocol rule A9: a peer that is no longer admitted loses its connections.
     let standing = peer.local.roster.standing(peer.id());
     let refused = |link: Arc<Connection>| {
         let code = standing.refuses(link.handshake.certificate.key_hash())?;

@@ -16,7 +16,7 @@ pub(crate) fn remaining_ms(deadline: Instant, now: Instant) -> u32 {
 
 /// Returns the deadline of the call whose header arrived at `arrived`.
 pub(crate) fn deadline(header: &FrameHeader, arrived: Instant) -> Instant {
-    // L12: the timeout starts when the header arrives.
+    // Protocol rule L12: the timeout starts when the header arrives.
     arrived
         + match header.deadline_ms {
             0 => CALL_DEADLINE_DEFAULT,

@@ -50,7 +50,7 @@ impl PartialFrame {
         let change = bytes.wrapping_sub(self.bytes);
         let before = self.link.bytes.fetch_add(change, Ordering::Relaxed);
         self.bytes = bytes;
-        // L9: a correct peer has less than this in flight across all lanes.
+        // Protocol rule L9: a correct peer has less than this in flight across all lanes.
         if before.wrapping_add(change) > UNFINISHED_BYTES_MAX {
             self.link.past.notify_one();
         }

@@ -80,7 +80,7 @@ pub(crate) fn fitting(frame: Frame, limit: usize, message: impl FnOnce(usize) ->
 
 /// Returns the refusal for an oversized frame, or `None` for any other error.
 pub(crate) fn too_large(error: &FrameError) -> Option<Frame> {
-    // L11: the call is refused and its stream ends, but the link stays up.
+    // Protocol rule L11: the call is refused and its stream ends, but the link stays up.
     let FrameError::TooLarge { header, .. } = error else {
         return None;
     };
@@ -104,7 +104,7 @@ pub(crate) fn panicked(link: &Connection, header: &FrameHeader) -> Refusal {
     let events = &link.peer.local.events;
     events.raise(Event::HandlerPanicked { peer, group });
     Refusal::new(
-        // R3: the call may have run.
+        // Protocol rule R3: the call may have run.
         RefusalCode::HandlerPanicked,
         "the handler of the call panicked",
     )

@@ -71,7 +71,8 @@ pub(crate) async fn write_loop(link: Arc<Connection>, mut stream: SendStream) {
     if let Err(error) = written {
         let peer = link.peer.id().get();
         tracing::debug!(target: "quicraft::link", peer, %error, "a Control write failed");
-        // L2: if the peer stops the Control stream while the link is open, close the link.
+        // Protocol rule L2: if the peer stops the Control stream while the link is open, close the
+        // link.
         if link.quic.close_reason().is_none() {
             link.close(CloseCode::ProtocolError);
         }
@@ -88,7 +89,7 @@ pub(crate) async fn read_loop(link: Arc<Connection>, stream: quinn::RecvStream) 
             read = reader.batch(&mut frames) => read,
             Some(_) = handlers.join_next() => continue,
         };
-        // L2: anything that ends the Control lane also ends the link.
+        // Protocol rule L2: anything that ends the Control lane also ends the link.
         let taken = take_all(&link, &mut frames, &mut handlers);
         let broken = taken.err().or_else(|| match read {
             Ok(true) => None,

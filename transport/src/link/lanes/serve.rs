@@ -39,8 +39,8 @@ pub(crate) async fn accept_streams(link: Arc<Connection>) {
 /// Reads the first frame header of a stream and passes the stream to its lane.
 async fn serve_stream(link: Arc<Connection>, mut send: SendStream, recv: RecvStream) {
     let mut reader = link.reader(recv);
-    // L5: the first header identifies the stream's lane. Its body may take longer on a slow path,
-    // so each lane applies its own timeout to that.
+    // Protocol rule L5: the first header identifies the stream's lane. Its body may take longer on
+    // a slow path, so each lane applies its own timeout to that.
     let header = match timeout(HELLO_LIMIT, reader.header()).await {
         Ok(Ok(Some(header))) => header,
         Ok(Ok(None)) => return,

@@ -51,7 +51,7 @@ pub(crate) fn peer_certificate(
 
 /// Raises the stream and window limits once the peer is authenticated.
 pub(crate) fn open_windows(quic: &quinn::Connection, dialled: bool) {
-    // T5: the limits for an authenticated peer.
+    // Protocol rule T5: the limits for an authenticated peer.
     grant_streams(quic, dialled, STREAMS_GRANTED_FIRST);
     quic.set_receive_window(varint(LINK_WINDOW_BYTES));
 }
@@ -75,7 +75,7 @@ impl StreamGrant {
 
     /// Raises the grant if the peer's `open` streams are approaching it.
     pub(crate) fn follow(&mut self, quic: &quinn::Connection, dialled: bool, open: usize) {
-        // L10: the grant grows with use, up to the sum of the lanes' limits.
+        // Protocol rule L10: the grant grows with use, up to the sum of the lanes' limits.
         if let Some(more) = self.more(open) {
             self.0 = more;
             grant_streams(quic, dialled, more);
@@ -117,7 +117,8 @@ fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConf
     let idle = VarInt::from_u32(u32::try_from(config.idle_timeout.as_millis()).unwrap_or(u32::MAX));
     transport
         .max_concurrent_bidi_streams(VarInt::from_u32(streams))
-        // T4, T5: no unidirectional streams, and a small window until the peer is authenticated.
+        // Protocol rules T4, T5: no unidirectional streams, and a small window until the peer is
+        // authenticated.
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .receive_window(varint(UNPROVEN_WINDOW_BYTES))
         .stream_receive_window(varint(STREAM_WINDOW_BYTES))
@@ -168,10 +169,11 @@ impl QuicSetup {
         quicraft_identity::server_config(credentials)?;
         let note = RefusalNote::new();
         let mut accepting = quinn::ServerConfig::with_crypto(server_tls(credentials, &note)?);
-        // T5: an unauthenticated peer gets one stream and 64 KiB.
+        // Protocol rule T5: an unauthenticated peer gets one stream and 64 KiB.
         accepting
             .transport_config(transport(config, 1))
-            // T4: a peer may not change its address unless the application enables migration.
+            // Protocol rule T4: a peer may not change its address unless the application enables
+            // migration.
             .migration(config.migration)
             .max_incoming(INCOMING_MAX)
             .incoming_buffer_size(INCOMING_BYTES)
@@ -230,14 +232,14 @@ pub(crate) fn endpoint_config(
     incarnation: &Incarnation,
     config: &TransportConfig,
 ) -> quinn::EndpointConfig {
-    // T7: both keys are derived from the persisted secret.
+    // Protocol rule T7: both keys are derived from the persisted secret.
     let reset = ResetKey(incarnation.key("quicraft 2026-11 stateless reset"));
     let ids = incarnation.key("quicraft 2026-11 connection ids");
     let ids = ids.as_slice().get_u64();
     let mut endpoint = quinn::EndpointConfig::new(Arc::new(reset));
     endpoint
         .cid_generator(move || Box::new(quinn_proto::HashedConnectionIdGenerator::from_key(ids)))
-        // T1: only QUIC version 1 is supported.
+        // Protocol rule T1: only QUIC version 1 is supported.
         .supported_versions(vec![1])
         .min_reset_interval(RESET_INTERVAL);
     // Make packets deterministic in simulations.
@@ -281,7 +283,7 @@ impl quinn::crypto::HmacKey for ResetKey {
 mod tests {
     use super::*;
 
-    /// L10: the grant grows up to exactly the sum of the lanes' limits.
+    /// Protocol rule L10: the grant grows up to exactly the sum of the lanes' limits.
     #[test]
     fn stream_grant_grows_with_use_up_to_the_limit() {
         let mut grant = StreamGrant::first();

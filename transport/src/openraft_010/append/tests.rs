@@ -319,7 +319,7 @@ fn split() -> (Played, Request) {
     (Played::start(64, limits), request(10, 14, 100))
 }
 
-/// R7: a long request is sent as several frames.
+/// Protocol rule R7: a long request is sent as several frames.
 #[tokio::test(start_paused = true)]
 async fn a_long_request_is_split_and_acknowledged_once() {
     let (mut played, request) = split();
@@ -395,7 +395,7 @@ async fn a_higher_vote_ends_the_session() {
     played.assert_over().await;
 }
 
-/// R8: responses that refer to entries that were not sent.
+/// Protocol rule R8: responses that refer to entries that were not sent.
 #[tokio::test(start_paused = true)]
 async fn implausible_responses_are_errors() {
     let bad = [

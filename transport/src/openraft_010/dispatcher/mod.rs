@@ -220,7 +220,7 @@ where
             .map_err(internal)
     }
 
-    /// R14: reports how much of a snapshot this node already has.
+    /// Protocol rule R14: reports how much of a snapshot this node already has.
     async fn snapshot_offer(&self, context: &CallContext, body: &[u8]) -> Result<Bytes, Refusal> {
         let request = SnapshotOfferRequest::<C>::decode(body).map_err(undecodable)?;
         self.check_leader(context, &request.vote)?;
@@ -232,7 +232,7 @@ where
         self.dispatcher.offer(context, request, applied).await
     }
 
-    /// R11: receives and installs a snapshot, or the remainder of one.
+    /// Protocol rule R11: receives and installs a snapshot, or the remainder of one.
     async fn receive_snapshot(
         self,
         context: CallContext,

@@ -140,7 +140,8 @@ fn matched(reply: &Result<Bytes, Refusal>) -> AppendReply<TestConfig> {
     AppendReply::decode(reply.as_ref().unwrap()).unwrap()
 }
 
-/// R9: node 3 campaigns because of a transfer, while the follower's lease for leader (4, 1) is valid.
+/// Protocol rule R9: node 3 campaigns because of a transfer, while the follower's lease for leader
+/// (4, 1) is valid.
 #[tokio::test(start_paused = true)]
 async fn transfer_overrides_the_lease_only_if_the_current_leader_authorized_it() {
     let named = |term, node| TransferClaim::From(leader_vote(term, node));
@@ -243,7 +244,7 @@ impl Follower {
     }
 }
 
-/// R16: the short form has no node ID, so it is attributed to its sender.
+/// Protocol rule R16: the short form has no node ID, so it is attributed to its sender.
 #[tokio::test(start_paused = true)]
 async fn short_heartbeat_is_attributed_to_its_sender() {
     let follower = Follower::start().await;
@@ -253,7 +254,7 @@ async fn short_heartbeat_is_attributed_to_its_sender() {
     assert_eq!(follower.vote(), leader_vote(5, 3));
 }
 
-/// R13: a message is accepted only from the node that it names.
+/// Protocol rule R13: a message is accepted only from the node that it names.
 #[tokio::test(start_paused = true)]
 async fn a_message_in_the_name_of_another_node_is_refused_and_changes_nothing() {
     let follower = Follower::start().await;
@@ -311,7 +312,7 @@ async fn message_refused_by_a_guard_changes_nothing() {
     assert_eq!(follower.vote(), before);
 }
 
-/// R13: membership is not checked.
+/// Protocol rule R13: membership is not checked.
 #[tokio::test(start_paused = true)]
 async fn messages_from_the_node_they_name_are_accepted() {
     // The follower has never heard of node 1, but the dispatcher does not check membership.
@@ -353,8 +354,8 @@ fn run_of_frames(from: u64, frames: usize) -> Vec<Bytes> {
     (from..).take(frames).map(one).collect()
 }
 
-/// R8: merged frames get one response each if openraft accepts them, and a single response if it
-/// rejects them.
+/// Protocol rule R8: merged frames get one response each if openraft accepts them, and a single
+/// response if it rejects them.
 #[tokio::test(start_paused = true)]
 async fn merged_frames_are_acknowledged_only_if_accepted() {
     for frames in [APPEND_JOINED_FRAMES_MAX, APPEND_JOINED_FRAMES_MAX + 1] {
@@ -382,7 +383,7 @@ async fn frames_after_a_refused_batch_are_not_appended() {
     assert_eq!(reply, HeartbeatReply::Conflict);
 }
 
-/// R8: the responses that end a session.
+/// Protocol rule R8: the responses that end a session.
 #[tokio::test(start_paused = true)]
 async fn a_conflict_and_a_higher_vote_end_the_session() {
     let follower = Follower::start().await;
@@ -454,8 +455,8 @@ async fn garbage_is_undecodable_and_a_session_leaves_no_gap() {
     assert_eq!(refusal.code, RefusalCode::Undecodable);
 }
 
-/// R19: a newer version of the application sends a command that this version cannot decode. The
-/// follower accepts the preceding entries, and both ends learn which entry failed.
+/// Protocol rule R19: a newer version of the application sends a command that this version cannot
+/// decode. The follower accepts the preceding entries, and both ends learn which entry failed.
 #[tokio::test(start_paused = true)]
 async fn entries_before_an_undecodable_entry_are_appended() {
     let follower = Follower::start().await;
@@ -510,7 +511,7 @@ async fn a_forged_frame_in_the_middle_of_a_session_ends_it() {
     assert_eq!(follower.vote(), leader_vote(3, 1));
 }
 
-/// R4: a method is unknown if it arrives as the wrong kind of request.
+/// Protocol rule R4: a method is unknown if it arrives as the wrong kind of request.
 #[tokio::test(start_paused = true)]
 async fn method_sent_as_the_wrong_request_kind_is_unknown() {
     let follower = Follower::start().await;
@@ -614,7 +615,7 @@ async fn a_verified_snapshot_is_installed() {
     ));
 }
 
-/// R11: the response carries the higher vote, and nothing is installed.
+/// Protocol rule R11: the response carries the higher vote, and nothing is installed.
 #[tokio::test(start_paused = true)]
 async fn snapshot_from_a_former_leader_is_not_reported_as_installed() {
     let follower = Follower::start().await;
@@ -634,7 +635,7 @@ async fn snapshot_from_a_former_leader_is_not_reported_as_installed() {
     ));
 }
 
-/// R11: a snapshot with the wrong length or hash is corrupt.
+/// Protocol rule R11: a snapshot with the wrong length or hash is corrupt.
 #[tokio::test(start_paused = true)]
 async fn corrupt_snapshot_is_refused_and_not_installed() {
     let follower = Follower::start().await;
@@ -663,7 +664,8 @@ async fn corrupt_snapshot_is_refused_and_not_installed() {
     assert_eq!(follower.raft.metrics().borrow_watched().last_applied, None);
 }
 
-/// R14: the prefix kept from an interrupted transfer is offered, and the remainder completes it.
+/// Protocol rule R14: the prefix kept from an interrupted transfer is offered, and the remainder
+/// completes it.
 #[tokio::test(start_paused = true)]
 async fn interrupted_snapshot_resumes_at_the_kept_offset() {
     let follower = Follower::start().await;
@@ -710,7 +712,7 @@ async fn interrupted_snapshot_resumes_at_the_kept_offset() {
     }
 }
 
-/// R14: a transfer cannot resume after bytes that the receiver does not have.
+/// Protocol rule R14: a transfer cannot resume after bytes that the receiver does not have.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
     let follower = Follower::start().await;
@@ -750,7 +752,8 @@ async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
     assert_eq!(follower.machine.lines(), Vec::<String>::new());
 }
 
-/// R13, R14: a node cannot query, resume or discard a snapshot in another node's name.
+/// Protocol rules R13, R14: a node cannot query, resume or discard a snapshot in another node's
+/// name.
 #[tokio::test(start_paused = true)]
 async fn partial_snapshot_is_accessible_only_to_the_node_in_the_vote() {
     let follower = Follower::start().await;

@@ -122,7 +122,7 @@ async fn answer(
                 drop(peer.local.spawn(call));
             }
         };
-        // L12: an unanswered heartbeat is dropped at its deadline.
+        // Protocol rule L12: an unanswered heartbeat is dropped at its deadline.
         let late = timeout_at(context.deadline, late).map(drop);
         drop(local.spawn(late));
     }
@@ -148,7 +148,7 @@ async fn ask(
     let answer = AssertUnwindSafe(answer).catch_unwind().await;
     answer.unwrap_or_else(|_| {
         local.events.raise(Event::HandlerPanicked { peer, group });
-        // R3: the heartbeat may have taken effect.
+        // Protocol rule R3: the heartbeat may have taken effect.
         let text = "the heartbeat handler panicked";
         Err(Refusal::new(RefusalCode::HandlerPanicked, text))
     })

@@ -155,7 +155,7 @@ async fn first_heartbeat_is_sent_immediately_and_later_ones_are_batched() {
     assert_eq!((alone.count, took), (1, Duration::ZERO), "alone again");
 }
 
-/// R15: a frame holds at most 1,024 heartbeats and 64 KiB.
+/// Protocol rule R15: a frame holds at most 1,024 heartbeats and 64 KiB.
 #[tokio::test(start_paused = true)]
 async fn full_frame_is_sent_before_the_window_ends() {
     let mut bench = Bench::start();

@@ -101,7 +101,7 @@ mod tests {
         entry
     }
 
-    /// R19: covers entries with and without a command.
+    /// Protocol rule R19: covers entries with and without a command.
     #[test]
     fn entries_round_trip() {
         let membership = Membership::new_with_defaults(vec![[1, 2].into()], [3]);

@@ -41,7 +41,7 @@ const LIMITS: FrameLimits = FrameLimits {
     form: ValueForm::Positional,
 };
 
-/// R4, V1: version and method numbers.
+/// Protocol rules R4, V1: version and method numbers.
 #[test]
 fn versions() {
     assert_eq!(RAFT_WIRE_VERSION, 5);
@@ -62,7 +62,7 @@ fn versions() {
     assert_eq!(HEARTBEATS.get(), 0xffff_ffff_ffff_fffe);
 }
 
-/// R6, R7: an append frame.
+/// Protocol rules R6, R7: an append frame.
 #[test]
 fn append_frame() {
     let request = AppendEntriesRequest::<TestConfig> {
@@ -98,7 +98,7 @@ fn append_frame() {
     );
 }
 
-/// R8: the responses to an append frame.
+/// Protocol rule R8: the responses to an append frame.
 #[test]
 fn append_replies() {
     let cases = [
@@ -121,7 +121,7 @@ fn append_replies() {
     }
 }
 
-/// R8: only openraft 0.10.2 produces hints, and only protocol 5 carries them.
+/// Protocol rule R8: only openraft 0.10.2 produces hints, and only protocol 5 carries them.
 #[test]
 fn conflict_hint_is_sent_only_if_both_ends_support_it() {
     let (rejected, hint) = (log_id(2, 1, 9), vec![log_id(1, 1, 4)]);
@@ -137,7 +137,7 @@ fn conflict_hint_is_sent_only_if_both_ends_support_it() {
     assert_eq!(reply(5), expected);
 }
 
-/// R8: openraft receives a hint only if it is bounded and ordered.
+/// Protocol rule R8: openraft receives a hint only if it is bounded and ordered.
 #[test]
 fn conflict_hint_is_validated() {
     let prev = log_id(2, 1, 900);
@@ -157,7 +157,7 @@ fn conflict_hint_is_validated() {
     }
 }
 
-/// R9: vote and pre-vote.
+/// Protocol rule R9: vote and pre-vote.
 #[test]
 fn votes() {
     let request = VoteRequest::<TestConfig>::new(candidate(4, 2), Some(log_id(3, 1, 9)));
@@ -199,7 +199,7 @@ fn votes() {
     assert_eq!(VoteReply::decode(&bytes).unwrap(), response);
 }
 
-/// R10: a leadership transfer and its responses.
+/// Protocol rule R10: a leadership transfer and its responses.
 #[test]
 fn transfer_of_leadership() {
     let request =
@@ -242,7 +242,7 @@ fn meta() -> SnapshotMetaOf<TestConfig> {
     }
 }
 
-/// R11: a snapshot header and the response.
+/// Protocol rule R11: a snapshot header and the response.
 #[test]
 fn snapshot() {
     for (offset, golden) in [(0, "00"), (999, "fbe703"), (1_000, "fbe803")] {
@@ -271,7 +271,7 @@ fn snapshot() {
     assert_eq!(SnapshotReply::decode(&bytes).unwrap(), response);
 }
 
-/// R14: a snapshot offer request and its responses.
+/// Protocol rule R14: a snapshot offer request and its responses.
 #[test]
 fn snapshot_offer() {
     for (discard, golden) in [(false, "00"), (true, "01")] {
@@ -306,7 +306,7 @@ fn snapshot_offer() {
     }
 }
 
-/// R12: messages that break openraft's assumptions.
+/// Protocol rule R12: messages that break openraft's assumptions.
 #[test]
 fn implausible_messages_are_refused() {
     // A candidate's vote in a leader's message, and vice versa.
@@ -375,7 +375,7 @@ fn implausible_messages_are_refused() {
     }
 }
 
-/// R12: openraft would stop the group's core task when it looks up the missing node.
+/// Protocol rule R12: openraft would stop the group's core task when it looks up the missing node.
 #[test]
 fn invalid_membership_is_refused() {
     let bytes = |text: &str| -> Vec<u8> {

@@ -134,7 +134,7 @@ type Row = (
     (&'static str, &'static str),
 );
 
-/// R19: the methods that encode application values with field names.
+/// Protocol rule R19: the methods that encode application values with field names.
 fn named_rows(matched: Bytes) -> [Row; 2] {
     [
         (
@@ -160,7 +160,7 @@ fn named_rows(matched: Bytes) -> [Row; 2] {
     ]
 }
 
-/// R4, R7 to R11, R14 to R16: a request and a response for each method.
+/// Protocol rules R4, R7 to R11, R14 to R16: a request and a response for each method.
 #[test]
 fn every_method_has_golden_bytes() {
     let matched = AppendReply::<TestConfig>::Matched(Some(log_id(3, 1, 5)));

@@ -44,7 +44,7 @@ fn parts(request: &Request) -> impl PartialEq + std::fmt::Debug {
     (request.vote, request.prev_log_id, request.leader_commit)
 }
 
-/// R16: both forms of a heartbeat.
+/// Protocol rule R16: both forms of a heartbeat.
 #[test]
 fn heartbeats_match_golden_bytes() {
     let vote = leader_vote(3, 1);
@@ -84,7 +84,7 @@ fn heartbeats_match_golden_bytes() {
     );
 }
 
-/// R16: the responses to a heartbeat.
+/// Protocol rule R16: the responses to a heartbeat.
 #[test]
 fn heartbeat_responses_match_golden_bytes() {
     let prev = Some(log_id(3, 1, 9));
@@ -112,7 +112,7 @@ fn heartbeat_responses_match_golden_bytes() {
     ));
 }
 
-/// R12, R16: heartbeats that no correct node sends.
+/// Protocol rules R12, R16: heartbeats that no correct node sends.
 #[test]
 fn invalid_heartbeats_are_refused() {
     let candidate = request(VoteOf::<TestConfig>::new(3, 1), None, None);
@@ -136,7 +136,7 @@ fn invalid_heartbeats_are_refused() {
     }
 }
 
-/// R15: a frame of heartbeats.
+/// Protocol rule R15: a frame of heartbeats.
 #[test]
 fn heartbeat_frame_matches_golden_bytes() {
     let mut bytes = BytesMut::new();
@@ -161,7 +161,7 @@ fn heartbeat_frame_matches_golden_bytes() {
     assert_eq!(ends.count(), 4);
 }
 
-/// R15: a frame holds at most 1,024 heartbeats.
+/// Protocol rule R15: a frame holds at most 1,024 heartbeats.
 #[test]
 fn the_number_of_heartbeats_in_a_frame_is_bounded() {
     let mut bytes = BytesMut::new();
@@ -181,7 +181,7 @@ fn answers(frame: &Bytes) -> Result<Vec<(usize, BeatAnswer)>, WireError> {
     Ok(answers)
 }
 
-/// R15: a response frame, both as the direct reply and as a late one.
+/// Protocol rule R15: a response frame, both as the direct reply and as a late one.
 #[test]
 fn response_frame_matches_golden_bytes() {
     let said: [(u32, BeatAnswer); 4] = [
@@ -207,7 +207,7 @@ fn response_frame_matches_golden_bytes() {
     assert_eq!(hex(&late.finish()), "ac0208");
 }
 
-/// R15: a response must refer to a valid position in a frame.
+/// Protocol rule R15: a response must refer to a valid position in a frame.
 #[test]
 fn malformed_or_out_of_range_responses_are_refused() {
     let last = u32::try_from(HEARTBEATS_PER_FRAME_MAX).unwrap() - 1;

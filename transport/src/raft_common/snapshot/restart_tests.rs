@@ -150,7 +150,7 @@ async fn left(claim: &Claim<TestIds>, data: &[u8]) -> tempfile::TempDir {
     dir
 }
 
-/// R14: after the receiver restarts, a transfer resumes from the last checkpoint.
+/// Protocol rule R14: after the receiver restarts, a transfer resumes from the last checkpoint.
 #[tokio::test]
 async fn partial_snapshot_survives_a_restart() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -169,7 +169,7 @@ async fn partial_snapshot_survives_a_restart() {
     assert_eq!(run.offered(&claim).await, None);
 }
 
-/// R14: stopping during installation loses only the data after the last checkpoint.
+/// Protocol rule R14: stopping during installation loses only the data after the last checkpoint.
 #[tokio::test]
 async fn complete_snapshot_survives_a_restart_until_installed() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -203,7 +203,8 @@ fn clear(path: &Path, from: usize) {
     cut(path, length);
 }
 
-/// R14: after any crash, only valid data is offered, and the completed snapshot is intact.
+/// Protocol rule R14: after any crash, only valid data is offered, and the completed snapshot is
+/// intact.
 #[tokio::test]
 async fn data_damaged_by_a_crash_is_not_offered() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -250,7 +251,8 @@ async fn data_damaged_by_a_crash_is_not_offered() {
     }
 }
 
-/// R14: leftover data is used only for the same snapshot, and only if the sender wants it.
+/// Protocol rule R14: leftover data is used only for the same snapshot, and only if the sender
+/// wants it.
 #[tokio::test]
 async fn leftover_data_is_removed_for_a_different_snapshot() {
     let (data, first) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -285,7 +287,8 @@ async fn leftover_data_over_a_lowered_size_limit_is_removed() {
     }
 }
 
-/// R14: leftover data is kept until the age limit and then removed, even without a request.
+/// Protocol rule R14: leftover data is kept until the age limit and then removed, even without a
+/// request.
 #[tokio::test(start_paused = true)]
 async fn leftover_data_is_removed_when_it_expires() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));

@@ -76,8 +76,8 @@ fn bytes(length: usize) -> Vec<u8> {
 // --- Resumption rules ---
 
 proptest! {
-    /// R14: a transfer resumes only for the same snapshot, at the exact stored offset, from the
-    /// same or a later leader.
+    /// Protocol rule R14: a transfer resumes only for the same snapshot, at the exact stored
+    /// offset, from the same or a later leader.
     #[test]
     fn transfer_resumes_only_from_matching_stored_data(
         terms in (1..4_u64, 1..4_u64), indexes in (1..3_u64, 1..3_u64),
@@ -252,8 +252,8 @@ async fn offered(keeper: &TestKeeper, claim: &Claim<TestIds>) -> Option<Offer> {
     keeper.offer(claim.clone(), false).await.unwrap()
 }
 
-/// R14: wherever and however often a transfer is interrupted, the offer is accurate and the final
-/// snapshot is intact.
+/// Protocol rule R14: wherever and however often a transfer is interrupted, the offer is accurate
+/// and the final snapshot is intact.
 #[tokio::test(start_paused = true)]
 async fn snapshot_resumes_where_it_was_interrupted() {
     let data = bytes(3 * CHUNK + 7);
@@ -310,7 +310,7 @@ async fn a_write_outlives_its_transfer() {
     assert_eq!(offer.hash, blake3::hash(&data[..CHUNK + 5]));
 }
 
-/// R14: partial data is discarded once a different snapshot is requested.
+/// Protocol rule R14: partial data is discarded once a different snapshot is requested.
 #[tokio::test(start_paused = true)]
 async fn different_snapshot_replaces_the_partial_data() {
     let data = bytes(100);
@@ -334,7 +334,7 @@ async fn different_snapshot_replaces_the_partial_data() {
     }
 }
 
-/// R14: a sender whose data differs can have the partial data discarded.
+/// Protocol rule R14: a sender whose data differs can have the partial data discarded.
 #[tokio::test(start_paused = true)]
 async fn discard_request_removes_the_partial_data() {
     let disk = Disk::new();
@@ -346,8 +346,8 @@ async fn discard_request_removes_the_partial_data() {
     assert_eq!(offered(&keeper, &claim).await, None);
 }
 
-/// R14: partial data is kept until the age limit and then freed, even without a request. An offer
-/// restarts the timer, because the sender must hash the prefix before resuming.
+/// Protocol rule R14: partial data is kept until the age limit and then freed, even without a
+/// request. An offer restarts the timer, because the sender must hash the prefix before resuming.
 #[tokio::test(start_paused = true)]
 async fn partial_data_is_freed_when_it_expires() {
     let disk = Disk::new();
@@ -390,7 +390,7 @@ async fn transfer_in_progress_never_expires() {
     assert_eq!(transfer.await.unwrap().unwrap(), data);
 }
 
-/// R14: a transfer can resume only at exactly the stored offset.
+/// Protocol rule R14: a transfer can resume only at exactly the stored offset.
 #[tokio::test(start_paused = true)]
 async fn transfer_from_the_wrong_offset_is_refused_and_changes_nothing() {
     let keeper = keeper(Disk::new());
@@ -412,7 +412,7 @@ async fn transfer_from_the_wrong_offset_is_refused_and_changes_nothing() {
     assert_eq!(offered(&keeper, &first).await.unwrap().offset, 3);
 }
 
-/// R14: the final hash covers the stored prefix, so corrupt data is never installed.
+/// Protocol rule R14: the final hash covers the stored prefix, so corrupt data is never installed.
 #[tokio::test(start_paused = true)]
 async fn final_hash_covers_the_stored_prefix() {
     let disk = Disk::new();
@@ -434,7 +434,8 @@ async fn final_hash_covers_the_stored_prefix() {
     assert_eq!(offered(&keeper, &claim).await, None, "it begins at 0 again");
 }
 
-/// R14: of two concurrent transfers, the newer one continues from the data that is already stored.
+/// Protocol rule R14: of two concurrent transfers, the newer one continues from the data that is
+/// already stored.
 #[tokio::test(start_paused = true)]
 async fn a_newer_transfer_takes_over() {
     for asks_first in [true, false] {
@@ -486,7 +487,7 @@ async fn endless_transfer_is_superseded_by_an_offer_request() {
     assert!(matches!(error, ReceiveError::Superseded), "{error}");
 }
 
-/// R14: an earlier leader can neither take over a transfer nor discard its data.
+/// Protocol rule R14: an earlier leader can neither take over a transfer nor discard its data.
 #[tokio::test(start_paused = true)]
 async fn an_earlier_leader_does_not_disturb_a_later_one() {
     let keeper = keeper(Disk::new());
@@ -513,8 +514,8 @@ async fn an_earlier_leader_does_not_disturb_a_later_one() {
     assert_eq!(transfer.await.unwrap().unwrap(), data);
 }
 
-/// R14: a later leader resumes from an earlier leader's data, and then takes priority over that
-/// leader.
+/// Protocol rule R14: a later leader resumes from an earlier leader's data, and then takes priority
+/// over that leader.
 #[tokio::test(start_paused = true)]
 async fn later_leader_resumes_the_same_snapshot() {
     let keeper = keeper(Disk::new());

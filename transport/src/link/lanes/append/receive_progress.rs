@@ -121,7 +121,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// L7: progress is reported at most every 500 ms, and only if it has advanced.
+    /// Protocol rule L7: progress is reported at most every 500 ms, and only if it has advanced.
     #[tokio::test(start_paused = true)]
     async fn slow_request_is_reported_periodically_and_on_completion() {
         let (arrival, mut reports) = arrival();
@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(end, (3_500, 130));
     }
 
-    /// L7: a request that arrives quickly is not reported.
+    /// Protocol rule L7: a request that arrives quickly is not reported.
     #[tokio::test(start_paused = true)]
     async fn requests_completed_within_the_interval_are_not_reported() {
         let (arrival, mut reports) = arrival();

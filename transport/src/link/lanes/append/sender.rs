@@ -262,7 +262,8 @@ impl AppendStreamSender {
 
     /// Opens a stream for a request that already has its budget and can be sent immediately.
     ///
-    /// L5: the peer waits only 2 s for the first header, and acquiring the budget can take longer.
+    /// Protocol rule L5: the peer waits only 2 s for the first header, and acquiring the budget can
+    /// take longer.
     async fn open(
         &self,
         link: &Arc<Connection>,

@@ -170,7 +170,8 @@ impl<'a> ServedCalls<'a> {
                 }
                 // The caller did not confirm receipt of a large reply in time.
                 () = passed(untaken) => return End::Broken(StreamCode::Cancelled),
-                // L5: the deadline also applies to receiving the body of a large call.
+                // Protocol rule L5: the deadline also applies to receiving the body of a large
+                // call.
                 () = passed(late.map(|(_, deadline)| deadline)) => if let Some((header, _)) = late {
                     let refusal = answer_frame(&header, Err(deadline_passed()));
                     return End::Refused(refusal, StreamCode::Cancelled);

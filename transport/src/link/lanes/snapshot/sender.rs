@@ -339,8 +339,8 @@ mod tests {
         assert_eq!(flow.state.borrow().stored, 100);
     }
 
-    /// L8: the stall timer runs only while the receiver has work to do, and only progress resets
-    /// it.
+    /// Protocol rule L8: the stall timer runs only while the receiver has work to do, and only
+    /// progress resets it.
     #[tokio::test(start_paused = true)]
     async fn stall_timer_runs_only_while_the_receiver_has_work() {
         let second = Duration::from_secs(1);
