@@ -76,14 +76,15 @@ impl<C: RaftTypeConfig, S, F> fmt::Debug for BesideFactory<C, S, F> {
     }
 }
 
-/// One Raft group's client for one peer, which switches between two networks. Created by
-/// [`BesideFactory`].
+/// Sends the Raft RPCs of one group to one peer. It uses Quicraft while there is a link to the
+/// peer, and the application's own network otherwise. Created by [`BesideFactory`].
 pub struct BesideNetwork<C: RaftTypeConfig, S, N> {
     quicraft: RaftNetwork<C, S>,
     own: N,
 }
 
-/// Waits until the link comes up or goes down, which moves the peer to the other network.
+/// Waits until the link to `peer` goes down (if `was_linked` is `true`) or comes up (if it is
+/// `false`). RPCs to the peer must then switch to the other network.
 async fn moved(peer: Option<Peer>, was_linked: bool) {
     let Some(peer) = peer else {
         return std::future::pending().await;
@@ -118,8 +119,9 @@ where
         append_once(self, &ends, request, option).await
     }
 
-    /// Opens an append session that ends when the peer moves to the other network. openraft then
-    /// opens a new session on that network and resends the unacknowledged entries.
+    /// Opens an append stream on the network that is currently used for the peer. The stream ends
+    /// when the Quicraft link comes up or goes down. openraft then opens a new stream, which uses
+    /// the other network, and resends the unacknowledged entries.
     fn stream_append<'s, In>(
         &'s mut self,
         input: In,

@@ -1,5 +1,5 @@
-//! Exposes the private messages in `wire/` to the fuzz targets and the instruction-count
-//! benchmarks.
+//! Gives the fuzz targets and the instruction-count benchmarks access to the encoding of Raft
+//! messages, which is otherwise private to the `wire` module.
 
 use bytes::Bytes;
 use openraft::RaftTypeConfig;
@@ -21,7 +21,8 @@ use crate::raft_common::wire::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RaftMessage {
-    /// An append frame with positionally encoded entries, for nodes on protocol version 3.
+    /// An append frame whose entries are encoded without field names, as they are for nodes on
+    /// protocol version 3.
     Append,
     /// An append frame whose entries are encoded with field names.
     AppendNamed,
@@ -54,7 +55,8 @@ const fn whole(form: ValueForm) -> FrameLimits {
     }
 }
 
-/// Decodes and re-encodes an append frame for [`encoded_again`].
+/// Decodes an append frame and encodes it again. The outer result holds any decoding error, and the
+/// inner result holds any encoding error.
 fn append_again<C: RaftTypeConfig>(
     bytes: &[u8],
     form: ValueForm,

@@ -8,18 +8,21 @@ use std::time::Duration;
 /// Maximum size in bytes of one value that the codec encodes or decodes. Larger values are
 /// rejected, not truncated.
 ///
-/// This bounds a single log entry or snapshot header, because an append frame delimits its entries
-/// itself. It is twice the default frame limit, which keeps the largest decode limit reasonable.
+/// The limit applies to a single log entry or snapshot header, because the entries of an append
+/// frame are encoded separately. It is twice the default frame limit. A higher value would also
+/// raise the amount of memory that the decoder may allocate.
 pub const CODEC_INPUT_BYTES_MAX: usize = 16 << 20;
 
-/// Maximum bytes of memory that the decoder may claim per byte of input.
+/// Maximum number of bytes of memory that the decoder may use for each byte of input.
 ///
-/// bincode claims the full width of an integer (up to 16 bytes) even if it was encoded in one byte,
-/// so 16 is the smallest factor that rejects no valid value.
+/// bincode counts the full width of an integer (up to 16 bytes) against its memory limit, even if
+/// the integer was encoded in one byte. 16 is therefore the smallest factor that rejects no valid
+/// value.
 pub const CODEC_CLAIM_FACTOR: usize = 16;
 
-/// Maximum nesting depth of an application value that is encoded with field names. A deeper value
-/// is sent without field names, and the application must then bound its depth.
+/// Maximum nesting depth of an application value that is encoded with field names. A value that is
+/// nested more deeply is sent without field names, and the application itself must then limit the
+/// depth.
 ///
 /// This is serde_json's recursion limit plus 8 levels for the wrappers that openraft and this crate
 /// add. Each level uses a stack frame, so without a limit a peer could overflow the stack.
@@ -37,10 +40,12 @@ pub const APPEND_ENTRIES_MAX: usize = 65_536;
 /// 100 microseconds) does not delay other tasks on the thread.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 128 << 10;
 
-/// Bytes read from a snapshot file in one call, while the previous piece is being sent.
+/// Number of bytes that are read from a snapshot file at a time. The next chunk is read while the
+/// previous chunk is being sent.
 ///
-/// Dispatching a call to the blocking thread pool costs as much as reading 64 KiB from the page
-/// cache. Each source holds two pieces in memory in addition to the data in flight.
+/// Reads are this large because dispatching a read to the blocking thread pool costs as much as
+/// reading 64 KiB from the page cache. Each outgoing snapshot holds two chunks in memory, in
+/// addition to the data in flight.
 pub const FILE_READ_BYTES: usize = 256 << 10;
 
 /// Size in bytes of the BLAKE3 hash that follows the snapshot data.
@@ -57,25 +62,28 @@ pub const SNAPSHOT_TOLD_INTERVAL: Duration = Duration::from_secs(1);
 /// keeps at most one partial snapshot.
 pub const PARTIAL_SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(600);
 
-/// How often a sender repeats its offer request while it hashes the prefix that the receiver
-/// already has.
+/// Interval at which a sender asks the receiver again about its partial snapshot, while the sender
+/// prepares to resume a transfer.
 ///
-/// Each request stops the partial snapshot from expiring, which matters because hashing 200 GB
-/// takes longer than [`PARTIAL_SNAPSHOT_AGE_MAX`]. At one request a minute, nine in a row may be
-/// lost.
+/// Before it resumes, the sender hashes the part of the snapshot that the receiver already has. For
+/// 200 GB, that takes longer than [`PARTIAL_SNAPSHOT_AGE_MAX`]. Each request keeps the partial
+/// snapshot from expiring. At one request a minute, nine requests in a row may be lost without
+/// harm.
 pub const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Bytes of snapshot data between two checkpoint hashes stored alongside a partial snapshot on
-/// disk.
+/// Number of bytes of snapshot data between two checkpoints. A checkpoint is a hash of the data so
+/// far, which the receiver stores on disk with a partial snapshot.
 ///
 /// After the receiver restarts, the transfer resumes from the last valid checkpoint, so at most
-/// this many bytes are sent twice. 4 MiB matches the amount that can be in flight anyway. Each hash
-/// takes 32 bytes, or 8 MiB in total for a 1 TiB snapshot.
+/// this many bytes are sent twice. 4 MiB is also the amount of data that can be in flight. Each
+/// hash takes 32 bytes, or 8 MiB in total for a 1 TiB snapshot.
 pub const SNAPSHOT_MARK_BYTES: u64 = 4 << 20;
 
-/// Maximum number of offer requests and transfers queued for the task that holds a group's partial
-/// snapshot. Further requests are refused with `Busy`. A leader has one of each, and 16 leaves room
-/// for stale ones that are still in flight.
+/// Maximum number of snapshot requests that may wait for access to a group's partial snapshot.
+/// Further requests are refused with `Busy`.
+///
+/// A leader has at most two such requests: a query about the stored data, and a transfer. The limit
+/// of 16 leaves room for outdated requests that are still in flight.
 pub const SNAPSHOT_CLAIMS_MAX: usize = 16;
 
 /// Default maximum size in bytes of a snapshot received into memory. A larger snapshot is refused
@@ -86,64 +94,80 @@ pub const MEMORY_SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 /// before any of its data is read. 1 TiB only guards against nonsensical lengths.
 pub const FILE_SNAPSHOT_BYTES_MAX: u64 = 1 << 40;
 
-/// Number of round trips without a response after which an append session counts as stalled, if
-/// that is longer than the configured limit. Four allow for a lost packet, its retransmission and a
-/// slow flush.
+/// Minimum time, in round trips, that an append stream may go without a response before it counts
+/// as stalled. The configured stall timeout applies instead if it is longer.
+///
+/// Four round trips allow for a lost packet, its retransmission and a slow flush.
 pub const APPEND_STALL_ROUND_TRIPS: u32 = 4;
 
-/// How long an append request is held for an unreachable peer before openraft receives another
-/// error.
+/// How long an append request waits for an unreachable peer to reconnect. When this time has
+/// passed, the request fails and openraft sends a new request.
 ///
-/// At 5 s, a dead peer causes 200 wake-ups a second across 1,000 groups, and the latest error that
-/// openraft shows an operator is at most 5 s old.
+/// With a limit of 5 s, a dead peer causes 200 wake-ups a second across 1,000 groups. The latest
+/// error that openraft shows to an operator is at most 5 s old.
 pub const APPEND_HOLD_LIMIT: Duration = Duration::from_secs(5);
 
-/// Response time within which a peer must have acknowledged entries to count as nearby and fast.
+/// A peer counts as fast once it has acknowledged log entries within this time.
 ///
-/// Commit updates to such a peer wait for entries (see [`APPEND_COMMIT_WINDOW`]). 2 ms covers a
-/// round trip within a data centre plus a flush. Requests to slower peers never wait for a timer.
+/// A request to a fast peer that only updates the commit index is delayed briefly, so that it can
+/// be combined with new entries (see [`APPEND_COMMIT_WINDOW`]). Requests to slower peers are never
+/// delayed by a timer. 2 ms covers a round trip within a data centre plus a flush.
 pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
 
-/// How long a commit update to a fast peer waits for entries that it can be sent with.
+/// How long a request that only updates the commit index is delayed, so that it can be combined
+/// with new log entries. The delay applies only to fast peers (see [`APPEND_QUICK_MAX`]).
 ///
-/// 1 ms is the timer resolution. When nothing else is written, the follower applies the commit this
-/// much later.
+/// 1 ms is the resolution of the timer. If no new entries are written, the follower learns of the
+/// commit this much later.
 pub const APPEND_COMMIT_WINDOW: Duration = Duration::from_millis(1);
 
-/// How many times a commit update yields to other tasks before it is sent without entries.
+/// How many times the sender yields to other tasks before it sends a request that only updates the
+/// commit index. Yielding gives clients a chance to write new entries, which are then sent in the
+/// same request.
 ///
-/// Four yields let the entry be applied, the client be notified, openraft accept the next write,
-/// and the new entry reach the network. On an idle node that takes no time. On a busy node it takes
-/// longer than [`APPEND_COMMIT_WINDOW`], so without yielding many appends would carry only a commit
-/// update.
+/// Four yields are enough to apply the committed entry, notify the client, accept the client's next
+/// write, and pass the new entry to the network. On an idle node, the yields take no time. On a
+/// busy node, these steps take longer than [`APPEND_COMMIT_WINDOW`], so without the yields many
+/// requests would carry no entries.
 pub const APPEND_COMMIT_YIELDS_MAX: usize = 4;
 
-/// Number of entries in a request that indicates many concurrent writers, so the next request waits
-/// longer for them. Below 32 entries per request, across many groups, waiting costs more than the
-/// appends that it saves.
+/// Number of entries in an append request from which the sender assumes that many clients are
+/// writing concurrently. After such a request, the sender waits longer before the next request, so
+/// that more writes share it.
+///
+/// With fewer than 32 entries per request and many groups, the waiting costs more than the requests
+/// that it saves.
 pub const APPEND_CROWD_ENTRIES: usize = 32;
 
-/// How many times the sender yields after a request with at least [`APPEND_CROWD_ENTRIES`] entries.
-/// Sixteen yields give the clients of an earlier append time to submit their next writes, which
-/// then share one append.
+/// How many times the sender yields to other tasks after it has sent a request with at least
+/// [`APPEND_CROWD_ENTRIES`] entries.
+///
+/// Sixteen yields give the clients whose writes have just completed enough time to submit their
+/// next writes. Those writes are then sent in one request.
 pub const APPEND_CROWD_YIELDS_MAX: usize = 16;
 
-/// Time after which the sender stops yielding to concurrent writers. If the application has
-/// long-running tasks, a request is delayed by at most this time plus one yield.
+/// Maximum time that the sender spends yielding to other tasks to collect more writes for the next
+/// append request. If the application has long-running tasks, a request is delayed by at most this
+/// time plus one yield.
 pub const APPEND_CROWD_WINDOW: Duration = Duration::from_millis(1);
 
-/// Number of entries in a request after which the next request is taken immediately. openraft has
-/// probably capped such a request at `max_payload_entries` (300 by default), so there is no need to
-/// wait for writers.
+/// If an append request has at least this many entries, the sender fetches the next request
+/// immediately instead of waiting for more writes.
+///
+/// openraft has probably truncated such a request to `max_payload_entries` (300 by default), so
+/// more entries are already waiting.
 pub const APPEND_FULL_ENTRIES: usize = 256;
 
-/// Maximum number of append frames that a follower merges into one openraft request when they
-/// arrive together. The next frame starts a new request. The follower reads up to this many frames
-/// beyond the stream's window.
+/// Maximum number of append frames that a follower merges into one openraft request when the frames
+/// arrive together. Any further frame starts a new request.
+///
+/// To merge frames, the follower reads up to this many frames in addition to those that it is
+/// already processing.
 pub const APPEND_JOINED_FRAMES_MAX: usize = 16;
 
-/// Maximum total size in bytes of the append frames merged into one request. This bounds the log
-/// write that the first frame waits for. A single frame may be larger.
+/// Maximum total size in bytes of the append frames that a follower merges into one openraft
+/// request. The limit keeps the merged log write from delaying the response to the first frame for
+/// too long. A single frame may be larger than the limit.
 pub const APPEND_JOINED_BYTES_MAX: usize = 1 << 20;
 
 /// Initial backoff after a reachable peer refuses an append, for example because its group is not
@@ -156,48 +180,55 @@ pub const APPEND_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// maximum. At this rate, 1,000 groups that the peer does not serve send 1,000 requests a second.
 pub const APPEND_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum append backoff for openraft 0.9.
+/// Maximum delay between retries of a failed append on openraft 0.9.
 ///
-/// openraft 0.9 also applies the backoff to an unreachable peer, and sends it no heartbeats
-/// meanwhile. A returning node must hear from its leader within its minimum election timeout, which
-/// in multi-process clusters is longer than this.
+/// openraft 0.9 also applies this backoff to an unreachable peer, and sends no heartbeats to the
+/// peer during the delay. A node that becomes reachable again must hear from its leader within the
+/// minimum election timeout. In multi-process clusters, that timeout is longer than this limit.
 pub const APPEND_BACKOFF_09_MAX: Duration = Duration::from_millis(500);
 
-/// Maximum number of heartbeats in one frame. The next heartbeat starts a new frame. Dispatching
-/// 1,024 heartbeats takes at most a millisecond, which bounds the delay for a vote that follows
-/// them.
+/// Maximum number of heartbeats in one frame. Any further heartbeat starts a new frame.
+///
+/// The receiver dispatches 1,024 heartbeats in at most a millisecond, so a vote request that
+/// arrives after the frame is not delayed for longer than that.
 pub const HEARTBEATS_PER_FRAME_MAX: usize = 1_024;
 
-/// Maximum number of unanswered heartbeat frames per peer. At the limit, heartbeats are queued
-/// until a response arrives. At one frame every 2 ms, 1,024 frames span more than a heartbeat's
-/// timeout.
+/// Maximum number of heartbeat frames that may be waiting for a response from one peer. At the
+/// limit, new heartbeats are queued until a response arrives.
+///
+/// At one frame every 2 ms, sending 1,024 frames takes longer than the timeout of a heartbeat.
 pub const HEARTBEAT_FRAMES_MAX: usize = 1_024;
 
 /// Maximum number of heartbeats queued for one peer. Further heartbeats fail with `Unreachable`.
 /// Each group has one heartbeat at a time, and a node has far fewer groups than this.
 pub const HEARTBEATS_GATHERED_MAX: usize = 65_536;
 
-/// Maximum number of heartbeats from one peer that local groups have not answered yet. Further
-/// heartbeats are refused with `Busy`.
+/// Maximum number of heartbeats from one peer that the groups on this node may be processing at the
+/// same time. Further heartbeats are refused with `Busy`.
 ///
-/// This also bounds the tasks that send late responses. Each group has one or two pending
-/// heartbeats, which expire at their deadline.
+/// The limit also bounds the number of tasks that send delayed heartbeat responses. Each group has
+/// only one or two pending heartbeats, which are dropped at their deadline.
 pub const HEARTBEATS_ANSWERED_MAX: usize = 65_536;
 
-/// Maximum length of the window in which heartbeats are batched.
+/// Maximum time for which heartbeats, or their responses, may be delayed so that they can be sent
+/// in one batch.
 ///
 /// openraft waits 3/4 of the heartbeat interval for a response, and in practice the interval is at
-/// least 50 ms. With one window at each end, most of that time must remain for the network.
+/// least 50 ms. Both the sender and the receiver may add this delay, and most of the timeout must
+/// remain for the network.
 pub const HEARTBEAT_WINDOW_MAX: Duration = Duration::from_millis(10);
 
-/// How long a follower on openraft 0.10.0-alpha.37 lets a heartbeat response wait for the log to be
-/// flushed. After that, it acknowledges the heartbeat without the flush.
+/// How long a follower on openraft 0.10.0-alpha.37 waits for its log to be flushed before it
+/// responds to a heartbeat. After this time, the follower acknowledges the heartbeat without
+/// waiting for the flush.
 pub const HEARTBEAT_FLUSH_WAIT: Duration = Duration::from_millis(5);
 
-/// Maximum number of log IDs in a conflict hint. openraft 0.10.2 sends at most 8.
+/// Maximum number of log IDs that a follower may list in a conflict response to help the leader
+/// find the last matching entry. openraft 0.10.2 sends at most 8.
 pub const CONFLICT_HINT_IDS_MAX: usize = 64;
 
-/// Maximum dial backoff derived from a Raft configuration, however long its election timeout is.
+/// Upper limit on the delay between connection attempts when that delay is derived from a Raft
+/// configuration. The limit applies however long the election timeout is.
 pub const DERIVED_DIAL_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// Minimum and maximum idle timeout derived from a Raft configuration.

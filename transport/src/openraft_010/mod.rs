@@ -103,10 +103,11 @@ pub use crate::raft_common::{
     },
 };
 
-/// The Raft message format version that goes with the highest supported protocol version.
+/// The version of the Raft message format that this build uses with its highest supported protocol
+/// version.
 ///
-/// It is sent in the handshake. A peer that uses a different format for the same protocol version
-/// is refused.
+/// Each node sends this number in the handshake. A peer that uses a different message format for
+/// the same protocol version is refused.
 pub const RAFT_WIRE_VERSION: u16 = raft_wire_of(PROTOCOL_VERSION);
 
 /// The ID of this build's codec. It is sent in the handshake, and a peer with a different codec is

@@ -1,8 +1,9 @@
-//! openraft's client for one peer and one group, which sends each RPC on the appropriate lane.
+//! Implements openraft's network trait, which sends the RPCs of one group to one peer. Each RPC is
+//! sent on the lane for its kind of traffic.
 //!
 //! RPCs are never retried here, because openraft retries them itself.
 //!
-//! openraft's timeouts apply to single calls, such as votes and heartbeats. Append sessions and
+//! openraft's timeouts apply only to single calls, such as votes and heartbeats. Append streams and
 //! snapshot transfers continue for as long as they make progress, so a slow peer is not treated as
 //! dead.
 
@@ -41,16 +42,18 @@ use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::snapshot_sending::send_snapshot;
 use crate::raft_common::wire::{FrameLimits, WireError, encode};
 
-/// One Raft group's client for one peer. Created by [`RaftFactory`](super::RaftFactory).
+/// Sends the Raft RPCs of one group to one peer. Created by [`RaftFactory`](super::RaftFactory).
 ///
-/// This is a cheap handle. It opens nothing until the first call, and dropping it does not affect
-/// other clients of the same peer.
+/// This is a cheap handle. It opens no streams until the first call, and dropping it does not
+/// affect other clients of the same peer.
 pub struct RaftNetwork<C: RaftTypeConfig, S> {
     pub(super) client: Client<C::NodeId, S>,
-    /// The peer's outage state, which persists across this client's append sessions.
+    /// Records whether the peer is unreachable or has stalled. This state is shared by all append
+    /// streams that this client opens.
     outage: Outage,
     is_for_heartbeats: bool,
-    /// Set if this is a heartbeat client and the target is a peer.
+    /// The handle for sending batched heartbeats. This is `Some` only if this client was created
+    /// for heartbeats and its target is a valid peer.
     heartbeats: Option<HeartbeatClient>,
     config: PhantomData<fn() -> C>,
 }
@@ -67,7 +70,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         }
     }
 
-    /// Creates a client whose appends are batched with the heartbeats of other groups.
+    /// Creates a client for heartbeats. It batches them with the heartbeats that other groups send
+    /// to the same peer.
     pub(super) fn for_heartbeats(client: Client<C::NodeId, S>) -> Self {
         let (heartbeats, group) = (&client.handle.heartbeats, client.ends.route.group);
         let peer = client.peer.as_ref();
@@ -79,7 +83,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         }
     }
 
-    /// Switches to another peer if the target's Raft ID now maps to a different certificate.
+    /// Rebuilds this client if the target's Raft ID now maps to a different certificate ID, so that
+    /// RPCs go to the right peer.
     fn refresh(&mut self) {
         match self.client.remapped() {
             Some(client) if self.is_for_heartbeats => *self = Self::for_heartbeats(client),
@@ -88,7 +93,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         }
     }
 
-    /// Returns whether there is a link to the peer that the target currently maps to.
+    /// Returns whether there is a link to the target node. The target's Raft ID is looked up again
+    /// first, in case it now maps to a different peer.
     pub(super) fn is_linked(&mut self) -> bool {
         self.refresh();
         self.client.is_linked()
@@ -98,7 +104,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         rpc_error(&self.client.ends, purpose, &failure.into())
     }
 
-    /// Makes one call on the Control lane.
+    /// Sends one request to the peer on the Control lane, and decodes the response with the
+    /// function `read`.
     async fn ask<T>(
         &self,
         purpose: Purpose,
@@ -144,8 +151,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         beaten.map_err(|failure| self.failed(Purpose::Append, failure))
     }
 
-    /// Sends heartbeats one at a time and yields each response. Ends after the first failure or
-    /// rejection.
+    /// Sends the heartbeats from `input` one at a time, and returns a stream of the responses. The
+    /// stream ends after the first failure or rejection.
     fn heartbeats<'s, In>(
         &'s mut self,
         input: In,
@@ -166,7 +173,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         ))
     }
 
-    /// Opens a replication session on the Append lane.
+    /// Opens an append stream to `peer` and sends the requests from `input` over it. Returns the
+    /// stream of responses.
     fn replicate<In>(
         &self,
         peer: &Peer,
@@ -201,7 +209,8 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         pipeline(input, sender, receiver, context)
     }
 
-    /// Sends a snapshot, skipping any prefix that the peer already has.
+    /// Sends a snapshot to the peer. If the peer kept part of the snapshot from an interrupted
+    /// transfer, only the rest is sent.
     async fn send_snapshot(
         &self,
         vote: VoteOf<C>,
@@ -343,9 +352,10 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
 
     /// Returns the delays between retries.
     ///
-    /// Replication has no delay while the peer is unreachable, because the next request is held
-    /// until the peer returns. If the peer is reachable but refuses, the delay grows from 50 ms to
-    /// 1 s. Snapshots always use the growing delay.
+    /// Replication is retried without delay while the peer is unreachable, because this client
+    /// makes the next request wait until the peer is reachable again. If the peer is reachable but
+    /// refuses requests, the delay grows from 50 ms to 1 s. Snapshot transfers always use the
+    /// growing delay.
     fn backoff(&self) -> Option<Backoff> {
         Some(self.outage.backoff())
     }

@@ -7,8 +7,9 @@ use super::limits::{DERIVED_DIAL_BACKOFF_MAX, DERIVED_IDLE_TIMEOUT, DERIVED_INIT
 
 /// Transport settings derived from Raft's heartbeat interval and election timeouts.
 ///
-/// All groups share each link. If their configurations differ, derive from the one with the
-/// shortest election timeout.
+/// All groups share the same links, and therefore the same settings. If the groups have different
+/// Raft configurations, derive the settings from the configuration with the shortest election
+/// timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftTiming {

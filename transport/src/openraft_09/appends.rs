@@ -1,14 +1,16 @@
-//! Sends one client's appends, one at a time, over a session on the Append lane.
+//! Sends the append requests of one client, one at a time, over a stream on the Append lane.
 //!
 //! openraft 0.9 cancels an append that gets no response within a heartbeat interval, and
-//! immediately retries it. A large append, or a slow network or disk, needs longer than that and
-//! would never complete if it restarted each time. The append in flight therefore survives when its
-//! future is dropped, and the retry waits for the same response. There is no background task. The
-//! append makes progress whenever the client is called, which happens continuously, and dropping
-//! the client resets its stream.
+//! immediately retries it. A large append, or an append over a slow network or disk, takes longer
+//! than that. It would never complete if each retry started again. The append in flight therefore
+//! survives when its future is dropped, and the retry waits for the same response.
 //!
-//! openraft timestamps such a response using the retry rather than the original request, which is
-//! too late by less than the one-way delay. openraft 0.9 uses that timestamp only for a metric.
+//! There is no background task. The append makes progress whenever openraft calls the client, which
+//! openraft does continuously. Dropping the client resets its stream.
+//!
+//! openraft attributes such a response to the retry rather than to the original request. The time
+//! that it records is therefore too late, by less than the one-way network delay. openraft 0.9 uses
+//! that time only for a metric.
 
 use std::pin::pin;
 
@@ -24,19 +26,22 @@ use crate::limits::SESSION_IDLE;
 use crate::link::{AppendStreamReceiver, AppendStreamSender};
 use crate::raft_common::host_value::ValueForm;
 
-/// The two halves of an append session.
+/// The sending half and the receiving half of an append stream.
 pub(super) type Session = (AppendStreamSender, AppendStreamReceiver);
 
-/// The response to one append, and the session if it can be reused.
+/// The result of one append. It holds the response, if one arrived, and the append stream, if the
+/// stream can be reused.
 type Outcome = (Option<Result<Bytes, CallError>>, Option<Session>);
 
-/// The append state of one client.
+/// Holds a client's append request that is in flight, or the idle stream that the next request can
+/// reuse.
 #[derive(Default)]
 pub(super) struct Appends<I: NodeId> {
     in_flight: Option<InFlight<I>>,
     /// An idle session and the time at which it became idle.
     resting: Option<(Session, Instant)>,
-    /// The encoding of entries on the session, which is fixed by the session's method.
+    /// The format in which entries are encoded on the current stream. The format is fixed when the
+    /// stream is opened.
     form: Option<ValueForm>,
 }
 
@@ -46,7 +51,8 @@ struct InFlight<I: NodeId> {
 }
 
 impl<I: NodeId> Appends<I> {
-    /// Returns whether `request`, or a prefix of it, is already in flight.
+    /// Returns whether the append in flight already carries the entries of `request`, or the first
+    /// few of those entries.
     pub(super) fn brings<C: RaftTypeConfig<NodeId = I>>(
         &self,
         request: &AppendEntriesRequest<C>,
@@ -90,8 +96,9 @@ impl<I: NodeId> Appends<I> {
         }
     }
 
-    /// Waits for the append in flight and returns its range and response, or `None` if nothing is
-    /// in flight. The response is `None` if the peer ended the session instead.
+    /// Waits for the response to the append in flight. Returns the log range of that append
+    /// together with the response, or `None` if no append is in flight. The response itself is
+    /// `None` if the peer closed the stream without responding.
     ///
     /// # Cancel safety
     ///
@@ -106,7 +113,7 @@ impl<I: NodeId> Appends<I> {
         Some((in_flight.range, answer))
     }
 
-    /// Releases the stream if the session has been idle for [`SESSION_IDLE`].
+    /// Closes the append stream if it has been idle for [`SESSION_IDLE`].
     pub(super) fn release_idle(&mut self) {
         let since = self.resting.as_ref().map(|(_, since)| since.elapsed());
         if since.is_some_and(|idle| idle >= SESSION_IDLE) {

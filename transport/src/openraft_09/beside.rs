@@ -50,8 +50,8 @@ impl<C: RaftTypeConfig, S, F> fmt::Debug for BesideFactory<C, S, F> {
     }
 }
 
-/// A client for one Raft group and one peer that chooses between two networks for each RPC.
-/// Created by [`BesideFactory`].
+/// Sends the Raft RPCs of one group to one peer. Each RPC uses Quicraft if there is a link to the
+/// peer, and the application's own network otherwise. Created by [`BesideFactory`].
 pub struct BesideNetwork<C: RaftTypeConfig, S, N> {
     quicraft: RaftNetwork<C, S>,
     own: N,

@@ -1,8 +1,8 @@
 //! Handles incoming Raft messages by passing them to the group's openraft 0.9 `Raft`.
 //!
-//! Like `openraft_010/dispatcher`, this module performs the last checks before openraft sees a
-//! message. The message must decode, must be one that a correct node could send, and must name the
-//! node that was authenticated in the handshake.
+//! Like the dispatcher for openraft 0.10, this module performs the last checks before openraft sees
+//! a message. The message must decode, and it must be a message that a correct node could send. The
+//! node ID in its vote must belong to the peer that was authenticated in the handshake.
 
 use std::fmt;
 use std::sync::Arc;
@@ -93,11 +93,11 @@ where
     C: RaftTypeConfig<NodeId = u64>,
     S: SnapshotIo<Data = C::SnapshotData>,
 {
-    /// Creates a service that handles RPCs for `group` with `raft` and stores incoming snapshots
-    /// with `snapshots`.
+    /// Creates a service that passes the incoming RPCs of `group` to `raft`. Incoming snapshots are
+    /// stored through `snapshots`.
     ///
-    /// Events are raised on the transport behind `handle`. Use [`serve`] to create and register a
-    /// service in one step.
+    /// The service raises its events on the transport that `handle` refers to. Use [`serve`] to
+    /// create and register a service in one step.
     pub fn new(handle: &TransportHandle, group: GroupId, raft: Raft<C>, snapshots: S) -> Self {
         Self::with_ids(handle, group, raft, snapshots, NodeIds::same())
     }
@@ -196,8 +196,8 @@ fn stopped<I: NodeId>(error: RaftError<I>) -> Refusal {
     }
 }
 
-/// Converts a fatal error to a refusal. Details of a storage error stay in the local log and are
-/// not sent to the peer.
+/// Converts a fatal openraft error to the error response that is sent to the peer. The details of a
+/// storage error are only logged locally and are not included.
 fn fatal_refusal<I: NodeId>(fatal: &Fatal<I>) -> Refusal {
     let text = match fatal {
         Fatal::StorageError(_) => "the group has stopped: its storage failed",

@@ -1,7 +1,9 @@
-//! Converts call failures to openraft 0.9 errors, using the table in `raft_common/errors`.
+//! Converts failed RPCs to openraft 0.9 errors. The module `raft_common::errors` decides which kind
+//! of error each failure becomes.
 //!
-//! openraft 0.9 reacts to the error kinds as 0.10 does. It backs off after `Unreachable`, retries
-//! immediately after `Network` and `Timeout`, and stops the leader after `StorageError`.
+//! openraft 0.9 reacts to the error kinds in the same way as 0.10. It backs off after
+//! `Unreachable`, retries immediately after `Network` and `Timeout`, and stops the leader after
+//! `StorageError`.
 
 use openraft09::error::{
     Fatal, NetworkError, RPCError, RaftError, StreamingError, Timeout, Unreachable,
@@ -23,7 +25,8 @@ pub(super) type Failure<C> = RPCError<
 /// The error type of a failed snapshot transfer.
 pub(super) type SnapshotFailure<C> = StreamingError<C, Fatal<<C as RaftTypeConfig>::NodeId>>;
 
-/// Converts a failed call to either of openraft's two error types.
+/// Converts a failed RPC to the openraft error type `T`, which is either `RPCError` or
+/// `StreamingError`.
 pub(super) fn rpc_error<I: NodeId, T>(ends: &Ends<I>, purpose: Purpose, failure: &CallFailure) -> T
 where
     T: From<Unreachable> + From<NetworkError> + From<Timeout<I>>,

@@ -1,7 +1,8 @@
-//! The network factory, which creates openraft's clients.
+//! The network factory, which creates the clients that openraft uses to send RPCs.
 //!
-//! openraft awaits `new_client` in its main loop, so it returns immediately and does no I/O. A
-//! client is only a handle to a peer, and the peer's own task does the dialing.
+//! openraft awaits `new_client` in its main loop, so that method returns immediately and does no
+//! I/O. A client is only a handle to a peer. A separate task for each peer establishes the
+//! connection.
 
 use std::fmt;
 use std::sync::Arc;
@@ -45,14 +46,15 @@ impl<C: RaftTypeConfig, S: SnapshotIo<Data = C::SnapshotData>> RaftFactory<C, S>
         Self(Clients::new(handle, group, snapshots, ids))
     }
 
-    /// Updates the roster with addresses taken from each `Node` in openraft's membership.
+    /// Makes the factory add peer addresses from openraft's membership to the transport's roster.
     ///
-    /// `addresses` is called with the node's latest membership entry whenever openraft creates a
-    /// client, and must not block. Returning an empty vector leaves the roster unchanged.
+    /// Whenever openraft creates a client for a peer, `addresses` is called with the latest `Node`
+    /// of that peer. The function must not block. If it returns an empty vector, the roster is left
+    /// unchanged.
     ///
-    /// Only leaders and candidates create clients, so use this with an
-    /// [`open`](crate::Roster::open) roster. A new node with a closed roster would refuse its
-    /// leader forever.
+    /// Only leaders and candidates create clients, so a follower learns no addresses in this way.
+    /// Use this method with an [`open`](crate::Roster::open) roster, because a new node with a
+    /// closed roster would refuse its leader forever.
     pub fn addresses_from(
         mut self,
         addresses: impl Fn(&C::Node) -> Vec<PeerAddress> + Send + Sync + 'static,
@@ -61,12 +63,13 @@ impl<C: RaftTypeConfig, S: SnapshotIo<Data = C::SnapshotData>> RaftFactory<C, S>
         self
     }
 
-    /// Combines this network with `own`, the application's existing one, so that a running cluster
-    /// can migrate to Quicraft one node at a time.
+    /// Combines Quicraft with the application's existing network factory `own`, so that a running
+    /// cluster can migrate to Quicraft one node at a time.
     ///
-    /// Each RPC uses Quicraft if there is a link to the peer, and `own` otherwise. Peers may reach
-    /// this node over either network, so call [`serve`](super::serve) and also keep the existing
-    /// server running. Once every node runs this way, remove this call and the old network.
+    /// Each RPC uses Quicraft if there is a link to the peer, and the existing network otherwise.
+    /// Peers may reach this node over either network, so call [`serve`](super::serve) and also keep
+    /// the existing server running. Once every node runs this way, remove this call and the old
+    /// network.
     pub const fn beside<F: RaftNetworkFactory<C>>(self, own: F) -> BesideFactory<C, S, F> {
         BesideFactory {
             quicraft: self,

@@ -9,19 +9,22 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncSeekExt as _, AsyncWrite, AsyncWriteE
 use crate::openraft_010::limits::FILE_SNAPSHOT_BYTES_MAX;
 use crate::raft_common::snapshot::{SnapshotIo, SnapshotSink, check_length};
 
-/// Transfers snapshots the way openraft 0.9's own chunked transport does: it writes the received
-/// bytes to the object that the state machine's `begin_receiving_snapshot` returns, and passes that
-/// object to `install_snapshot`.
+/// A [`SnapshotIo`] that lets the state machine provide the storage for incoming snapshots.
 ///
-/// Use it for a state machine that relies on this, for example because `install_snapshot` renames
-/// the file that `begin_receiving_snapshot` created. The snapshot data must be readable, writable
-/// and seekable, as `tokio::fs::File` and `Cursor<Vec<u8>>` are.
+/// The received bytes are written to the object that the state machine's `begin_receiving_snapshot`
+/// returns, and that object is then passed to `install_snapshot`. The chunked transport in openraft
+/// 0.9 works in the same way.
+///
+/// Use this type if your state machine relies on that sequence, for example because
+/// `install_snapshot` renames the file that `begin_receiving_snapshot` created. The snapshot data
+/// must be readable, writable and seekable, as `tokio::fs::File` and `Cursor<Vec<u8>>` are.
 ///
 /// Pass [`StateMachineSnapshots::sending`] to the [`RaftFactory`](super::RaftFactory), and
 /// [`StateMachineSnapshots::receiving`] to [`serve`](super::serve).
 ///
-/// An interrupted transfer resumes as long as the receiving process keeps running. After a restart
-/// it starts over. The state machine is responsible for removing the files of abandoned transfers.
+/// An interrupted transfer resumes as long as the receiving process keeps running. After a restart,
+/// the transfer starts over. The state machine is responsible for removing the files of abandoned
+/// transfers.
 #[must_use]
 pub struct StateMachineSnapshots<C: RaftTypeConfig> {
     raft: Option<Raft<C>>,
@@ -29,8 +32,8 @@ pub struct StateMachineSnapshots<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> StateMachineSnapshots<C> {
-    /// Returns an instance that can only send snapshots. The network factory needs one before the
-    /// `Raft` exists.
+    /// Returns an instance that can send snapshots but cannot receive them. Pass it to the network
+    /// factory, which has to be created before the `Raft` exists.
     pub const fn sending() -> Self {
         Self {
             raft: None,
@@ -93,7 +96,8 @@ impl<C: RaftTypeConfig> fmt::Debug for StateMachineSnapshots<C> {
     }
 }
 
-/// Writes a snapshot to the object that the state machine has provided for it.
+/// A sink that writes an incoming snapshot to the object returned by the state machine's
+/// `begin_receiving_snapshot`.
 #[derive(Debug)]
 pub struct StateMachineSnapshotSink<D> {
     data: D,

@@ -1,8 +1,9 @@
-//! openraft's client for one peer and one group, which sends each RPC on the appropriate lane.
+//! Implements openraft's network trait, which sends the RPCs of one group to one peer. Each RPC is
+//! sent on the lane for its kind of traffic.
 //!
-//! openraft 0.9 uses one client for everything, so appends are classified by their content. An
-//! append without entries is a heartbeat, and must not queue behind appends with entries. RPCs are
-//! never retried here, because openraft retries them itself.
+//! openraft 0.9 uses one client for all RPCs, so this module tells appends apart by their content.
+//! An append without entries is a heartbeat, and must not queue behind appends with entries. RPCs
+//! are never retried here, because openraft retries them itself.
 
 use std::fmt;
 use std::future::pending;
@@ -33,14 +34,14 @@ use crate::raft_common::snapshot::SnapshotIo;
 use crate::raft_common::snapshot_sending::send_snapshot;
 use crate::raft_common::wire::{FrameLimits, encode};
 
-/// One Raft group's client for one peer. Created by [`RaftFactory`](super::RaftFactory).
+/// Sends the Raft RPCs of one group to one peer. Created by [`RaftFactory`](super::RaftFactory).
 ///
-/// This is a cheap handle. It opens nothing until the first call, and dropping it does not affect
-/// other clients of the same peer.
+/// This is a cheap handle. It opens no streams until the first call, and dropping it does not
+/// affect other clients of the same peer.
 pub struct RaftNetwork<C: RaftTypeConfig, S> {
     pub(super) client: Client<C::NodeId, S>,
-    /// Never locked, because openraft calls the client through `&mut`. The mutex only makes the
-    /// client `Sync`, as openraft requires.
+    /// The append in flight and its stream. The mutex is never locked, because openraft calls the
+    /// client through `&mut`. It only exists to make the client `Sync`, as openraft requires.
     appends: Mutex<Appends<C::NodeId>>,
     config: PhantomData<fn() -> C>,
 }
@@ -58,14 +59,16 @@ where
         }
     }
 
-    /// Switches to another peer if the target's Raft ID now maps to a different certificate.
+    /// Rebuilds this client if the target's Raft ID now maps to a different certificate ID, so that
+    /// RPCs go to the right peer.
     fn refresh(&mut self) {
         if let Some(client) = self.client.remapped() {
             *self = Self::new(client);
         }
     }
 
-    /// Returns whether there is a link to the peer that the target currently maps to.
+    /// Returns whether there is a link to the target node. The target's Raft ID is looked up again
+    /// first, in case it now maps to a different peer.
     pub(super) fn is_linked(&mut self) -> bool {
         self.refresh();
         self.client.is_linked()
@@ -80,8 +83,8 @@ where
         rpc_error(&self.client.ends, purpose, &failure.into())
     }
 
-    /// Sends an append without entries, while also driving any earlier append that openraft
-    /// cancelled.
+    /// Sends a heartbeat, which is an append without entries. While it waits for the response, it
+    /// also continues sending any earlier append that openraft has cancelled.
     async fn heartbeat(
         &mut self,
         request: &AppendEntriesRequest<C>,
@@ -101,8 +104,8 @@ where
         }
     }
 
-    /// Sends an append with entries. If it is a retry of the append in flight, the entries are not
-    /// sent again.
+    /// Sends an append with entries and waits for the response. If `request` is a retry of the
+    /// append in flight, the entries are not sent again.
     ///
     /// openraft sends no heartbeats while an append is in flight, and a follower that hears nothing
     /// for too long starts an election. Each retry therefore also sends a heartbeat with the same
@@ -151,8 +154,8 @@ where
             .map_err(|error| self.failed(Purpose::Append, route.wire(error)))
     }
 
-    /// Starts sending all entries of a request, or returns `PayloadTooLarge` with the number of
-    /// entries that fit.
+    /// Starts sending `request` as one frame. If its entries do not all fit in a frame, this sends
+    /// nothing and returns `PayloadTooLarge` with the number of entries that do fit.
     #[expect(clippy::result_large_err, reason = "openraft requires this error type")]
     fn send(
         &mut self,
@@ -266,8 +269,8 @@ where
         }
     }
 
-    /// Returns delays that double from 50 ms up to 500 ms. openraft sends no heartbeats during the
-    /// delay.
+    /// Returns the delays between retries, which double from 50 ms up to 500 ms. openraft sends no
+    /// heartbeats to the peer during such a delay.
     fn backoff(&self) -> Backoff {
         let mut next = APPEND_BACKOFF_MIN;
         Backoff::new(std::iter::from_fn(move || {

@@ -1,4 +1,4 @@
-//! One group's client for one peer, shared by both openraft versions.
+//! Sends the Raft RPCs of one group to one peer. Both openraft versions use this client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::{CallError, Event, GroupId, PeerAddress, RefusalCode, TransportHandle
 /// A function that extracts addresses from an openraft node.
 type Addresses<N> = dyn Fn(&N) -> Vec<PeerAddress> + Send + Sync;
 
-/// Creates the clients of one group.
+/// A factory for the clients that send one group's Raft RPCs to its peers.
 pub(crate) struct Clients<I, N, S> {
     pub(crate) handle: TransportHandle,
     pub(crate) group: GroupId,
@@ -43,8 +43,8 @@ impl<I, N, S> Clients<I, N, S> {
         }
     }
 
-    /// Creates a client for `target`, and adds its addresses to the roster if they are known. Does
-    /// no I/O.
+    /// Creates a client that sends RPCs to `target`. If the application stores addresses in `node`,
+    /// they are added to the roster. This function does no I/O.
     pub(crate) fn client(&self, target: I, node: &N) -> Client<I, S>
     where
         I: Clone,
@@ -85,13 +85,14 @@ impl<I, N, S> Clone for Clients<I, N, S> {
     }
 }
 
-/// A route, together with openraft's node IDs for both ends.
+/// Identifies the sender and the receiver of an RPC, both by their certificate IDs (in `route`) and
+/// by their openraft node IDs.
 #[derive(Clone, Debug)]
 pub(crate) struct Ends<I> {
     pub(crate) route: Route,
-    /// This node.
+    /// The openraft node ID of this node.
     pub(crate) own: I,
-    /// The peer.
+    /// The openraft node ID of the peer.
     pub(crate) target: I,
 }
 
@@ -103,14 +104,16 @@ impl From<Route> for Ends<u64> {
     }
 }
 
-/// One group's client for one peer.
+/// Sends the Raft RPCs of one group to one peer.
 pub(crate) struct Client<I, S> {
     pub(crate) handle: TransportHandle,
     pub(crate) ends: Ends<I>,
     pub(crate) ids: NodeIds<I>,
-    /// The target's addresses according to the membership, if the application stores them there.
+    /// The addresses of the target node, as recorded in the Raft membership. This is empty if the
+    /// application does not store addresses there.
     addresses: Vec<PeerAddress>,
-    /// `None` if the target is this node, or has no certificate ID.
+    /// The peer that receives the RPCs. This is `None` if the target is this node itself, or if the
+    /// target's Raft ID does not map to a certificate ID.
     pub(crate) peer: Option<Peer>,
     /// Keeps the link to the peer open for as long as this client exists.
     _need: Option<LinkNeed>,
@@ -146,7 +149,8 @@ impl<I, S> Client<I, S> {
         }
     }
 
-    /// Returns a replacement for this client if its target now maps to a different certificate.
+    /// Returns a new client if the target's Raft ID now maps to a different certificate ID than
+    /// when this client was created. Returns `None` if the mapping is unchanged.
     pub(crate) fn remapped(&self) -> Option<Self>
     where
         I: Clone,
@@ -166,13 +170,15 @@ impl<I, S> Client<I, S> {
         peer.is_some_and(|peer| peer.state.phase.borrow().state == LinkState::Up)
     }
 
-    /// Returns the peer, or an error if the target cannot be a peer.
+    /// Returns the peer that receives the RPCs. Fails if the target is this node itself or has no
+    /// certificate ID.
     pub(crate) fn peer(&self) -> Result<&Peer, RaftCallError> {
         let none = RaftCallError::NoPeer(self.ends.route);
         self.peer.as_ref().ok_or(none)
     }
 
-    /// Makes one call on the Control lane and decodes the response with `read`.
+    /// Sends one request to the peer on the Control lane, and decodes the response with the
+    /// function `read`.
     pub(crate) async fn ask<T>(
         &self,
         method: u16,
@@ -188,15 +194,16 @@ impl<I, S> Client<I, S> {
         Ok(read(&reply.await?).map_err(|error| route.wire(error))?)
     }
 
-    /// Returns the `configured` stall timeout, or [`APPEND_STALL_ROUND_TRIPS`] round trips if that
-    /// is longer.
+    /// Returns how long a request may go without progress before it times out. This is the longer
+    /// of `configured` and [`APPEND_STALL_ROUND_TRIPS`] round-trip times.
     pub(crate) fn stall_limit(&self, configured: Duration) -> Duration {
         let rtt = self.peer.as_ref().and_then(Peer::rtt).unwrap_or_default();
         configured.max(rtt.saturating_mul(APPEND_STALL_ROUND_TRIPS))
     }
 }
 
-/// Returns entry `index` as unsendable if `error` reports that the peer could not decode it.
+/// If `error` says that the peer could not decode a request, returns an `UnsendableEntry` for the
+/// log entry at `index`. Returns `None` for any other error.
 pub(crate) fn refused_entry(error: &CallError, index: u64) -> Option<UnsendableEntry> {
     match error {
         CallError::Refused { refusal, .. } if refusal.code == RefusalCode::Undecodable => {
@@ -207,7 +214,8 @@ pub(crate) fn refused_entry(error: &CallError, index: u64) -> Option<UnsendableE
     }
 }
 
-/// Notifies the application of an entry that blocks replication because `peer` cannot accept it.
+/// Raises an event that tells the application that `peer` cannot accept a log entry. Such an entry
+/// blocks replication to that peer.
 pub(crate) fn raise_unsendable(
     handle: &TransportHandle,
     peer: &Peer,

@@ -3,24 +3,25 @@
 //! The input comes from a peer. Decoding must never panic, allocate much more than the input's
 //! length, or leave trailing bytes.
 //!
-//! Application values use this codec only for peers on protocol version 3, or when the [encoding
-//! with field names](super::host_value) is too large. Two hazards depend on the application's types
-//! and cannot be prevented here:
+//! Application values are normally [encoded with field names](super::host_value). They use this
+//! codec only if the peer is on protocol version 3, or if the encoding with field names is too
+//! large. Two hazards depend on the application's types and cannot be prevented here:
 //!
 //! - **Collections of zero-sized elements** (`Vec<()>`, `Vec<Unit>`) take almost no space on the
 //!   wire whatever their length, so no byte limit bounds the time to decode them. Do not use such
 //!   types in `D`, `R` or `Node`.
-//! - **Recursive types** are decoded recursively, and some ten thousand levels of one byte each
-//!   overflow the stack. If `D` is recursive, its `Deserialize` implementation must bound the
-//!   depth.
+//! - **Recursive types** are decoded recursively. An input with roughly ten thousand nesting
+//!   levels, at one byte per level, overflows the stack. If `D` is recursive, its `Deserialize`
+//!   implementation must bound the depth.
 //!
 //! bincode also accepts overlong integer encodings, so equal values may have different bytes. Never
 //! compare or hash encodings.
 //!
 //! bincode is complete but unmaintained. Its version is therefore pinned, and it only receives
 //! input that passed our own length check. It decodes under a memory limit and must consume every
-//! byte. The limit is a const generic, so there are three tiers, which stop a short input from
-//! claiming as much memory as a long one.
+//! byte. The memory limit is a const generic, so it cannot be computed from the length of the
+//! input. Instead, one of three limits is selected by length, so that a short input cannot allocate
+//! as much memory as a long input.
 
 use std::error::Error;
 use std::iter;
@@ -83,7 +84,8 @@ pub enum CodecError {
     /// The bytes are not a valid encoding of the expected type.
     #[error("the value could not be decoded")]
     Decode(#[source] Box<dyn Error + Send + Sync>),
-    /// The peer would decode a different value, or fail to decode it, so the value was not sent.
+    /// The value was not sent, because the peer would fail to decode it or would decode it as a
+    /// different value.
     #[error("the peer could not decode the value correctly: {reason}")]
     Misread {
         /// The decoder's error, or a note that the decoded value differs.
@@ -122,10 +124,11 @@ pub type RaftCodec = BincodeCodec;
 #[non_exhaustive]
 pub struct BincodeCodec;
 
-/// Inputs up to this length use the smallest memory limit. This covers votes, heartbeats and most
-/// entries.
+/// Inputs of up to this many bytes are decoded under the smallest of the three memory limits.
+/// Votes, heartbeats and most log entries are this small.
 const SMALL_INPUT: usize = 4 << 10;
-/// Inputs up to this length use the middle memory limit.
+/// Inputs that are longer than `SMALL_INPUT`, up to this many bytes, are decoded under the second
+/// of the three memory limits.
 const MIDDLE_INPUT: usize = 256 << 10;
 
 impl Codec for BincodeCodec {
@@ -203,8 +206,8 @@ mod tests {
         bytes
     }
 
-    /// bincode's encoding of the length 2^40, which is the u64 marker followed by little-endian
-    /// bytes.
+    /// The length 2^40 as bincode encodes it: a marker byte that announces a `u64`, followed by the
+    /// value in little-endian order.
     const LENGTH_2_POW_40: [u8; 9] = [253, 0, 0, 0, 0, 0, 1, 0, 0];
 
     #[test]
@@ -249,7 +252,8 @@ mod tests {
         ));
     }
 
-    /// Protocol rule R5: memory use is proportional to the input.
+    /// Protocol rule R5: the memory that decoding may allocate is proportional to the length of the
+    /// input.
     #[test]
     fn a_short_input_cannot_claim_more_than_its_share() {
         // An unterminated string claims one byte more than a small input may. The error must be the
@@ -279,7 +283,7 @@ mod tests {
         }
     }
 
-    /// Protocol rule R5: every byte must be consumed.
+    /// Protocol rule R5: decoding fails if any bytes remain after the value.
     #[test]
     fn trailing_bytes_are_refused() {
         let mut bytes = encoded(&7_u64);

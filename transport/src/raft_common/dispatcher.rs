@@ -1,5 +1,5 @@
-//! Request handling shared by both openraft versions, which checks the sender, receives snapshots
-//! and builds refusals.
+//! Request handling that both openraft versions share. It verifies the sender of a message,
+//! receives snapshots, and builds the refusals (error responses) that are sent to peers.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,18 +18,20 @@ use super::wire::{
 use crate::service::CallContext;
 use crate::{Event, GroupId, Refusal, RefusalCode, SnapshotDirection, TransportHandle};
 
-/// The state of a group's service other than its `Raft`.
+/// The part of a group's Raft service that does not depend on the openraft version. It verifies the
+/// sender of each message and receives snapshots.
 pub(crate) struct Dispatcher<C: RaftTypes, S: SnapshotIo> {
     pub(crate) ids: NodeIds<C::NodeId>,
-    /// The refusal for every message, if the `Raft`'s node ID does not match this node's
-    /// certificate.
+    /// The result of comparing the node ID of the `Raft` with this node's certificate. If the IDs
+    /// differ, this holds the error with which every message is refused.
     identity: Result<(), Refusal>,
     snapshots: Arc<SnapshotKeeper<C, S>>,
     raise: EventSink,
 }
 
 impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
-    /// Creates a dispatcher for a `Raft` on this transport whose node ID is `raft`.
+    /// Creates a dispatcher for `group` on this transport. `raft` is the node ID with which the
+    /// group's `Raft` was created.
     pub(crate) fn new(
         handle: &TransportHandle,
         group: GroupId,
@@ -46,7 +48,8 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         }
     }
 
-    /// Creates a dispatcher with its own event sink and task spawner.
+    /// Creates a dispatcher that raises events through `raise` and spawns tasks through `spawn`, so
+    /// that it needs no transport.
     pub(crate) fn with_parts(
         ids: NodeIds<C::NodeId>,
         group: GroupId,
@@ -62,7 +65,8 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         }
     }
 
-    /// Protocol rule R13: checks that the sender is the node that `vote` names.
+    /// Protocol rule R13: checks that the node ID in `vote` belongs to the authenticated peer that
+    /// sent the message.
     pub(crate) fn check_origin(
         &self,
         context: &CallContext,
@@ -87,8 +91,8 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         Err(Refusal::new(RefusalCode::OriginMismatch, text))
     }
 
-    /// Builds the refusal for an undecodable append. If an entry caused the error, also notifies
-    /// the application.
+    /// Builds the error response for an append request that could not be decoded. If a log entry
+    /// caused the error, this also raises an event to notify the application.
     pub(crate) fn undecodable_append(&self, context: &CallContext, error: WireError) -> Refusal {
         let index = match error {
             WireError::Entry { index, .. } => Some(index),
@@ -107,8 +111,9 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
         refusal
     }
 
-    /// Protocol rule R14: reports how much of a snapshot is stored here, or that its contents are
-    /// already `applied`.
+    /// Protocol rule R14: responds to a leader that asks how much of a snapshot this node has
+    /// stored. If `applied` is `true`, the response says that this node has already applied
+    /// everything in the snapshot.
     pub(crate) async fn offer(
         &self,
         context: &CallContext,
@@ -205,16 +210,17 @@ impl<C: RaftTypes, S: SnapshotIo> Dispatcher<C, S> {
     }
 }
 
-/// Returns a spawner whose tasks end with the transport.
+/// Returns a function for spawning tasks that are cancelled when the transport stops.
 pub(crate) fn spawn_on(handle: &TransportHandle) -> Spawn {
     let handle = handle.clone();
     Arc::new(move |task| handle.spawn(task))
 }
 
-/// Checks that a `Raft` was created with this node's ID.
+/// Checks that `raft`, the node ID with which a `Raft` was created, is the ID in this node's
+/// certificate.
 ///
-/// On a mismatch, returns the refusal to send for every message. The `Raft` would otherwise vote
-/// and store entries as a different node than its peers assume.
+/// If the IDs differ, returns the error with which every message must be refused. The `Raft` would
+/// otherwise vote and store entries under a different ID than its peers expect.
 fn check_raft_id(handle: &TransportHandle, group: GroupId, raft: u64) -> Result<(), Refusal> {
     let node = handle.node_id();
     if raft == node.get() {
@@ -226,19 +232,19 @@ fn check_raft_id(handle: &TransportHandle, group: GroupId, raft: u64) -> Result<
     Err(Refusal::new(RefusalCode::Internal, text))
 }
 
-/// Builds the refusal for a malformed or implausible message.
+/// Builds the error response for a message that is malformed, or that no correct node would send.
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 pub(crate) fn undecodable(error: WireError) -> Refusal {
     Refusal::new(RefusalCode::Undecodable, in_full(&error))
 }
 
-/// Builds the refusal for an internal error on this node.
+/// Builds the response that tells a peer about an internal error on this node.
 pub(crate) fn internal(error: impl fmt::Display) -> Refusal {
     Refusal::new(RefusalCode::Internal, error.to_string())
 }
 
-/// Protocol rule R17: builds the refusal for a method that is not a Raft method or belongs to the
-/// other openraft version.
+/// Protocol rule R17: builds the error response for a request with an unsupported method number.
+/// The method either is not a Raft method or belongs to the other openraft version.
 pub(crate) fn not_served(method: u16, here: Line) -> Refusal {
     match Line::of(method) {
         Some(there) if there != here => Refusal::new(

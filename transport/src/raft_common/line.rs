@@ -12,13 +12,14 @@ use serde::de::DeserializeOwned;
 use super::host_value::ValueForm;
 use super::node_ids::NodeIds;
 
-/// The types of one openraft version that appear in messages and identify a partial snapshot.
+/// The vote and ID types of one openraft version. Shared code uses them in messages and to identify
+/// a partly received snapshot.
 pub(crate) trait RaftTypes: Clone + Debug + Eq + 'static {
     /// A node ID.
     type NodeId: 'static;
     /// A candidate's or leader's vote.
     type Vote: Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync;
-    /// A leader ID. Leaders that were elected later compare greater.
+    /// A leader ID. The ID of a leader that was elected later compares as greater.
     type Leader: Clone + Debug + Eq + PartialOrd + Send + Sync + 'static;
     /// A log ID.
     type LogId: Clone
@@ -31,19 +32,20 @@ pub(crate) trait RaftTypes: Clone + Debug + Eq + 'static {
         + Sync
         + 'static;
 
-    /// The method number of a snapshot offer request.
+    /// The method number of the request that asks how much of a snapshot the receiver already has.
     const SNAPSHOT_OFFER: u16;
-    /// The method numbers of a snapshot transfer, for [`ValueForm::Positional`] and
-    /// [`ValueForm::Named`].
+    /// The two method numbers for a snapshot transfer. The first is used if the header is encoded
+    /// as [`ValueForm::Positional`], and the second if it is encoded as [`ValueForm::Named`].
     const SNAPSHOT: (u16, u16);
 
     /// Returns whether `vote` is committed, which makes it a leader's vote.
     fn is_leader(vote: &Self::Vote) -> bool;
-    /// Returns the certificate node ID of the node that `vote` names, or 0 if it names none.
+    /// Returns the certificate ID of the candidate or leader in `vote`. Returns 0 if the vote
+    /// contains no node, or if that node has no certificate ID.
     fn named(vote: &Self::Vote, ids: &NodeIds<Self::NodeId>) -> u64;
     /// Returns the leader ID in `vote`.
     fn leader(vote: &Self::Vote) -> Self::Leader;
-    /// Returns whether `entry` is from a later term than the leader `than`.
+    /// Returns whether the log ID `entry` belongs to a later term than the leader ID `than`.
     fn is_later(entry: &Self::LogId, than: &Self::Leader) -> bool;
 }
 
@@ -57,8 +59,8 @@ pub(crate) enum Line {
 }
 
 impl Line {
-    /// Returns the openraft version that `method` belongs to (R4 or R17), or `None` if it is not a
-    /// Raft method.
+    /// Returns the openraft version that uses the method number `method`, or `None` if the number
+    /// is not a Raft method. Protocol rules R4 and R17 list the numbers.
     pub(crate) const fn of(method: u16) -> Option<Self> {
         match method {
             1..=10 => Some(Self::V010),
@@ -68,7 +70,8 @@ impl Line {
     }
 }
 
-/// Returns the encoding of application values for `method`, in either openraft version.
+/// Returns the format in which application values are encoded in a message with the method number
+/// `method`. This covers the methods of both openraft versions.
 pub(crate) const fn form_of(method: u16) -> ValueForm {
     match method {
         8 | 9 | 40 | 41 => ValueForm::Named,

@@ -1,9 +1,9 @@
 //! Code shared by the [`openraft_010`](crate::openraft_010) and `openraft_09` networks.
 //!
-//! A [`client`] makes calls and sends snapshots, and a [`dispatcher`] handles incoming requests.
-//! Messages arrive here as bytes, and each version describes its votes and log IDs through
-//! [`line::RaftTypes`]. Nothing here depends on openraft, so an application builds only the version
-//! that it uses.
+//! The [`client`] module sends requests and snapshots, and the [`dispatcher`] module handles
+//! incoming requests. This code handles messages as bytes. Each openraft version supplies its vote
+//! and log ID types by implementing [`line::RaftTypes`]. Nothing here depends on openraft, so an
+//! application builds only the version that it uses.
 
 pub(crate) mod client;
 pub(crate) mod codec;

@@ -49,12 +49,12 @@ impl<I> NodeIds<I> {
         }
     }
 
-    /// Creates a mapping that looks IDs up in a table of the application's, which may change while
-    /// the group runs. Each group can have its own table.
+    /// Creates a mapping that looks up IDs in a table that the application maintains. The table may
+    /// change while the group runs, and each group can have its own table.
     ///
     /// Both functions return `None` for a node that is not in the table. They are called for every
-    /// RPC and must not block. RPCs between two nodes fail, and are retried, until each has the
-    /// other in its table. This node's own entry must exist before the group is served.
+    /// RPC and must not block. RPCs between two nodes fail, and are retried, until both nodes have
+    /// each other in their tables. This node's own entry must exist before the group is served.
     ///
     /// The table must be one-to-one. Remove a replica from the group's membership before you start
     /// another replica of that group on the same node, or the leader will count the new replica's
@@ -113,7 +113,8 @@ impl<I> NodeIds<I> {
         (self.to_raft)(node)
     }
 
-    /// Returns whether the mapping is complete and the same on all nodes at all times.
+    /// Returns `true` if the mapping never changes, covers every node, and is the same on all
+    /// nodes. Returns `false` for a mapping that was created with [`NodeIds::lookup`].
     pub(crate) const fn is_fixed(&self) -> bool {
         self.is_fixed
     }

@@ -37,13 +37,14 @@ struct SnapshotSending<'a, C: RaftTypes, S, H> {
     stall_limit: Duration,
 }
 
-/// Sends a snapshot as the leader with `vote`, and waits until the peer installs it or rejects it
-/// with a higher vote. Returns the peer's vote.
+/// Sends a snapshot to the peer, and waits until the peer has installed it or rejected it because
+/// of a higher vote. Returns the peer's vote.
 ///
-/// `head` builds the header from the snapshot's length and the starting offset.
+/// `vote` is the vote of the sending leader. The function `head` builds the header from the length
+/// of the snapshot and the starting offset.
 ///
-/// openraft's `limit` (200 ms by default) is far too short for a whole snapshot, so it applies only
-/// to periods without progress.
+/// `limit` is openraft's snapshot timeout (200 ms by default). That is far too short for a whole
+/// snapshot, so it only applies to periods in which the transfer makes no progress.
 ///
 /// # Cancel safety
 ///
@@ -69,11 +70,12 @@ pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + De
     sending.send(data).await
 }
 
-/// Validates the response to an offer request for a snapshot of `length` bytes.
+/// Validates the response in which the peer says how much it already has of a snapshot of `length`
+/// bytes.
 ///
-/// An invalid response never blocks the snapshot, which is then sent from the start. Errors that
-/// would also affect the transfer are returned. So is a timeout, because the peer may already have
-/// most of the snapshot.
+/// An invalid response is treated as if the peer had nothing, so the snapshot is sent from the
+/// start. An error is returned only if it would also make the transfer fail, or if the request
+/// timed out. After a timeout, the peer may still have most of the snapshot.
 fn usable<V>(
     answer: Result<SnapshotOfferReply<V>, CallFailure>,
     length: u64,
@@ -121,7 +123,8 @@ where
         self.transfer(length, prefix, source).await
     }
 
-    /// Asks how much of the snapshot the peer has, or tells it to `discard` that data.
+    /// Asks the peer how much of the snapshot it already has. If `discard` is `true`, the peer
+    /// discards that data instead.
     async fn ask(
         &self,
         length: u64,
@@ -136,11 +139,11 @@ where
         asking.await
     }
 
-    /// Reads and hashes the prefix that the peer has offered.
+    /// Reads and hashes the part of the local snapshot that the peer says it already has.
     ///
-    /// This loads the disk as much as sending would, so it takes a snapshot slot. The transfer that
-    /// follows takes a separate slot. As in a transfer, a stalled source releases the slot after
-    /// the stall timeout.
+    /// This puts as much load on the disk as sending does, so it takes one of the permits that
+    /// limit concurrent snapshot transfers. The transfer that follows takes a separate permit. If
+    /// the source stalls, the permit is released after the stall timeout, as it is in a transfer.
     async fn read_prefix(
         &self,
         source: &mut S::Source,
@@ -166,8 +169,9 @@ where
         }
     }
 
-    /// Protocol rule R14: repeats the offer request, so that the peer's partial snapshot does not
-    /// expire during hashing.
+    /// Protocol rule R14: asks the peer again how much of the snapshot it has, and fails if the
+    /// response differs from `offer`. The request keeps the peer's partial snapshot from expiring
+    /// while this node is hashing.
     async fn still_offered(&self, length: u64, offer: &Offer) -> Result<(), CallFailure> {
         match self.ask(length, false).await {
             Ok(SnapshotOfferReply::Kept(kept)) if kept == *offer => Ok(()),
@@ -180,8 +184,9 @@ where
         }
     }
 
-    /// Tells the peer to discard a prefix that differs from ours, and returns an error that makes
-    /// openraft retry immediately. The retry is needed because the source cannot be read twice.
+    /// Tells the peer to discard its partial snapshot, which differs from the snapshot on this
+    /// node. Returns an error that makes openraft retry immediately. The retry is needed because
+    /// the snapshot source cannot be read twice.
     async fn differs(&self, length: u64, offset: u64) -> CallFailure {
         match self.ask(length, true).await {
             Ok(_) | Err(CallFailure::Raft(_)) => {
@@ -242,7 +247,8 @@ mod tests {
     use crate::raft_common::wire::WireError;
     use crate::{LinkEnd, NodeId, Refusal, UnreachableReason};
 
-    /// The vote type does not matter in these tests.
+    /// The result of asking a peer how much of a snapshot it has. The vote type does not matter in
+    /// these tests.
     type Answer = Result<SnapshotOfferReply<u64>, CallFailure>;
 
     fn kept(offset: u64) -> Answer {
@@ -262,8 +268,8 @@ mod tests {
         usable(answer, length).unwrap() == SnapshotOfferReply::Nothing
     }
 
-    /// Protocol rule R14: an offer may cover the whole snapshot, leaving only the hash to send. A
-    /// longer offer is ignored.
+    /// Protocol rule R14: a peer may report that it has the whole snapshot, in which case only the
+    /// hash is sent. A report of more bytes than the snapshot contains is ignored.
     #[test]
     fn an_offer_is_taken_up_to_the_length_and_not_one_past_it() {
         for offset in [1, 999, 1_000] {
@@ -278,7 +284,8 @@ mod tests {
         assert!(starts_at_0(kept(0), 0));
     }
 
-    /// Protocol rule R14: a missing offer does not block the transfer.
+    /// Protocol rule R14: if the peer has no partial snapshot, or cannot say how much it has, the
+    /// snapshot is sent from the start.
     #[test]
     fn peer_without_an_offer_receives_the_whole_snapshot() {
         let nothing = Ok(SnapshotOfferReply::Nothing);
@@ -297,8 +304,9 @@ mod tests {
         assert_eq!(applied.unwrap(), SnapshotOfferReply::Applied(3));
     }
 
-    /// An error that would also stop the transfer is returned, so that the peer's partial data is
-    /// not lost.
+    /// If asking the peer about its partial snapshot fails with an error that would also stop the
+    /// transfer, that error is returned. Sending from the start instead would discard the peer's
+    /// partial data.
     #[test]
     fn failed_offer_request_is_returned_as_an_error() {
         let refusals = [

@@ -25,8 +25,8 @@ pub(super) struct Watched {
     pub(super) length: u64,
 }
 
-/// Reports on a snapshot transfer in progress. Dropping it reports a failure, unless the transfer
-/// has succeeded.
+/// Reports the progress and outcome of one snapshot transfer. Dropping this value before the
+/// transfer has succeeded reports a failure.
 pub(super) struct SnapshotWatch {
     what: Watched,
     raise: EventSink,
@@ -82,7 +82,8 @@ impl SnapshotWatch {
         InspectReader::new(source, |bytes| self.moved(bytes.len() as u64))
     }
 
-    /// Adds `bytes` to the progress, and raises an event if one is due.
+    /// Adds `bytes` to the count of transferred bytes. Raises a progress event if the reporting
+    /// interval has passed since the previous event.
     pub(super) fn moved(&mut self, bytes: u64) {
         let Watched { length, .. } = self.what;
         self.bytes = length.min(self.bytes + bytes);
@@ -99,8 +100,9 @@ impl SnapshotWatch {
         });
     }
 
-    /// Reports that all data arrived. If the snapshot was not `installed`, the receiver has seen a
-    /// higher vote, which counts as a failure.
+    /// Reports the outcome of a transfer whose data has all arrived. If `installed` is `false`, the
+    /// receiver rejected the snapshot because it has seen a higher vote, and the transfer is
+    /// reported as failed.
     pub(super) fn answered(mut self, installed: bool) {
         if !installed {
             return self.failed(&"the receiver has seen a higher vote and did not install it");

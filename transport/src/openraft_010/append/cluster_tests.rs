@@ -82,7 +82,8 @@ impl Cluster {
         self.wiring.connect(node, self.service(node));
     }
 
-    /// Waits for a leader that a quorum has confirmed. An unconfirmed leader accepts no writes.
+    /// Waits until a quorum has acknowledged a leader, and returns that leader. A leader accepts no
+    /// writes before it has been acknowledged.
     async fn leader(&self) -> TestRaft {
         let limit = Some(Duration::from_secs(30));
         let known = self.nodes[&1].0.wait(limit);
@@ -162,8 +163,8 @@ async fn a_node_that_is_far_behind_gets_a_snapshot() {
     assert_eq!(machine.lines().len(), 50);
 }
 
-/// A peer that is unreachable for 30 s causes one wake-up per hold period, and the held request is
-/// sent as soon as the peer returns.
+/// While a peer is unreachable for 30 s, the leader retries only once per `APPEND_HOLD_LIMIT`. The
+/// waiting request is sent as soon as the peer is reachable again.
 #[tokio::test(start_paused = true)]
 async fn unreachable_peer_is_retried_once_per_hold_period() {
     let cluster = Cluster::start(WIDE).await;
@@ -209,7 +210,7 @@ async fn unreachable_peer_is_retried_once_per_hold_period() {
     );
 }
 
-/// A node that does not run the group.
+/// A mock service for a node that does not run the group, and so refuses every append.
 struct Elsewhere;
 
 impl Service for Elsewhere {
@@ -249,17 +250,19 @@ async fn refusing_peer_is_retried_with_backoff() {
     assert!((9..=11).contains(&asked), "{asked} append streams in 10 s");
 }
 
-/// A node whose append sessions with node `from` can be paused separately in each direction.
+/// Wraps a node's service so that a test can pause the append streams from one leader. Requests and
+/// responses can be paused separately.
 struct HeldUp<S> {
     node: S,
     from: u64,
-    /// Whether requests from node `from` are let through.
+    /// Whether append requests from the leader (the node in the `from` field) are currently
+    /// delivered.
     requests: watch::Receiver<bool>,
-    /// Whether responses to node `from` are let through.
+    /// Whether responses to the leader (the node in the `from` field) are currently delivered.
     replies: watch::Receiver<bool>,
 }
 
-/// Delays each item of a stream until `gate` is open.
+/// Wraps the stream `items` so that each item is delayed until the value in `gate` is `true`.
 fn behind<T: Send + 'static>(
     gate: watch::Receiver<bool>,
     items: impl Stream<Item = T> + Send + 'static,
@@ -309,8 +312,9 @@ impl<S: AnyRaftService> AnyRaftService for HeldUp<S> {
     }
 }
 
-/// A leader is paused until the other nodes elect a new one, and is partitioned from them when it
-/// resumes. Responses sent before the pause must not confirm its leadership.
+/// A leader is paused until the other nodes have elected a new leader, and it cannot reach them
+/// when it resumes. Responses that were sent before the pause then arrive. They must not confirm a
+/// read on the old leader.
 #[tokio::test(start_paused = true)]
 async fn a_reply_from_before_a_read_does_not_confirm_it() {
     let cluster = Cluster::apart(WIDE).await;

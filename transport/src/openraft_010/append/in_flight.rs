@@ -1,12 +1,15 @@
-//! Tracks unanswered append frames and how quickly the peer responds.
+//! Tracks the append frames that are waiting for a response, and how quickly the peer responds.
 //!
-//! A response must not confirm a read that began after its request was sent. openraft matches
-//! responses by log ID alone, so it takes the response to a frame of entries as also acknowledging
-//! a later commit update, and uses that update's timestamp.
+//! A response must not confirm a read that began after the request was sent. openraft can break
+//! this rule, because it matches responses to requests by log ID alone. Suppose that a frame with
+//! entries is followed by a commit update, which is a request without entries. Both end at the same
+//! log ID, so openraft attributes the first response to the commit update and uses the later send
+//! time.
 //!
-//! In that case, only the response to the commit update is passed to openraft. The earlier response
-//! is passed on too if its entries are still uncommitted and the update followed within one
-//! heartbeat interval, because no other node can become leader in that time.
+//! In that case, only the response to the commit update is passed to openraft. There is one
+//! exception. The first response is also passed on if its entries are still uncommitted and the
+//! commit update followed within one heartbeat interval. That is safe, because no other node can
+//! become leader in so short a time.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -21,14 +24,17 @@ use crate::link::lock;
 use crate::openraft_010::limits::APPEND_QUICK_MAX;
 use crate::openraft_010::wire::AppendFrame;
 
-/// The log range of a sent frame, against which its response is validated.
+/// Describes an append frame that has been sent. When the response arrives, it is validated against
+/// the log range recorded here.
 pub(super) struct SentFrame<C: RaftTypeConfig> {
     pub(super) prev: Option<LogIdOf<C>>,
     pub(super) last: Option<LogIdOf<C>>,
-    /// Whether this is the last frame of its request, so that its acknowledgement goes to openraft.
+    /// Whether this is the last frame of an openraft request. Only the acknowledgement of the last
+    /// frame is passed to openraft.
     pub(super) closes: bool,
     sent_at: Instant,
-    /// The latest commit update made since this frame was sent whose `prev_log_id` equals `last`.
+    /// The latest commit update (a request without entries) that openraft created after this frame
+    /// was sent and that ends at the same log ID as this frame.
     announced: Option<Announced>,
 }
 
@@ -36,7 +42,8 @@ pub(super) struct SentFrame<C: RaftTypeConfig> {
 #[derive(Clone, Copy)]
 struct Announced {
     at: Instant,
-    /// Whether the commit covers the entries of the preceding frame.
+    /// Whether the commit index in this update covers all entries of the frame that was sent before
+    /// it.
     commits_frame: bool,
 }
 
@@ -45,13 +52,15 @@ impl<C: RaftTypeConfig> SentFrame<C> {
         self.prev != self.last
     }
 
-    /// Returns whether this frame's response must be withheld from openraft in favour of a later
-    /// request's response.
+    /// Returns whether the response to this frame must be withheld from openraft, which then waits
+    /// for the response to a later request.
     ///
-    /// openraft matches responses by log ID alone. This response would therefore also acknowledge a
-    /// later commit update, and confirm every read that began before that update. If the entries
-    /// are still uncommitted, the response is passed on anyway, unless its timestamp would be more
-    /// than `postdated_max` too late.
+    /// openraft matches responses to requests by log ID alone. It would attribute this response to
+    /// a later commit update that ends at the same log ID, and would wrongly confirm every read
+    /// that began before that update.
+    ///
+    /// The response is still passed on if the frame's entries are not yet committed and the commit
+    /// update was created at most `postdated_max` after the frame was sent.
     pub(super) fn is_superseded(&self, postdated_max: Duration) -> bool {
         self.announced.is_some_and(|announced| {
             announced.commits_frame || announced.at > self.sent_at + postdated_max
@@ -59,8 +68,10 @@ impl<C: RaftTypeConfig> SentFrame<C> {
     }
 }
 
-/// The frames in flight, oldest first. The queue is bounded by the session's window, plus one frame
-/// that is waiting for a slot. The lock is never held across an await.
+/// The append frames that are waiting for a response, oldest first.
+///
+/// The queue holds at most as many frames as the append stream allows in flight, plus one frame
+/// that is waiting to be sent. The lock is never held across an await.
 pub(super) struct InFlight<C: RaftTypeConfig>(Mutex<Frames<C>>);
 
 struct Frames<C: RaftTypeConfig> {
@@ -77,7 +88,9 @@ impl<C: RaftTypeConfig> InFlight<C> {
         }))
     }
 
-    /// Records a request that openraft has just created, if it is a commit update.
+    /// If `request` has no entries and so only updates the commit index, records it on the frames
+    /// in flight that end at the same log ID. Call this as soon as openraft has created the
+    /// request.
     pub(super) fn note_made(&self, request: &AppendEntriesRequest<C>) {
         if !request.entries.is_empty() {
             return;
@@ -101,7 +114,7 @@ impl<C: RaftTypeConfig> InFlight<C> {
         self.lock().frames.push_back(sent);
     }
 
-    /// Removes the most recently pushed frame, after sending it failed.
+    /// Removes the most recently added frame. Call this if that frame could not be sent.
     pub(super) fn forget_last(&self) {
         drop(self.lock().frames.pop_back());
     }
@@ -114,8 +127,8 @@ impl<C: RaftTypeConfig> InFlight<C> {
         Some(sent)
     }
 
-    /// Returns the index of the first entry in the oldest unanswered frame, if that frame has
-    /// entries.
+    /// Returns the log index of the first entry in the oldest frame that is waiting for a response.
+    /// Returns `None` if there is no such frame or the frame has no entries.
     pub(super) fn next_entry(&self) -> Option<u64> {
         let this = self.lock();
         let sent = this.frames.front().filter(|sent| sent.has_entries())?;
@@ -126,8 +139,8 @@ impl<C: RaftTypeConfig> InFlight<C> {
         self.lock().frames.is_empty()
     }
 
-    /// Returns whether the peer is nearby and has a fast disk, so that any slow response is due to
-    /// load.
+    /// Returns whether the peer has ever acknowledged entries within [`APPEND_QUICK_MAX`]. Such a
+    /// peer is nearby and has a fast disk, so any slow response from it is due to load.
     pub(super) fn is_quick(&self) -> bool {
         self.lock().quick
     }

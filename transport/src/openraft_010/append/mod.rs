@@ -1,14 +1,17 @@
-//! Implements `stream_append` with pipelining, so requests are sent while earlier ones are
-//! unanswered.
+//! Implements `stream_append` with pipelining, which sends new requests without waiting for the
+//! responses to earlier requests.
 //!
-//! The writer and the reader are polled inside the stream that openraft polls, without a separate
-//! task. Dropping the stream therefore drops the requests and the session immediately. openraft
-//! relies on this, because its request stream holds a lock while it waits for new entries. The
-//! session limits the data in flight. When it stops accepting frames, this module stops taking
-//! requests.
+//! There is no separate task. The code that sends requests and the code that reads responses both
+//! run when openraft polls the response stream. Dropping that stream therefore immediately drops
+//! the request stream and closes the append stream to the peer. openraft relies on this, because
+//! its request stream holds a lock while it waits for new entries.
 //!
-//! An error is reported only after a request has been taken. openraft waits out its backoff inside
-//! the request stream, so a `stream_append` that failed earlier would be retried in a busy loop.
+//! The append stream limits the data in flight. While it accepts no more frames, this module reads
+//! no more requests from openraft.
+//!
+//! An error is reported only after a request has been read from openraft. The reason is that
+//! openraft's backoff delay happens inside the request stream. If `stream_append` failed before
+//! reading a request, openraft would retry it in a busy loop.
 
 mod gathering;
 mod in_flight;
@@ -44,8 +47,8 @@ use crate::raft_common::wire::{FrameLimits, UnsendableEntry, WireError};
 
 /// The sending half of an append session.
 pub(crate) trait FrameSender: Send + 'static {
-    /// Waits for a slot in the window, then sends a frame. Dropping the sender ends the request
-    /// stream.
+    /// Sends a frame, after waiting until the limit on frames in flight allows it. Dropping the
+    /// sender ends the request stream.
     fn send(&mut self, body: Bytes) -> impl Future<Output = Result<(), CallError>> + Send;
 
     /// Releases resources that an idle session does not need. Called after a period with nothing to
@@ -55,8 +58,8 @@ pub(crate) trait FrameSender: Send + 'static {
 
 /// The receiving half of an append session.
 pub(crate) trait ReplyReceiver: Send + 'static {
-    /// Returns the next response, in request order, or `None` once the sender is dropped and all
-    /// responses have arrived. Cancel safe.
+    /// Returns the next response. Responses arrive in the order of their requests. Returns `None`
+    /// once the sender has been dropped and all responses have arrived. This method is cancel safe.
     fn next(&mut self) -> impl Future<Output = Option<Result<Bytes, CallError>>> + Send;
 }
 
@@ -76,7 +79,7 @@ impl ReplyReceiver for AppendStreamReceiver {
     }
 }
 
-/// One item of the stream that openraft reads.
+/// The result of an append request, as yielded by the response stream that openraft reads.
 pub(crate) type AppendResult<C> = Result<AppendOutcome<C>, RPCError<C>>;
 
 /// The settings and shared state of an append session.
@@ -86,35 +89,42 @@ pub(crate) struct AppendContext<I> {
     /// Returns the peer's frame limits. Called for each request, because the limits are known only
     /// once there is a link.
     pub(crate) limits: Box<dyn Fn() -> FrameLimits + Send + Sync>,
-    /// The encoding of the entries, which must match the session's method.
+    /// The format in which entries are encoded. It must match the method number with which the
+    /// append stream was opened.
     pub(crate) form: ValueForm,
     /// Called with any entry that the peer cannot accept.
     pub(crate) on_unsendable: Arc<dyn Fn(&UnsendableEntry) + Send + Sync>,
-    /// The peer's outage state, which outlives the session.
+    /// Records whether the peer is unreachable or has stalled. This state persists from one append
+    /// stream to the next.
     pub(crate) outage: Outage,
-    /// How long after a frame was sent openraft may timestamp its response, if a commit depends on
-    /// that response.
+    /// The largest error that is tolerated in the send time that openraft attributes to a response,
+    /// if that response is needed to commit entries.
     ///
-    /// This is the heartbeat interval. The follower votes for no other node during its lease, which
-    /// is longer, so reads confirmed by the response are still correct. With zero, a commit would
-    /// take up to two round trips whenever an earlier commit is announced in the meantime.
+    /// openraft attributes a response to the latest request that ends at the same log ID, which may
+    /// have been created after the frame was sent. This limit is set to the heartbeat interval. The
+    /// follower votes for no other node during the leader's lease, which is longer than that
+    /// interval, so reads that the response confirms are still correct.
+    ///
+    /// If the limit were zero, a commit would take up to two round trips whenever the leader
+    /// announces an earlier commit in the meantime.
     pub(crate) postdated_max: Duration,
 }
 
-/// Sends the requests from `input` over a session and yields the acknowledgements in order.
+/// Sends the requests from `input` over an append stream, and returns a stream of the
+/// acknowledgements in request order.
 ///
-/// If several acknowledgements arrive together, only the last is yielded. A commit update that
-/// waited for entries (see [`Gathering`]) is acknowledged together with them. The stream ends after
-/// the first rejection or error.
+/// If several acknowledgements arrive together, only the last is yielded. If a commit update was
+/// combined with later entries (see [`Gathering`]), one acknowledgement covers both. The returned
+/// stream ends after the first rejection or error.
 ///
-/// A request is always taken before an error is reported. openraft waits out its backoff inside
-/// `input`, so failing without taking a request would cause a busy loop. After the peer has been
-/// reported unreachable, the next request is held until it returns (see [`Outage`]), and no further
-/// request is taken meanwhile.
+/// An error is reported only after a request has been read from `input`. openraft's backoff delay
+/// happens inside `input`, so failing any earlier would cause a busy loop. After the peer has been
+/// reported as unreachable, the next request waits until the peer is reachable again (see
+/// [`Outage`]). No further requests are read during that wait.
 ///
 /// # Cancel safety
 ///
-/// Dropping the stream drops `input` and both halves of the session.
+/// Dropping the returned stream drops `input`, `sender` and `receiver`.
 pub(crate) fn pipeline<C, In, Tx, Rx>(
     input: In,
     sender: Tx,
@@ -197,8 +207,8 @@ where
     }
 }
 
-/// Waits for a condition that the other half of the pipeline makes true. Both halves are polled by
-/// one task, so no waker is needed.
+/// Waits until the function `holds` returns `true`. No waker is registered, because the condition
+/// is changed only by the other half of the pipeline, which runs in the same task.
 async fn until(holds: impl Fn() -> bool) {
     poll_fn(|_| {
         if holds() {
@@ -210,21 +220,26 @@ async fn until(holds: impl Fn() -> bool) {
     .await;
 }
 
-/// Drives the writer and reads the responses.
+/// The state of a pipelined append stream. It polls the future that sends the requests, and reads
+/// the responses.
 struct Pipeline<C: RaftTypeConfig, Rx> {
     context: Arc<AppendContext<C::NodeId>>,
-    /// `None` once no more responses will be read. Must be dropped before the sender, so that the
-    /// sender resets its stream. The buffered data is of no use to the peer and no longer has a
-    /// share of the lane's budget.
+    /// The receiving half of the append stream, or `None` once no more responses will be read.
+    ///
+    /// This field must be dropped before the sender, which makes the sender reset the stream and
+    /// discard any buffered data. That data is of no use to the peer, and it is no longer counted
+    /// against the lane's budget.
     receiver: Option<Rx>,
-    /// The future that owns the sender, or `None` once it has finished.
+    /// The future that sends the requests and owns the sending half of the stream. This is `None`
+    /// once the future has finished.
     writer: Option<BoxFuture<'static, Result<(), CallFailure>>>,
     in_flight: Arc<InFlight<C>>,
-    /// The last log ID that the peer acknowledged within an unfinished request. It is reported to
-    /// openraft only if the request does not complete.
+    /// The last log ID that the peer has acknowledged for a request that was split into several
+    /// frames. It is reported to openraft only if the remaining frames of that request are not
+    /// acknowledged.
     unreported: Option<Option<LogIdOf<C>>>,
-    /// A conflict or higher vote that arrived together with acknowledgements, and is reported after
-    /// them.
+    /// A rejection (a conflict or a higher vote) that arrived together with acknowledgements. It is
+    /// kept here until those acknowledgements have been reported to openraft.
     refusal: Option<AppendResult<C>>,
     /// The error with which the session ends.
     failure: Option<CallFailure>,
@@ -277,8 +292,11 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         Some(Err(error))
     }
 
-    /// Returns the latest acknowledgement that has already arrived, or `item` if there is no later
-    /// one. Each acknowledgement costs openraft's core two notifications and a metrics update.
+    /// Reads all responses that have already arrived, and returns the latest acknowledgement among
+    /// them, or `item` if there is none.
+    ///
+    /// Skipping the earlier acknowledgements saves work, because each acknowledgement causes two
+    /// notifications and a metrics update in openraft's core.
     fn latest(&mut self, mut item: AppendResult<C>) -> AppendResult<C> {
         while !self.in_flight.is_empty()
             && let Some(receiver) = &mut self.receiver
@@ -306,7 +324,8 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
         Some(Ok(item))
     }
 
-    /// Ends the session with an error, which is reported after any unreported acknowledgement.
+    /// Ends the append stream and stores `failure`. openraft receives the error later, after any
+    /// pending acknowledgement. Always returns `None`.
     fn fail(&mut self, failure: impl Into<CallFailure>) -> Option<AppendResult<C>> {
         self.close();
         self.failure = Some(failure.into());

@@ -1,18 +1,19 @@
-//! Remembers across append sessions whether a peer is unreachable or stalled, and derives
-//! openraft's backoff from that.
+//! Records whether a peer is unreachable or has stalled, and chooses openraft's retry delays
+//! accordingly. The state persists from one append stream to the next.
 //!
-//! An unreachable peer is reported to openraft once. The next request is then held until the link
-//! is back. A dead peer thus costs each group one wake-up per [`APPEND_HOLD_LIMIT`], and the
-//! request is sent as soon as the peer returns. A backoff would wake up more often and react later.
+//! An unreachable peer is reported to openraft once. The next request then waits until the link is
+//! restored. A dead peer thus wakes each group only once per [`APPEND_HOLD_LIMIT`], and the request
+//! is sent as soon as the peer returns. Retrying with a backoff would cause more wake-ups and would
+//! notice the peer's return later.
 //!
-//! A held request is sent unchanged even if it is old. This is safe for the same reasons that a
-//! delayed packet is:
+//! A request that has waited is sent unchanged, even though it may be old. This is as safe as a
+//! packet that the network has delayed:
 //!
 //! - A leader's log only grows during its term, so the entries are still valid.
-//! - A follower that has seen a newer term responds with the higher vote. One whose log has changed
-//!   responds with a match or a conflict.
-//! - The commit index can only raise the follower's commit index.
-//! - openraft measures the renewed lease from before the wait.
+//! - A follower that has seen a newer term responds with the higher vote. A follower whose log has
+//!   changed responds with a match or a conflict.
+//! - The commit index in the request can never lower the follower's commit index.
+//! - openraft measures the renewed lease from the time before the request started to wait.
 //! - A leader that has stepped down has dropped the stream, including the request.
 
 use std::sync::Arc;
@@ -28,10 +29,11 @@ use crate::openraft_010::limits::{
     APPEND_BACKOFF_MAX, APPEND_BACKOFF_MIN, APPEND_ENTRIES_MAX, APPEND_HOLD_LIMIT,
 };
 
-/// A function that waits for a link until a deadline and returns whether there is one.
+/// A function that waits until there is a link to the peer, or until the given deadline. It returns
+/// whether there is a link.
 type Back = dyn Fn(Instant) -> BoxFuture<'static, bool> + Send + Sync;
 
-/// One client's view of whether its peer is unreachable or stalled. Clones share the same state.
+/// Records whether the peer of a client is unreachable or has stalled. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Outage {
     reported: Arc<AtomicBool>,
@@ -40,7 +42,9 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
-    /// Creates the state for a reachable peer. `back` waits for an outage to end.
+    /// Creates the state for a peer that is initially considered reachable. The function `back`
+    /// waits until the peer is reachable again or a deadline passes, and returns whether the peer
+    /// is reachable.
     pub(crate) fn new(
         back: impl Fn(Instant) -> BoxFuture<'static, bool> + Send + Sync + 'static,
     ) -> Self {
@@ -51,8 +55,8 @@ impl Outage {
         }
     }
 
-    /// Creates the state for a peer of the transport. If `peer` is `None`, waiting fails
-    /// immediately.
+    /// Creates the state for `peer`, which counts as reachable again once the transport has a link
+    /// to it. If `peer` is `None`, any wait for a link fails immediately.
     pub(crate) fn of(peer: Option<&Peer>) -> Self {
         let peer = peer.cloned();
         Self::new(move |deadline| {
@@ -63,22 +67,25 @@ impl Outage {
         })
     }
 
-    /// Records whether the last result given to openraft was an outage. A response or any other
-    /// failure clears the flag.
+    /// Records whether the last result given to openraft said that there is no link to the peer.
+    /// Callers pass `false` after a response or after any other kind of failure.
     pub(super) fn set_reported(&self, reported: bool) {
         set(&self.reported, reported);
     }
 
-    /// Records whether a session has timed out and the peer has acknowledged no entries since.
+    /// Records whether the peer has stalled. A peer has stalled if an append stream to it has timed
+    /// out and it has not acknowledged any entries since then.
     pub(super) fn set_stalled(&self, stalled: bool) {
         set(&self.stalled, stalled);
     }
 
-    /// Returns whether a session has timed out and the peer has acknowledged no entries since.
+    /// Returns whether the peer has stalled, which means that an append stream to it has timed out
+    /// and it has not acknowledged any entries since then.
     ///
-    /// After a timeout, openraft immediately resends its whole backlog. A few groups could then
-    /// occupy the entire lane for as long as their follower hangs. One entry at a time is enough to
-    /// detect that the follower has recovered.
+    /// A stalled peer is sent only one entry at a time, which is enough to detect that it has
+    /// recovered. Without this limit, openraft would resend its whole backlog immediately after
+    /// each timeout. A few groups could then occupy the entire lane for as long as their follower
+    /// hangs.
     pub(super) fn is_stalled(&self) -> bool {
         self.stalled.load(Ordering::Acquire)
     }
@@ -96,15 +103,18 @@ impl Outage {
         self.reported.load(Ordering::Acquire)
     }
 
-    /// Waits while the peer is known to be unreachable. Returns `false` if it is still unreachable
-    /// after [`APPEND_HOLD_LIMIT`]. Cancel safe.
+    /// Waits until the peer is reachable again, if it was last reported as unreachable. Returns
+    /// `false` if the peer is still unreachable after [`APPEND_HOLD_LIMIT`], and `true` otherwise.
+    /// This method is cancel safe.
     pub(super) async fn hold(&self) -> bool {
         !self.is_reported() || (self.back)(Instant::now() + APPEND_HOLD_LIMIT).await
     }
 
-    /// Returns the delays that openraft applies after `Unreachable`. The delay is zero during an
-    /// outage, because the next request is held instead. It grows exponentially if the peer is
-    /// reachable but refuses requests.
+    /// Returns the delays that openraft waits after an `Unreachable` error.
+    ///
+    /// While there is no link to the peer, the delay is zero, because the next request waits for
+    /// the link instead. If the peer is reachable but refuses requests, the delay grows
+    /// exponentially.
     pub(crate) fn backoff(&self) -> Backoff {
         let (outage, mut step) = (self.clone(), APPEND_BACKOFF_MIN);
         Backoff::new(std::iter::from_fn(move || {

@@ -42,7 +42,7 @@ fn request(from: u64, to: u64, size: usize) -> Request {
     }
 }
 
-/// Wraps one half of a session and records when it is dropped.
+/// Wraps the sending or receiving half of an append stream, and records when that half is dropped.
 struct Half<T>(T, &'static str, Dropped);
 
 type Dropped = Arc<Mutex<Vec<&'static str>>>;
@@ -69,7 +69,8 @@ impl<T: ReplyReceiver> ReplyReceiver for Half<T> {
     }
 }
 
-/// A pipeline for which the test acts as the peer.
+/// A test fixture that runs an append pipeline. The test supplies the requests and also acts as the
+/// peer.
 struct Played {
     requests: mpsc::Sender<Request>,
     frames: mpsc::Receiver<Bytes>,
@@ -131,8 +132,11 @@ impl Played {
         )
     }
 
-    /// Returns the next item if it needs no further input, or `None` otherwise. Polls many more
-    /// times than the 64 requests that can be queued, because the pipeline yields between requests.
+    /// Returns the next item from the pipeline if one becomes available without further input, and
+    /// `None` otherwise.
+    ///
+    /// The pipeline yields between requests, and up to 64 requests can be queued. This function
+    /// therefore polls many more than 64 times before it gives up.
     async fn poll(&mut self) -> Option<Option<AppendResult<TestConfig>>> {
         for _ in 0..200 {
             let item = self.output.next().now_or_never();
@@ -227,8 +231,9 @@ async fn only_the_last_of_simultaneous_acknowledgements_is_reported() {
     played.assert_over().await;
 }
 
-/// openraft timestamps a response using the latest request that ends at the same log ID, and treats
-/// it as confirming every read that began before that request.
+/// The response to an earlier request must not confirm a read that began after that request was
+/// sent. openraft would allow this, because it attributes a response to the latest request that
+/// ends at the same log ID.
 #[tokio::test(start_paused = true)]
 async fn response_does_not_acknowledge_a_later_request() {
     const US: Duration = Duration::from_micros(1);
@@ -309,7 +314,8 @@ async fn match_at_the_start_of_the_log_is_a_success() {
     assert_eq!(played.next().await.unwrap().unwrap(), Ok(None));
 }
 
-/// Returns a pipeline and a request of four 106-byte entries, of which two fit in a frame.
+/// Returns a pipeline and a request that the pipeline must split. The request has four 106-byte
+/// entries, and only two of them fit in a frame.
 fn split() -> (Played, Request) {
     let limits = FrameLimits {
         frame_bytes: 256,
@@ -395,7 +401,7 @@ async fn a_higher_vote_ends_the_session() {
     played.assert_over().await;
 }
 
-/// Protocol rule R8: responses that refer to entries that were not sent.
+/// Protocol rule R8: a response that refers to entries that were not sent is reported as an error.
 #[tokio::test(start_paused = true)]
 async fn implausible_responses_are_errors() {
     let bad = [
@@ -543,8 +549,9 @@ async fn dropping_the_stream_drops_the_input_and_the_session() {
     assert!(matches!(frames.recv().now_or_never(), Some(None)));
 }
 
-/// The sender resets its stream if the responses are no longer wanted, and finishes it if they have
-/// all arrived.
+/// Checks the order in which the two halves of an append stream are dropped. If responses are still
+/// outstanding or no longer wanted, the receiver is dropped first, which makes the sender reset the
+/// stream. If all responses have arrived, the sender finishes the stream normally.
 #[tokio::test(start_paused = true)]
 async fn receiver_is_dropped_first_unless_all_requests_were_answered() {
     let conflict = Reply::Conflict(log_id(3, 1, 4));
@@ -569,7 +576,8 @@ async fn receiver_is_dropped_first_unless_all_requests_were_answered() {
     }
 }
 
-/// Both halves of a session with an unreachable peer. Counts the attempts to send.
+/// A mock append stream to an unreachable peer, which serves as both the sending and the receiving
+/// half. It counts the attempts to send a frame.
 #[derive(Clone, Default)]
 struct Away(Arc<Mutex<usize>>);
 
@@ -683,9 +691,9 @@ async fn an_outage_is_reported_once_and_then_a_request_is_held() {
     assert_eq!((start.elapsed(), away.asked()), (APPEND_HOLD_LIMIT, 2));
 }
 
-/// After a session times out, entries are sent one at a time until one is acknowledged, and then
-/// the backlog follows. A response to a frame without entries does not show that the peer's log has
-/// recovered.
+/// After an append stream has timed out, entries are sent one at a time until the peer acknowledges
+/// an entry. The remaining entries are then sent normally. A response to a frame without entries is
+/// not enough, because it does not show that the peer can write to its log again.
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_has_stalled_gets_one_entry_until_it_answers() {
     let mut played = Played::wide();
@@ -715,7 +723,8 @@ async fn a_peer_that_has_stalled_gets_one_entry_until_it_answers() {
     }
 }
 
-/// Any response, even a refusal, shows that the peer is reachable, so the backoff applies again.
+/// Any response, even a refusal, shows that the peer is reachable. From then on, retries use the
+/// normal backoff delay again.
 #[tokio::test(start_paused = true)]
 async fn response_or_refusal_ends_the_outage() {
     let refused = Err(Refusal::new(RefusalCode::UnknownGroup, "not here"));
@@ -732,7 +741,7 @@ async fn response_or_refusal_ends_the_outage() {
     }
 }
 
-/// openraft's tasks may poll the stream on any thread.
+/// The response stream must be `Send`, because openraft may poll it on any thread.
 #[test]
 fn the_stream_is_send() {
     fn send<T: Send>(_: &T) {}

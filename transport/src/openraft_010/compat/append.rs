@@ -1,4 +1,5 @@
-//! The result types of an append, which openraft 0.10.2 replaced.
+//! Defines common names for the result types of an append, which differ between openraft
+//! 0.10.0-alpha.37 and 0.10.2.
 
 use openraft::RaftTypeConfig;
 use openraft::raft::StreamAppendError;
@@ -8,7 +9,7 @@ type AppendError<C> = StreamAppendError<C>;
 #[allow(deprecated, reason = "0.10.2 keeps this name as a deprecated stub")]
 type AppendResult<C> = openraft::raft::AppendEntriesResponse<C>;
 
-/// Names the append types of the openraft version in this build.
+/// Provides the result types of an append for the openraft version in this build.
 pub trait AppendTypes {
     /// See [`AppendRejection`].
     type Rejection;
@@ -34,7 +35,8 @@ pub type AppendResponse<C> = <C as AppendTypes>::Response;
 /// The response to one request of an append stream: the last matching log ID, or a rejection.
 pub type AppendOutcome<C> = Result<Option<LogIdOf<C>>, AppendRejection<C>>;
 
-/// Converts the response to an append whose entries follow `prev` and end at `last`.
+/// Converts openraft's response to an append request into an [`AppendOutcome`]. `prev` is the log
+/// ID before the request's first entry, and `last` is the log ID of its last entry.
 pub fn outcome_of<C: RaftTypeConfig>(
     response: AppendResponse<C>,
     prev: Option<LogIdOf<C>>,
@@ -43,12 +45,14 @@ pub fn outcome_of<C: RaftTypeConfig>(
     response.into_stream_result(prev, last)
 }
 
-/// Converts the outcome of an append that was accepted completely or rejected.
+/// Converts an [`AppendOutcome`] into the response type of openraft's `append_entries`. The append
+/// must have been either accepted completely or rejected.
 pub fn response_of<C: RaftTypeConfig>(outcome: AppendOutcome<C>) -> AppendResponse<C> {
     outcome.into()
 }
 
-/// Stands in for the alpha's inherent method. In 0.10.2 a response already is an outcome.
+/// Provides `into_stream_result` on openraft 0.10.2, which lacks this method of 0.10.0-alpha.37.
+/// The method returns `self`, because a 0.10.2 response already has the required type.
 trait IntoStreamResult<T>: Sized {
     fn into_stream_result(self, _prev: T, _last: T) -> Self {
         self

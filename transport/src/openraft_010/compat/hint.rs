@@ -1,5 +1,8 @@
-//! Conflict hints, with which a leader on openraft 0.10.2 finds the end of a follower's matching
-//! log in one round trip. The alpha neither produces nor uses them.
+//! Builds and inspects append rejections that may contain a conflict hint.
+//!
+//! A conflict hint lists log IDs that the follower has. It lets a leader on openraft 0.10.2 find
+//! the last matching entry in one round trip. openraft 0.10.0-alpha.37 neither produces nor uses
+//! hints.
 
 use openraft::RaftTypeConfig;
 use openraft::raft::StreamAppendError;
@@ -7,8 +10,8 @@ use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use super::AppendRejection;
 
-/// Returns the rejection of an append whose previous log ID, `log_id`, is not in the follower's
-/// log. `hint` lists log IDs that the follower does have.
+/// Builds the rejection that a follower returns if its log does not contain `log_id`, the
+/// `prev_log_id` of an append. `hint` optionally lists log IDs that the follower does have.
 pub fn conflict<C: RaftTypeConfig>(
     log_id: LogIdOf<C>,
     hint: Option<Vec<LogIdOf<C>>>,
@@ -19,12 +22,14 @@ pub fn conflict<C: RaftTypeConfig>(
     AppendError::Conflict { log_id, hint }.into()
 }
 
-/// Returns the rejection of an append by a follower that has seen the higher vote `vote`.
+/// Builds the rejection that a follower returns if it has seen a higher vote than the vote in an
+/// append request. `vote` is that higher vote.
 pub fn higher_vote<C: RaftTypeConfig>(vote: VoteOf<C>) -> AppendRejection<C> {
     StreamAppendError::<C>::HigherVote(vote).into()
 }
 
-/// Splits a rejection into the part that both versions have and its conflict hint, if any.
+/// Splits an append rejection into a `StreamAppendError`, which both openraft versions have, and
+/// the conflict hint, which only 0.10.2 provides.
 pub fn split_hint<C: RaftTypeConfig>(
     rejection: AppendRejection<C>,
 ) -> (StreamAppendError<C>, Option<Vec<LogIdOf<C>>>) {

@@ -1,4 +1,5 @@
-//! The membership type, which is fixed in the alpha and part of the type config in openraft 0.10.2.
+//! Abstracts over the membership type. openraft 0.10.0-alpha.37 has one fixed membership type,
+//! whereas 0.10.2 lets the type config choose the type.
 
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
@@ -13,11 +14,11 @@ type StandardEdit<C> = ChangeMembers<NodeIdOf<C>, NodeOf<C>>;
 type MembershipOf<C> = Standard<C>;
 type MembershipEditOf<C> = StandardEdit<C>;
 
-/// Names the membership types of a type config.
+/// Provides the membership types that a type config uses.
 pub trait MembershipTypes {
-    /// The membership that log entries and metrics contain.
+    /// The type in which a membership is stored in log entries and reported in metrics.
     type Stored;
-    /// The argument of `Raft::change_membership`.
+    /// The type that describes a membership change, as passed to `Raft::change_membership`.
     type Edit;
 }
 
@@ -33,19 +34,21 @@ const _: () = {
 type Stored<C> = <C as MembershipTypes>::Stored;
 type Edit<C> = <C as MembershipTypes>::Edit;
 
-/// Proof that a type config uses openraft's own majority-based membership.
+/// A token which proves that the type config `C` uses openraft's own majority-based membership type
+/// rather than a custom type.
 #[derive(Clone, Copy, Debug)]
 pub struct StandardMembership<C>(PhantomData<fn() -> C>);
 
 #[expect(clippy::expect_used, reason = "`check` has compared the types")]
 impl<C: RaftTypeConfig> StandardMembership<C> {
-    /// Returns the proof, or `None` if `C` has a custom `Membership` or `MembershipEdit` type.
+    /// Checks that `C` uses openraft's own membership types. Returns `None` if `C` has a custom
+    /// `Membership` or `MembershipEdit` type.
     pub fn check() -> Option<Self> {
         let actual = TypeId::of::<(Stored<C>, Edit<C>)>();
         (actual == TypeId::of::<(Standard<C>, StandardEdit<C>)>()).then_some(Self(PhantomData))
     }
 
-    /// Returns `membership` as openraft's own type.
+    /// Casts `membership` to openraft's own `Membership` type.
     pub fn get(self, membership: &Stored<C>) -> &Standard<C> {
         let membership: &dyn Any = membership;
         membership.downcast_ref().expect("the types are equal")
@@ -69,7 +72,8 @@ fn cast<T: Any>(value: impl Any) -> Option<T> {
     value.downcast().ok().map(|value| *value)
 }
 
-/// `Raft::initialize` takes a map of nodes in the alpha, and a membership in 0.10.2.
+/// Defines the argument type of `Raft::initialize`, which is a map of nodes in openraft
+/// 0.10.0-alpha.37 and a membership in 0.10.2.
 #[expect(unnameable_types, reason = "callers only pass the argument on")]
 mod initial {
     use super::{BTreeMap, NodeIdOf, NodeOf, RaftTypeConfig};

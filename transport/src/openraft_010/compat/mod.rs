@@ -34,8 +34,8 @@ pub fn is_alpha<C: openraft::RaftTypeConfig>() -> bool {
     TypeId::of::<AppendRejection<C>>() == TypeId::of::<openraft::raft::StreamAppendError<C>>()
 }
 
-/// Calls a function to which openraft 0.10.2 has added a third parameter, such as
-/// `Raft::client_write_many`. The added parameter gets its default value.
+/// Calls a function that has two parameters in openraft 0.10.0-alpha.37 and three in 0.10.2, such
+/// as `Raft::client_write_many`. On 0.10.2, the third argument is the default value of its type.
 pub trait CallWithDefault<A, B, Added, Output> {
     /// Calls the function with the two arguments that both versions take.
     fn call_with_default(self, a: A, b: B) -> Output;

@@ -1,8 +1,9 @@
-//! The leadership transfer field of a vote request.
+//! Reads and sets the field that marks a vote request as part of a leadership transfer.
 //!
-//! The alpha has `leadership_transfer: bool`, and 0.10.2 has `leadership_transfer_from`, the vote of
-//! the leader that authorized the transfer. Rust cannot name a field that may not exist, so these
-//! functions reach it through serde. They only run during a leadership transfer.
+//! In openraft 0.10.0-alpha.37, the field is `leadership_transfer: bool`. In 0.10.2, it is
+//! `leadership_transfer_from`, which holds the vote of the leader that authorized the transfer.
+//! Rust code cannot name a field that may not exist, so these functions access it through serde.
+//! They only do so during a leadership transfer.
 
 use openraft::RaftTypeConfig;
 use openraft::raft::VoteRequest;
@@ -10,18 +11,20 @@ use openraft::type_config::alias::{LogIdOf, VoteOf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// A candidate's claim that a leader has transferred its leadership to it.
+/// Indicates whether a vote request says that it results from a leadership transfer, and which
+/// leader authorized that transfer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TransferClaim<C: RaftTypeConfig> {
-    /// The election is an ordinary one.
+    /// The request belongs to an ordinary election, not to a leadership transfer.
     None,
-    /// The request does not name the leader.
+    /// The request is part of a leadership transfer, but does not say which leader authorized it.
     Anonymous,
-    /// The request names the leader by its vote.
+    /// The request is part of a leadership transfer that the leader with this vote authorized.
     From(VoteOf<C>),
 }
 
-/// The fields of both versions. Each version ignores the other's field when it deserializes.
+/// A vote request with the fields of both openraft versions. When a version deserializes this
+/// struct, it ignores the field that it does not know.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 struct Fields<C: RaftTypeConfig> {
@@ -33,7 +36,8 @@ struct Fields<C: RaftTypeConfig> {
     leadership_transfer_from: Option<VoteOf<C>>,
 }
 
-/// Returns the claim that `request` makes.
+/// Returns whether `request` is marked as part of a leadership transfer and, if the request says
+/// so, which leader authorized the transfer.
 pub(crate) fn transfer_claim<C: RaftTypeConfig>(request: &VoteRequest<C>) -> TransferClaim<C> {
     if *request == VoteRequest::new(request.vote.clone(), request.last_log_id.clone()) {
         return TransferClaim::None;
@@ -42,10 +46,11 @@ pub(crate) fn transfer_claim<C: RaftTypeConfig>(request: &VoteRequest<C>) -> Tra
     from.map_or(TransferClaim::Anonymous, TransferClaim::From)
 }
 
-/// Marks `request` as part of a leadership transfer that the leader with the vote `from` authorized.
+/// Marks `request` as part of a leadership transfer. `from` is the vote of the leader that
+/// authorized the transfer.
 ///
-/// If the application's vote type does not survive serde, the request stays an ordinary one. That
-/// is safe: the voter then waits for the lease to expire.
+/// If the application's vote type does not round-trip through serde, the request is returned
+/// unmarked. That is safe, because the voter then waits for the leader's lease to expire.
 pub(crate) fn transfer_vote_request<C: RaftTypeConfig>(
     request: VoteRequest<C>,
     from: VoteOf<C>,

@@ -1,7 +1,9 @@
-//! Workarounds for two bugs of openraft 0.10.0-alpha.37 that 0.10.2 has fixed.
+//! Workarounds for two bugs in openraft 0.10.0-alpha.37 that are fixed in 0.10.2. The workarounds
+//! do nothing on 0.10.2.
 //!
-//! They do nothing on 0.10.2. The workaround for a third bug, a delayed vote for an earlier
-//! leader's transfer, is in `wire/vote.rs`, because peers on older protocol versions need it too.
+//! A third bug lets a delayed vote request from an earlier leadership transfer override the current
+//! leader's lease. Its workaround is in `wire/vote.rs`, because requests from peers on older
+//! protocol versions need it too.
 
 use std::future::pending;
 
@@ -14,11 +16,12 @@ use tokio::time::sleep;
 use crate::openraft_010::compat::is_alpha;
 use crate::openraft_010::limits::HEARTBEAT_FLUSH_WAIT;
 
-/// Builds a snapshot if the log has been purged past the latest one.
+/// Triggers a new snapshot if the log has been purged beyond the end of the latest snapshot.
 ///
-/// If a crash leaves the state machine ahead of the log, the alpha purges the log up to the last
-/// applied entry when it starts, and keeps the older snapshot. The entries in between are then in
-/// neither, so a node that needs them would never catch up.
+/// A crash can leave the state machine ahead of the log. On the next start, openraft
+/// 0.10.0-alpha.37 purges the log up to the last applied entry but keeps the older snapshot. Some
+/// entries are then in neither the log nor the snapshot, so a node that needs them could never
+/// catch up.
 pub(super) async fn cover_purged_log<C, SM>(raft: &Raft<C, SM>)
 where
     C: RaftTypeConfig,
@@ -39,12 +42,14 @@ where
     }
 }
 
-/// Completes if the Raft has accepted a heartbeat but has not responded after
-/// [`HEARTBEAT_FLUSH_WAIT`]. Otherwise it never completes.
+/// Waits for [`HEARTBEAT_FLUSH_WAIT`], and then completes if `raft` has accepted the heartbeat with
+/// `vote`. Otherwise the future never completes. The caller uses this to acknowledge a heartbeat
+/// whose response from openraft is delayed.
 ///
-/// The alpha withholds the response until all earlier entries are flushed, so a stalled disk would
-/// cost the leader its lease. A heartbeat only promises that the follower has stored the leader's
-/// `vote` and has renewed its lease. Both can be observed without waiting for the log.
+/// openraft 0.10.0-alpha.37 delays that response until all earlier entries are flushed, so a
+/// stalled disk on a follower would cost the leader its lease. The response only promises that the
+/// follower has stored the leader's vote and has renewed the lease. Both facts can be checked
+/// without waiting for the log.
 pub(super) async fn heartbeat_accepted<C, SM>(
     raft: &Raft<C, SM>,
     vote: VoteOf<C>,

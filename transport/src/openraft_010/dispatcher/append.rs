@@ -1,11 +1,11 @@
-//! The follower's end of an append stream.
+//! Handles an append stream on the follower.
 //!
-//! Consecutive frames that arrive together are merged into one openraft request, because each
-//! request costs as much as dozens of entries. Every frame still gets its own response, and no
-//! frame waits for another to arrive.
+//! Consecutive frames that arrive together are merged into one openraft request, because the
+//! overhead of a request is as high as the cost of dozens of entries. Every frame still gets its
+//! own response, and no frame is delayed to wait for another frame.
 //!
-//! Everything here is polled by the task that reads and writes the stream. openraft's own
-//! `stream_append` would add a second task and wake both for every request.
+//! The task that reads and writes the stream also polls all futures in this module. Using
+//! openraft's own `stream_append` would add a second task, and every request would wake both tasks.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -29,20 +29,25 @@ use crate::raft_common::snapshot::SnapshotIo;
 use crate::service::{AppendStreamReplies, AppendStreamRequests, CallContext};
 use crate::{Refusal, RefusalCode};
 
-/// A received frame that is waiting for its response.
+/// An append frame that the follower has received but has not responded to yet.
 struct Received<C: RaftTypeConfig> {
-    /// The request, including the entries of later frames merged into it. `None` if this frame was
-    /// merged into an earlier one.
+    /// The request to pass to openraft, including the entries of any later frames that were merged
+    /// into it. This is `None` if this frame was itself merged into an earlier frame.
     request: Option<AppendEntriesRequest<C>>,
-    /// The last matching log ID once this frame has been accepted.
+    /// The log ID up to which the follower's log matches the leader's log once this frame has been
+    /// accepted.
     last: Option<LogIdOf<C>>,
 }
 
-/// Frames in order of arrival, up to and including the first refused one.
+/// Received append frames in order of arrival. If a frame was refused, its error is the last
+/// element.
 type Frames<C> = Vec<Result<Received<C>, Refusal>>;
 
-/// Merges consecutive requests, each given with its size in bytes. Stops at the first refusal,
-/// because accepting later frames would leave a gap.
+/// Merges append requests that continue one another, and returns one element for each frame. Each
+/// input item holds a decoded request and its size in bytes.
+///
+/// Stops at the first request that was refused, because accepting later requests would leave a gap
+/// in the log.
 fn join<C: RaftTypeConfig>(
     requests: impl ExactSizeIterator<Item = (Result<AppendEntriesRequest<C>, Refusal>, usize)>,
 ) -> Frames<C> {
@@ -84,11 +89,12 @@ fn continues<C: RaftTypeConfig>(
     next.vote == request.vote && next.prev_log_id == end_of(request)
 }
 
-/// Refuses to report a conflict at `matched`, the log ID that this stream has just acknowledged.
+/// Returns `reply` unchanged, unless it reports a conflict at the log ID `matched`, which this
+/// stream has just acknowledged. Such a conflict is replaced with a `Busy` error.
 ///
-/// A request can overtake its predecessor while openraft's input queue is full. Raft tolerates that,
-/// but the leader would conclude from the conflict that this node has lost entries. After a refusal
-/// it simply sends the request again.
+/// The conflict arises if a request overtakes the previous request while openraft's input queue is
+/// full. Raft tolerates the reordering, but the leader would conclude from the conflict that this
+/// node has lost entries. After a `Busy` error, the leader simply sends the request again.
 fn check_order<C: RaftTypeConfig>(
     reply: AppendReply<C>,
     matched: Option<&LogIdOf<C>>,
@@ -110,7 +116,8 @@ where
     SM: RaftStateMachine<C, SnapshotData = S::Data>,
     S: SnapshotIo,
 {
-    /// Responds to append frames in order, while later frames are read and passed to openraft.
+    /// Handles an append stream and returns the stream of responses, which are in request order.
+    /// Later frames are read and passed to openraft while earlier frames are still being processed.
     pub(super) fn append_session(
         self,
         context: CallContext,
@@ -191,7 +198,8 @@ mod tests {
 
     type Request = AppendEntriesRequest<TestConfig>;
 
-    /// Builds a request with entries `from..to`, in which all earlier entries are committed.
+    /// Builds a request with the entries `from..to`. Its commit index is the entry just before
+    /// `from`.
     fn request(from: u64, to: u64) -> Request {
         let before = Some(log_id(3, 1, from - 1));
         Request {
@@ -202,8 +210,9 @@ mod tests {
         }
     }
 
-    /// Returns, for each frame, the number of entries passed to openraft and the index that is
-    /// acknowledged.
+    /// Merges `requests` and summarizes the result. For each frame, returns the number of entries
+    /// that are passed to openraft (`None` if the frame was merged into an earlier one) and the log
+    /// index that is acknowledged.
     fn joined(requests: Vec<(Request, usize)>) -> Vec<(Option<usize>, u64)> {
         let frames = join(requests.into_iter().map(|(it, bytes)| (Ok(it), bytes)));
         let summarize = |it: Received<_>| {

@@ -1,10 +1,12 @@
 //! Restores the leader lease that a voter granted before it restarted.
 //!
-//! After hearing from its leader, a follower votes for no other node for `election_timeout_max`.
-//! The leader relies on this to serve `LeaseRead`, but openraft keeps the lease only in memory. On
-//! startup, a node therefore sends itself an empty heartbeat from the leader in its stored vote. As
-//! after any heartbeat, openraft then neither votes for others nor campaigns for one lease period.
-//! Leadership transfers still succeed, and the node still follows a newer leader.
+//! After a follower hears from its leader, it votes for no other node for `election_timeout_max`.
+//! The leader relies on this promise to serve `LeaseRead`, but openraft keeps the lease only in
+//! memory.
+//!
+//! On startup, a node therefore passes an empty heartbeat to its own `Raft`, as if it came from the
+//! leader in the stored vote. openraft then neither votes for other nodes nor campaigns for one
+//! lease period. Leadership transfers still succeed, and the node still follows a newer leader.
 
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
@@ -14,13 +16,15 @@ use tokio::sync::watch;
 
 use crate::raft_common::snapshot::Spawn;
 
-/// A handle for waiting until the lease has been renewed. Clones share the same state.
+/// A handle for waiting until this node has restored the leader lease that it granted before a
+/// restart. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(super) struct GrantedLease(watch::Receiver<()>);
 
 impl GrantedLease {
-    /// Spawns a task that renews the lease as soon as `raft` runs. The task is cancelled when the
-    /// last clone is dropped.
+    /// Spawns a task that restores the leader lease as soon as `raft` is running, and returns a
+    /// handle for waiting on that task. The task is cancelled when the last clone of the handle is
+    /// dropped.
     pub(super) fn renew<C, SM>(raft: &Raft<C, SM>, spawn: &Spawn) -> Self
     where
         C: RaftTypeConfig,
@@ -42,7 +46,8 @@ impl GrantedLease {
         Self(renewed)
     }
 
-    /// Waits until the lease has been renewed. No vote may be granted before then.
+    /// Waits until the leader lease from before the restart has been restored. This node must not
+    /// grant any vote before then.
     pub(super) async fn renewed(&self) {
         // Nothing is ever sent on the channel. It closes when the task ends.
         drop(self.0.clone().changed().await);
@@ -96,7 +101,8 @@ mod tests {
 
     type Vote = VoteOf<TestConfig>;
 
-    /// Starts a voter whose log contains the vote `stored`.
+    /// Starts a voter as if after a restart. `stored` is the vote that the voter finds in its log
+    /// store.
     async fn restarted(stored: Option<Vote>) -> impl Service {
         let mut log = Log::default();
         if let Some(vote) = stored {
@@ -128,7 +134,8 @@ mod tests {
         }
     }
 
-    /// Covers a new node, a node that only voted for a candidate, and a former leader.
+    /// A node that has not granted a lease can vote immediately after it starts. The cases are a
+    /// new node, a node that only voted for a candidate, and a former leader.
     #[tokio::test(start_paused = true)]
     async fn voter_that_granted_no_lease_votes_immediately() {
         for stored in [None, Some(Vote::new(3, 1)), Some(leader_vote(3, 2))] {

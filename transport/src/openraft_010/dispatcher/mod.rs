@@ -1,9 +1,11 @@
 //! Handles incoming Raft messages by passing them to the group's `Raft`.
 //!
 //! This module performs the last checks before openraft sees a message. The message must decode,
-//! must be one that a correct node could send, and must name the node that was authenticated in the
-//! handshake. Group membership is *not* checked, because a lagging follower must accept a leader
-//! that it does not know yet.
+//! and it must be a message that a correct node could send. The node ID in its vote must belong to
+//! the peer that was authenticated in the handshake.
+//!
+//! Group membership is *not* checked, because a lagging follower must accept a leader that it does
+//! not know yet.
 
 mod alpha;
 mod append;
@@ -113,11 +115,11 @@ where
     SM: RaftStateMachine<C, SnapshotData = S::Data>,
     S: SnapshotIo,
 {
-    /// Creates a service that handles RPCs for `group` with `raft` and stores incoming snapshots
-    /// with `snapshots`.
+    /// Creates a service that passes the incoming RPCs of `group` to `raft`. Incoming snapshots are
+    /// stored through `snapshots`.
     ///
-    /// Events are raised on the transport behind `handle`. Use [`serve`] to create and register a
-    /// service in one step.
+    /// The service raises its events on the transport that `handle` refers to. Use [`serve`] to
+    /// create and register a service in one step.
     pub fn new(handle: &TransportHandle, group: GroupId, raft: Raft<C, SM>, snapshots: S) -> Self {
         Self::with_ids(handle, group, raft, snapshots, NodeIds::same())
     }
@@ -259,8 +261,8 @@ where
             .await
     }
 
-    /// Checks that a leader's message names its sender, and that the guard allows following that
-    /// leader.
+    /// Checks that the leader in `vote` is the peer that sent the message. If a [`RaftGuard`] is
+    /// installed, also checks that the guard allows this node to follow that leader.
     fn check_leader(&self, context: &CallContext, vote: &VoteOf<C>) -> Result<(), Refusal> {
         self.dispatcher.check_origin(context, vote)?;
         let guard = self.guard.as_ref();
@@ -275,8 +277,8 @@ fn stopped<C: RaftTypeConfig>(error: RaftError<C>) -> Refusal {
     }
 }
 
-/// Converts a fatal error to a refusal. Details of a storage error stay in the local log and are
-/// not sent to the peer.
+/// Converts a fatal openraft error to the error response that is sent to the peer. The details of a
+/// storage error are only logged locally and are not included.
 fn fatal_refusal<C: RaftTypeConfig>(fatal: &Fatal<C>) -> Refusal {
     let text = match fatal {
         Fatal::StorageError(_) => "the group has stopped: its storage failed",

@@ -116,7 +116,8 @@ fn frame(
         .body
 }
 
-/// Encodes a heartbeat sent by node `own`, in the short form if possible.
+/// Encodes a heartbeat as node `own` would send it. If possible, this uses the short encoding,
+/// which omits the leader's node ID.
 fn heartbeat(vote: VoteOf<TestConfig>, prev: Option<LogIdOf<TestConfig>>, own: u64) -> Bytes {
     let request = AppendEntriesRequest::<TestConfig> {
         vote,
@@ -140,8 +141,9 @@ fn matched(reply: &Result<Bytes, Refusal>) -> AppendReply<TestConfig> {
     AppendReply::decode(reply.as_ref().unwrap()).unwrap()
 }
 
-/// Protocol rule R9: node 3 campaigns because of a transfer, while the follower's lease for leader
-/// (4, 1) is valid.
+/// Protocol rule R9: the follower holds a valid lease for node 1, the leader of term 4. Node 3
+/// requests a vote and says that leadership was transferred to it. The vote is granted only if that
+/// same leader authorized the transfer.
 #[tokio::test(start_paused = true)]
 async fn transfer_overrides_the_lease_only_if_the_current_leader_authorized_it() {
     let named = |term, node| TransferClaim::From(leader_vote(term, node));
@@ -166,7 +168,8 @@ async fn transfer_overrides_the_lease_only_if_the_current_leader_authorized_it()
     }
 }
 
-/// Returns one request for each call method, all claiming to come from node `named`.
+/// Returns a method number and a request body for each kind of Raft call. Every request claims to
+/// come from the node whose ID is `named`.
 fn calls(named: u64) -> Vec<(u16, Bytes)> {
     let candidate = VoteOf::<TestConfig>::new(5, named);
     let vote = encode(&VoteRequestBody::from(VoteRequest::<TestConfig>::new(
@@ -190,7 +193,7 @@ fn calls(named: u64) -> Vec<(u16, Bytes)> {
     ]
 }
 
-/// Returns the last log ID of every snapshot in these tests.
+/// Returns the log ID at which all snapshots in these tests end.
 fn last() -> Option<LogIdOf<TestConfig>> {
     Some(log_id(3, 1, 40))
 }
@@ -244,7 +247,8 @@ impl Follower {
     }
 }
 
-/// Protocol rule R16: the short form has no node ID, so it is attributed to its sender.
+/// Protocol rule R16: the short encoding of a heartbeat contains no node ID, so the receiver takes
+/// the authenticated sender to be the leader.
 #[tokio::test(start_paused = true)]
 async fn short_heartbeat_is_attributed_to_its_sender() {
     let follower = Follower::start().await;
@@ -254,7 +258,8 @@ async fn short_heartbeat_is_attributed_to_its_sender() {
     assert_eq!(follower.vote(), leader_vote(5, 3));
 }
 
-/// Protocol rule R13: a message is accepted only from the node that it names.
+/// Protocol rule R13: a message is refused if the node ID in its vote is not the ID of the
+/// authenticated sender.
 #[tokio::test(start_paused = true)]
 async fn a_message_in_the_name_of_another_node_is_refused_and_changes_nothing() {
     let follower = Follower::start().await;
@@ -312,7 +317,8 @@ async fn message_refused_by_a_guard_changes_nothing() {
     assert_eq!(follower.vote(), before);
 }
 
-/// Protocol rule R13: membership is not checked.
+/// Protocol rule R13: a message with the correct sender ID is accepted even if the sender is not in
+/// the group's membership.
 #[tokio::test(start_paused = true)]
 async fn messages_from_the_node_they_name_are_accepted() {
     // The follower has never heard of node 1, but the dispatcher does not check membership.
@@ -354,8 +360,9 @@ fn run_of_frames(from: u64, frames: usize) -> Vec<Bytes> {
     (from..).take(frames).map(one).collect()
 }
 
-/// Protocol rule R8: merged frames get one response each if openraft accepts them, and a single
-/// response if it rejects them.
+/// Protocol rule R8: the follower merges consecutive append frames into one openraft request. If
+/// openraft accepts the request, each frame gets its own response. If openraft rejects it, only one
+/// response is sent.
 #[tokio::test(start_paused = true)]
 async fn merged_frames_are_acknowledged_only_if_accepted() {
     for frames in [APPEND_JOINED_FRAMES_MAX, APPEND_JOINED_FRAMES_MAX + 1] {
@@ -383,7 +390,8 @@ async fn frames_after_a_refused_batch_are_not_appended() {
     assert_eq!(reply, HeartbeatReply::Conflict);
 }
 
-/// Protocol rule R8: the responses that end a session.
+/// Protocol rule R8: an append stream ends after the follower has responded with a conflict or a
+/// higher vote.
 #[tokio::test(start_paused = true)]
 async fn a_conflict_and_a_higher_vote_end_the_session() {
     let follower = Follower::start().await;
@@ -455,8 +463,9 @@ async fn garbage_is_undecodable_and_a_session_leaves_no_gap() {
     assert_eq!(refusal.code, RefusalCode::Undecodable);
 }
 
-/// Protocol rule R19: a newer version of the application sends a command that this version cannot
-/// decode. The follower accepts the preceding entries, and both ends learn which entry failed.
+/// Protocol rule R19: a newer version of the application sends a command that the follower cannot
+/// decode. The follower accepts the entries before that command, and both the leader and the
+/// follower learn which entry failed.
 #[tokio::test(start_paused = true)]
 async fn entries_before_an_undecodable_entry_are_appended() {
     let follower = Follower::start().await;
@@ -511,7 +520,8 @@ async fn a_forged_frame_in_the_middle_of_a_session_ends_it() {
     assert_eq!(follower.vote(), leader_vote(3, 1));
 }
 
-/// Protocol rule R4: a method is unknown if it arrives as the wrong kind of request.
+/// Protocol rule R4: a valid method number is refused as unknown if it arrives in the wrong kind of
+/// request, such as an append sent as a single call.
 #[tokio::test(start_paused = true)]
 async fn method_sent_as_the_wrong_request_kind_is_unknown() {
     let follower = Follower::start().await;
@@ -615,7 +625,8 @@ async fn a_verified_snapshot_is_installed() {
     ));
 }
 
-/// Protocol rule R11: the response carries the higher vote, and nothing is installed.
+/// Protocol rule R11: a snapshot from a former leader is not installed, and the response contains
+/// the follower's higher vote.
 #[tokio::test(start_paused = true)]
 async fn snapshot_from_a_former_leader_is_not_reported_as_installed() {
     let follower = Follower::start().await;
@@ -635,7 +646,7 @@ async fn snapshot_from_a_former_leader_is_not_reported_as_installed() {
     ));
 }
 
-/// Protocol rule R11: a snapshot with the wrong length or hash is corrupt.
+/// Protocol rule R11: a snapshot with the wrong length or hash is refused as corrupt.
 #[tokio::test(start_paused = true)]
 async fn corrupt_snapshot_is_refused_and_not_installed() {
     let follower = Follower::start().await;
@@ -664,8 +675,8 @@ async fn corrupt_snapshot_is_refused_and_not_installed() {
     assert_eq!(follower.raft.metrics().borrow_watched().last_applied, None);
 }
 
-/// Protocol rule R14: the prefix kept from an interrupted transfer is offered, and the remainder
-/// completes it.
+/// Protocol rule R14: after an interrupted transfer, the follower reports how many bytes it has
+/// kept. The leader then only has to send the rest of the snapshot.
 #[tokio::test(start_paused = true)]
 async fn interrupted_snapshot_resumes_at_the_kept_offset() {
     let follower = Follower::start().await;
@@ -712,7 +723,8 @@ async fn interrupted_snapshot_resumes_at_the_kept_offset() {
     }
 }
 
-/// Protocol rule R14: a transfer cannot resume after bytes that the receiver does not have.
+/// Protocol rule R14: the receiver refuses to resume a transfer at an offset if it does not have
+/// the data before that offset.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
     let follower = Follower::start().await;
@@ -752,8 +764,8 @@ async fn a_snapshot_from_an_offset_that_is_not_kept_is_refused() {
     assert_eq!(follower.machine.lines(), Vec::<String>::new());
 }
 
-/// Protocol rules R13, R14: a node cannot query, resume or discard a snapshot in another node's
-/// name.
+/// Protocol rules R13, R14: a node cannot query, resume or discard a partial snapshot by using the
+/// vote of another node.
 #[tokio::test(start_paused = true)]
 async fn partial_snapshot_is_accessible_only_to_the_node_in_the_vote() {
     let follower = Follower::start().await;
@@ -799,8 +811,8 @@ async fn oversized_snapshot_is_refused_before_its_data_is_read() {
 }
 
 openraft::declare_raft_types!(
-    /// A second application's types, with standard Raft leader IDs, integer commands and nodes
-    /// without addresses.
+    /// The type config of a second application. It uses standard Raft leader IDs, integer commands,
+    /// and nodes without addresses.
     OtherConfig:
         D = u32,
         R = (),
@@ -808,7 +820,8 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<Self::Term, Self::NodeId>,
 );
 
-/// Compiles only if groups with different type configs can be stored in one table.
+/// Checks at compile time that the services of groups with different type configs can be stored in
+/// one collection.
 #[expect(dead_code, reason = "only needs to compile")]
 fn any_two_groups<SM>(
     one: TestService,

@@ -1,4 +1,5 @@
-//! Converts call failures to openraft 0.10 errors, using the table in `raft_common/errors`.
+//! Converts failed RPCs to openraft 0.10 errors. The module `raft_common::errors` decides which
+//! kind of error each failure becomes.
 
 use std::error::Error;
 
@@ -10,8 +11,8 @@ use crate::raft_common::client::Ends;
 use crate::raft_common::errors::{CallFailure, Purpose, RaftCallError, Verdict};
 use crate::{CallError, LinkEnd, UnreachableReason};
 
-/// Returns whether `failure` means that there is no link to the peer, so retrying is pointless
-/// until there is one.
+/// Returns whether `failure` means that there is no link to the peer. In that case, retrying is
+/// pointless until a link has been established.
 pub(crate) fn is_outage(failure: &CallFailure) -> bool {
     match failure {
         CallFailure::Call(CallError::Unreachable { reason, .. }) => {

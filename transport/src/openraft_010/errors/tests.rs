@@ -27,7 +27,8 @@ fn kind(error: &RPCError<TestConfig>) -> Verdict {
     }
 }
 
-/// openraft reacts differently to a link that is down, a link that was replaced, and a timeout.
+/// A failure counts as an outage only if the link to the peer is down. openraft must react
+/// differently to a replaced link or a timeout.
 #[test]
 fn only_a_peer_without_a_link_is_an_outage() {
     let outages = table().into_iter().map(|(error, expected, _)| {

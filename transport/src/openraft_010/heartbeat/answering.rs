@@ -1,8 +1,8 @@
-//! The receiving side, which unpacks a heartbeat frame and batches the responses.
+//! Receives frames of batched heartbeats and sends the responses back in batches.
 //!
-//! All heartbeats are passed to their groups' services concurrently, so a slow or stuck group does
-//! not delay the others. Responses that are ready within the batching window form the reply to the
-//! frame. Later responses are sent in separate calls.
+//! All heartbeats in a frame are passed to the services of their groups concurrently, so a slow or
+//! stuck group does not delay the others. Responses that are ready within the batching window are
+//! returned in the reply to the frame. Later responses are sent in separate calls.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
@@ -29,11 +29,12 @@ use crate::{Refusal, RefusalCode};
 /// The node-level service that receives heartbeats for all groups.
 struct HeartbeatService {
     heartbeats: Arc<Heartbeats>,
-    /// Weak, because the node owns its services.
+    /// The local node. The reference is weak because the node owns this service.
     local: Weak<LocalNode>,
 }
 
-/// Creates the node's heartbeat service, which keeps `heartbeats` alive but not the node.
+/// Creates the service that receives heartbeats for all groups on this node. The service holds a
+/// strong reference to `heartbeats` and only a weak reference to the node.
 pub(super) fn service(heartbeats: Arc<Heartbeats>, local: &Arc<LocalNode>) -> Arc<dyn Service> {
     Arc::new(HeartbeatService {
         heartbeats,
@@ -65,7 +66,8 @@ impl Service for HeartbeatService {
     }
 }
 
-/// Handles responses that the peer sent after its reply to the frame.
+/// Handles a frame of delayed heartbeat responses. The peer sends such a frame for responses that
+/// were not ready when it replied to the heartbeat frame.
 fn take_late(
     heartbeats: &Heartbeats,
     context: &CallContext,
@@ -78,7 +80,8 @@ fn take_late(
     taken.map(|()| Bytes::new()).map_err(undecodable)
 }
 
-/// Dispatches a heartbeat frame and returns the responses that are ready within the window.
+/// Passes each heartbeat in a frame to its group. Returns a frame with the responses that are ready
+/// within the batching window, and sends the other responses later from a background task.
 async fn answer(
     local: &Arc<LocalNode>,
     heartbeats: &Heartbeats,
@@ -154,7 +157,8 @@ async fn ask(
     })
 }
 
-/// The responses to one frame, each with the position of its heartbeat.
+/// The finished and pending responses to the heartbeats in one frame. Each response is paired with
+/// the index of its heartbeat in the frame.
 struct Answers<F> {
     ready: Vec<(u32, BeatAnswer)>,
     running: FuturesUnordered<F>,
@@ -179,8 +183,10 @@ impl<F: Future<Output = (u32, BeatAnswer)>> Answers<F> {
         drop(timeout(window, others).await);
     }
 
-    /// Builds a frame from as many ready responses as fit. For late responses, `number` is the
-    /// number of the heartbeat frame.
+    /// Removes as many finished responses as fit in one frame, and returns that frame.
+    ///
+    /// Pass `None` as `number` for the direct reply to a heartbeat frame. For responses that are
+    /// sent later, pass the number of the heartbeat frame that they belong to.
     fn take_frame(&mut self, number: Option<u64>) -> Bytes {
         let mut frame = AnswerFrame::new(number, CONTROL_BODY_BYTES_MAX);
         self.ready.sort_unstable_by_key(|(place, _)| *place);

@@ -34,21 +34,23 @@ pub(crate) const HEARTBEATS: GroupId = GroupId::new(u64::MAX - 1);
 #[derive(Debug)]
 pub(crate) struct Heartbeats {
     window: Duration,
-    /// The next frame number, shared across all peers.
+    /// The sequence number for the next heartbeat frame. One counter is used for all peers.
     next_number: AtomicU64,
-    /// State for each peer that has had a heartbeat client or has sent heartbeats. Entries are
-    /// never removed, but the roster bounds their number.
+    /// The heartbeat state for each peer that this node has exchanged heartbeats with or created a
+    /// heartbeat client for. Entries are never removed, but the roster limits how many peers there
+    /// can be.
     peers: Mutex<HashMap<NodeId, PeerHeartbeats>>,
 }
 
-/// Heartbeat state for one peer, in both directions.
+/// The state for sending heartbeats to one peer and for receiving heartbeats from that peer.
 #[derive(Debug)]
 struct PeerHeartbeats {
-    /// The queue of the sending task, which runs while any group has a client for this peer.
+    /// The input queue of the task that sends heartbeats to this peer. The task runs for as long as
+    /// any group has a heartbeat client for the peer.
     queue: Option<mpsc::WeakSender<Heartbeat>>,
-    /// The frames that the sending task has in flight.
+    /// The heartbeat frames that have been sent to this peer and are waiting for responses.
     sent: Weak<SentFrames>,
-    /// Permits for the peer's heartbeats that have not been answered yet.
+    /// Limits how many heartbeats from this peer may be waiting for a response from this node.
     unanswered: Arc<Semaphore>,
 }
 
@@ -69,7 +71,8 @@ impl Heartbeats {
         heartbeats
     }
 
-    /// Calls `act` with the heartbeat state for `node`, creating it if necessary.
+    /// Calls the function `act` with the heartbeat state for the peer `node`, and returns its
+    /// result. The state is created on first use.
     fn with_peer<T>(&self, node: NodeId, act: impl FnOnce(&mut PeerHeartbeats) -> T) -> T {
         let mut peers = lock(&self.peers);
         act(peers.entry(node).or_insert_with(|| PeerHeartbeats {

@@ -1,11 +1,12 @@
-//! The sending side, with one client per group and one task per peer that batches their heartbeats.
+//! Sends heartbeats in batches. Each group has its own client for a peer, and one task per peer
+//! combines the heartbeats of all those clients into frames.
 //!
-//! A heartbeat is sent immediately if no frame was sent within the last window. Otherwise it is
-//! batched until the window ends. A heartbeat that a read is waiting for is sent as soon as the
-//! previous frame is answered, or at the end of the window.
+//! A heartbeat is sent immediately if no frame was sent within the last batching window. Otherwise
+//! it waits until that window ends. A heartbeat that a linearizable read is waiting for is sent
+//! sooner if the response to the previous frame arrives before the window ends.
 //!
-//! Each response identifies its frame and position, because openraft measures the lease from the
-//! specific heartbeat that was answered.
+//! Each response identifies its heartbeat by frame number and position. This is necessary because
+//! openraft measures the leader's lease from the specific heartbeat that was acknowledged.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,19 +49,20 @@ pub(super) struct Heartbeat {
     pub(super) group: GroupId,
     pub(super) bytes: BytesMut,
     pub(super) deadline: Instant,
-    /// Whether a read is waiting for the response.
+    /// Whether a linearizable read is waiting for the response to this heartbeat.
     pub(super) awaited: bool,
-    /// Receives the outcome. The channel is closed if the caller has given up.
+    /// The channel on which the outcome is sent to the caller. It is closed if the caller has
+    /// stopped waiting.
     pub(super) outcome: oneshot::Sender<Outcome>,
 }
 
-/// Creates the heartbeat queue. Its capacity plus the batch held by the task equals
-/// [`HEARTBEATS_GATHERED_MAX`].
+/// Creates the queue of heartbeats for one peer. The queue and the batch that the sending task is
+/// collecting hold at most [`HEARTBEATS_GATHERED_MAX`] heartbeats together.
 pub(super) fn queue() -> (mpsc::Sender<Heartbeat>, mpsc::Receiver<Heartbeat>) {
     mpsc::channel(HEARTBEATS_GATHERED_MAX - HEARTBEATS_PER_FRAME_MAX)
 }
 
-/// A handle with which one group sends heartbeats to one peer.
+/// Sends the heartbeats of one group to one peer.
 #[derive(Debug)]
 pub(crate) struct HeartbeatClient {
     pub(crate) peer: Peer,
@@ -168,7 +170,8 @@ impl HeartbeatClient {
     }
 }
 
-/// Converts the error of a whole frame into the error for one group's heartbeat.
+/// Returns a copy of `error` with its group ID replaced by `of`. When a frame of batched heartbeats
+/// fails, each group thus receives an error that names that group.
 fn for_group(error: &CallError, of: GroupId) -> CallError {
     let mut error = error.clone();
     match &mut error {
@@ -196,8 +199,8 @@ async fn send_all(
     send_frames(queue, &sent, window, number, call).await;
 }
 
-/// Batches queued heartbeats into frames and passes each frame's body and deadline to `call`.
-/// Returns when the last client is dropped.
+/// Combines the heartbeats from `queue` into frames, and sends each frame by passing its body and
+/// deadline to the function `call`. Returns when all senders of the queue have been dropped.
 pub(super) async fn send_frames<F>(
     mut queue: mpsc::Receiver<Heartbeat>,
     sent: &SentFrames,
@@ -248,8 +251,9 @@ pub(super) async fn send_frames<F>(
     }
 }
 
-/// Heartbeats in flight, indexed by frame number and position. Dropping this notifies the waiting
-/// callers that no response will arrive.
+/// The heartbeats that have been sent and are waiting for a response, indexed by frame number and
+/// position in the frame. Dropping this value notifies the waiting callers that no response will
+/// arrive.
 #[derive(Debug, Default)]
 pub(super) struct SentFrames(Mutex<BTreeMap<u64, SentFrame>>);
 
@@ -261,8 +265,8 @@ struct SentFrame {
 }
 
 impl SentFrames {
-    /// Builds and records frame `number` with as many heartbeats from `gathered` as fit. Returns
-    /// its body and deadline.
+    /// Moves as many heartbeats as fit from `gathered` into a new frame with the sequence number
+    /// `number`, and records the frame as in flight. Returns the encoded frame and its deadline.
     fn send(&self, number: u64, gathered: &mut Vec<Heartbeat>) -> (Bytes, Instant) {
         let mut body = BytesMut::with_capacity(1_024);
         beats::begin(&mut body, number);
@@ -286,7 +290,8 @@ impl SentFrames {
         (body.freeze(), deadline)
     }
 
-    /// Delivers the result of a frame's call to the heartbeats that are waiting for it.
+    /// Delivers the peer's reply to the frame with the sequence number `number`, or the error from
+    /// sending that frame, to the callers that are waiting for its heartbeats.
     fn take(&self, number: u64, reply: Result<Bytes, CallError>) {
         let failure = match reply {
             Ok(answers) => match self.settle(number, &answers, &answers) {
@@ -301,7 +306,11 @@ impl SentFrames {
         }
     }
 
-    /// Delivers responses for frame `number`, whether they came in its reply or later.
+    /// Decodes the heartbeat responses in `rest` and delivers each response to the caller that is
+    /// waiting for it.
+    ///
+    /// `number` identifies the heartbeat frame that the responses belong to. `whole` is the message
+    /// that contains `rest`, which is either the direct reply to that frame or a later call.
     pub(super) fn settle(
         &self,
         number: u64,

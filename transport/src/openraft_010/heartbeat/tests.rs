@@ -1,5 +1,5 @@
-//! Tests the sending task against a mock peer, checking when frames are sent and which caller gets
-//! each response. Also tests what a client queues.
+//! Tests the task that sends heartbeats, using a mock peer. The tests check when frames are sent,
+//! which caller gets each response, and which heartbeats a client puts in the queue.
 
 use std::net::UdpSocket;
 use std::sync::atomic::AtomicU64;
@@ -28,7 +28,7 @@ const WINDOW: Duration = Duration::from_millis(2);
 const LIMIT: Duration = Duration::from_millis(100);
 const FIRST: u64 = 1_000;
 
-/// A frame that the task has sent.
+/// A heartbeat frame that the mock peer has received from the sending task.
 struct Frame {
     number: u64,
     count: usize,
@@ -42,7 +42,8 @@ impl Frame {
     }
 }
 
-/// Builds a response frame with "matched" at the given positions.
+/// Builds a response frame that reports a matching log for the heartbeats at the indexes in
+/// `places`.
 fn matched(places: &[u32]) -> Bytes {
     let mut frame = AnswerFrame::new(None, 1 << 16);
     for place in places {
@@ -53,7 +54,8 @@ fn matched(places: &[u32]) -> Bytes {
 
 type Coming = oneshot::Receiver<Outcome>;
 
-/// The sending task for one peer, and the channels to drive it.
+/// A test fixture that runs the heartbeat sending task for one peer. Its channels let a test queue
+/// heartbeats and receive the frames.
 struct Bench {
     queue: mpsc::Sender<Heartbeat>,
     sent: Weak<SentFrames>,
@@ -106,7 +108,7 @@ impl Bench {
         self.push(group, false, 4)
     }
 
-    /// Returns the next frame and how long it took to be sent.
+    /// Waits until the task sends its next frame. Returns the frame and the time spent waiting.
     async fn leaves(&mut self) -> (Frame, Duration) {
         let start = Instant::now();
         let frame = timeout(LIMIT, self.frames.recv()).await;
@@ -238,8 +240,9 @@ async fn heartbeats_abandoned_in_the_queue_are_not_sent() {
     assert_eq!(bench.leaves().await.0.count, 1);
 }
 
-/// A response to an abandoned heartbeat must not count for the next one, because openraft measures
-/// the leader's lease from when the answered heartbeat was created.
+/// If a caller gives up on a heartbeat, a late response to it must not complete the group's next
+/// heartbeat. openraft measures the leader's lease from the time at which the acknowledged
+/// heartbeat was created, so the lease would be too long.
 #[tokio::test(start_paused = true)]
 async fn late_response_does_not_complete_the_next_heartbeat() {
     let mut bench = Bench::start();

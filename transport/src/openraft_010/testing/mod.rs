@@ -93,7 +93,8 @@ where
     RaftService::with_parts(raft, dispatcher, &spawn())
 }
 
-/// Starts an uninitialized in-memory Raft, which follows any leader and never campaigns.
+/// Starts an in-memory Raft node without a membership. Until it has a membership, the node follows
+/// any leader and never campaigns.
 pub(crate) async fn raft<N>(id: u64, network: N) -> (TestRaft, Machine)
 where
     N: RaftNetworkFactory<TestConfig>,
@@ -200,7 +201,7 @@ impl RaftLogStorage<TestConfig> for Log {
     }
 }
 
-/// A state machine that stores each applied command as a line.
+/// An in-memory state machine that stores each applied command as one line of text.
 #[derive(Clone, Default)]
 pub(crate) struct Machine(Arc<Mutex<MachineInner>>);
 
@@ -287,13 +288,14 @@ impl RaftStateMachine<TestConfig> for Machine {
     }
 }
 
-/// Number of requests in flight on an [`append_stream`] before the sender waits.
+/// The number of requests that can be queued on a stream from [`append_stream`] before the sender
+/// has to wait.
 pub(crate) const WINDOW: usize = 8;
 
-/// The sending half of a session without a link.
+/// The sending half of an in-memory append stream, for tests that run without a network.
 pub(crate) struct TestSender(mpsc::Sender<Bytes>);
 
-/// The receiving half of a session without a link.
+/// The receiving half of an in-memory append stream, for tests that run without a network.
 pub(crate) struct TestReceiver(AppendStreamReplies);
 
 impl FrameSender for TestSender {
@@ -330,7 +332,7 @@ pub(crate) fn cut(reason: &str) -> CallError {
     }
 }
 
-/// Opens a session with `service` and returns its two halves.
+/// Opens an in-memory append stream to `service`, and returns its sending and receiving halves.
 pub(crate) fn append_stream(
     service: &dyn Service,
     context: CallContext,
@@ -343,8 +345,9 @@ pub(crate) fn append_stream(
     ))
 }
 
-/// Opens a session in which the test acts as the peer. Returns the two halves, a channel that
-/// yields the sent frames, and a channel for injecting responses.
+/// Opens an in-memory append stream for which the test acts as the peer. Returns the sending and
+/// receiving halves of the stream, a channel from which the test reads the sent frames, and a
+/// channel into which the test writes responses.
 pub(crate) fn played_session(
     window: usize,
 ) -> (

@@ -1,5 +1,6 @@
-//! Connects Rafts in one process using the real wire format but no link. It works like
-//! [`RaftNetwork`], but calls the services directly.
+//! A test network that connects Raft nodes within one process. It encodes messages in the real wire
+//! format, as [`RaftNetwork`] does, but passes them directly to the receiving service instead of
+//! over a link.
 //!
 //! [`RaftNetwork`]: crate::openraft_010::RaftNetwork
 
@@ -36,8 +37,8 @@ use crate::{CallError, NodeId, Refusal, UnreachableReason};
 
 type Services = BTreeMap<u64, Arc<dyn AnyRaftService>>;
 
-/// Tracks which nodes are reachable (none by default) and how many replication streams were opened
-/// to each.
+/// The shared state of the test network. It records which nodes are reachable and how many
+/// replication streams have been opened to each node. Initially, no node is reachable.
 #[derive(Clone)]
 pub(crate) struct Wiring {
     services: Arc<watch::Sender<Services>>,
@@ -81,7 +82,7 @@ impl Wiring {
         self.services.borrow().get(&node).cloned()
     }
 
-    /// Returns an outage state for `node` whose wait ends when the node is connected.
+    /// Returns an `Outage` that makes requests to `node` wait until the test connects that node.
     fn outage(&self, node: u64) -> Outage {
         let services = Arc::clone(&self.services);
         Outage::new(move |deadline| {
@@ -94,7 +95,8 @@ impl Wiring {
     }
 }
 
-/// The sending half of a session that opens on its first frame, like a session on a real link.
+/// The sending half of a test append stream. As on a real link, the stream is opened only when the
+/// first frame is sent.
 struct LateSender {
     route: Route,
     wiring: Wiring,
@@ -102,7 +104,7 @@ struct LateSender {
     receiver: Option<oneshot::Sender<TestReceiver>>,
 }
 
-/// The receiving half of a session that opens on its first frame.
+/// The receiving half of a test append stream that is opened only when the first frame is sent.
 enum LateReceiver {
     Waiting(oneshot::Receiver<TestReceiver>),
     Opened(TestReceiver),

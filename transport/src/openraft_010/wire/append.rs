@@ -1,10 +1,11 @@
 //! Encodes and decodes append frames and their responses.
 //!
 //! A frame is `[u32 header length][header]` followed by `[u32 length][entry]` for each entry, up to
-//! the end of the frame. Lengths are little-endian. The header is a single codec value, and each
-//! entry is an application value. With this layout, each entry is encoded once, its size is known
-//! before it is assigned to a frame, and the codec never sees a length that spans more than one
-//! entry.
+//! the end of the frame. Lengths are little-endian. The header is encoded with the Raft codec, and
+//! each entry is encoded separately as an application value.
+//!
+//! With this layout, each entry is encoded only once, and its size is known before it is assigned
+//! to a frame. The codec also never has to process more than one entry at a time.
 
 use bytes::{Bytes, BytesMut};
 use openraft::RaftTypeConfig;
@@ -68,7 +69,8 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
         }
     }
 
-    /// Returns the entry that could not be sent, if any. Call this after the last frame.
+    /// Returns the entry that could not be sent, if there was one. Call this after `next_frame` has
+    /// returned the last frame.
     pub(crate) fn unsendable(&self) -> Option<&UnsendableEntry> {
         self.unsendable.as_ref()
     }
@@ -129,7 +131,8 @@ impl<C: RaftTypeConfig> AppendSplitter<C> {
     }
 }
 
-/// Returns the last matching log ID of a follower that has accepted `request`.
+/// Returns the log ID at which `request` ends. This is the ID of its last entry, or its
+/// `prev_log_id` if it has no entries.
 pub(crate) fn end_of<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> Option<LogIdOf<C>> {
     let last = request.entries.last().map(RaftEntry::log_id);
     last.or_else(|| request.prev_log_id.clone())
@@ -160,14 +163,17 @@ pub(crate) fn decode_append<C: RaftTypeConfig>(
 /// The response to one append frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AppendReply<C: RaftTypeConfig> {
-    /// The log matches and is flushed up to this ID. An ID lower than the frame's last means that
-    /// only part of the frame was accepted, which ends the session.
+    /// The follower's log matches the leader's log up to this log ID, and has been flushed that
+    /// far. If the ID is lower than the last log ID in the frame, the follower accepted only part
+    /// of the frame, and the append stream ends.
     Matched(Option<LogIdOf<C>>),
-    /// The log does not contain the ID that precedes the frame. This ends the session.
+    /// The follower's log does not contain this log ID, which is the `prev_log_id` of the frame.
+    /// The append stream ends after this response.
     Conflict(LogIdOf<C>),
-    /// Like `Conflict`, with a sample of the log IDs that the follower has, in ascending order.
+    /// Like `Conflict`, but also lists some of the log IDs that the follower has, in ascending
+    /// order.
     HintedConflict(LogIdOf<C>, Vec<LogIdOf<C>>),
-    /// The follower has seen a higher vote. This ends the session.
+    /// The follower has seen this higher vote. The append stream ends after this response.
     HigherVote(VoteOf<C>),
 }
 
@@ -177,7 +183,8 @@ impl<C: RaftTypeConfig> AppendReply<C> {
     const HIGHER_VOTE: u8 = 3;
     const HINTED_CONFLICT: u8 = 4;
 
-    /// Converts openraft's outcome into a response for a leader that speaks protocol `version`.
+    /// Converts openraft's result for an append into the response that is sent to the leader. A
+    /// conflict hint is included only if the leader's protocol `version` supports hints.
     pub(crate) fn new(outcome: AppendOutcome<C>, version: u16) -> Self {
         match outcome.map_err(split_hint::<C>) {
             Ok(log_id) => Self::Matched(log_id),
@@ -217,10 +224,12 @@ impl<C: RaftTypeConfig> AppendReply<C> {
         }
     }
 
-    /// Checks that this is a possible response to a frame covering `prev` to `last`, and converts
-    /// it for openraft.
+    /// Validates this response and converts it to the type that openraft expects. `prev` is the log
+    /// ID before the first entry of the frame that was sent, and `last` is the log ID at which that
+    /// frame ends.
     ///
-    /// openraft trusts what a follower reports about its log, so the check has to happen here.
+    /// The validation has to happen here, because openraft trusts what a follower reports about its
+    /// log.
     pub(crate) fn judge(
         self,
         prev: Option<&LogIdOf<C>>,
@@ -246,7 +255,9 @@ impl<C: RaftTypeConfig> AppendReply<C> {
     }
 }
 
-/// Returns whether openraft can use `hint`. It panics if an index has no successor.
+/// Returns whether a conflict hint is safe to pass to openraft. The hint must not be too long, and
+/// its indexes must be in ascending order. No index may be `u64::MAX`, because that would make
+/// openraft panic.
 fn is_valid_hint<C: RaftTypeConfig>(hint: &[LogIdOf<C>]) -> bool {
     hint.len() <= CONFLICT_HINT_IDS_MAX
         && hint.is_sorted_by(|a, b| a.index() < b.index())

@@ -1,11 +1,13 @@
-//! Frames that batch the heartbeats of all groups, and frames that batch the responses.
+//! Encodes and decodes the frames that batch the heartbeats of all groups, and the frames that
+//! batch the responses.
 //!
 //! A heartbeat frame contains its frame number, followed by the group ID, length and bytes of each
-//! heartbeat. A heartbeat is identified by its position in the frame. Its bytes are opaque to this
-//! module.
+//! heartbeat. A heartbeat is identified by its position in the frame. This module does not
+//! interpret the bytes of a heartbeat.
 //!
-//! A response frame lists responses in order of position. Each starts with a varint that holds the
-//! number of skipped positions and the kind of response, followed by the payload for that kind.
+//! A response frame lists the responses in the order of their heartbeats, and may skip heartbeats.
+//! Each response starts with a varint that holds the kind of response and the number of heartbeats
+//! skipped since the previous response. The payload for that kind of response follows.
 
 use bytes::{Bytes, BytesMut};
 
@@ -18,12 +20,13 @@ use crate::{GroupId, Refusal};
 /// Maximum size in bytes of the group ID and length that precede a heartbeat.
 pub(crate) const HEARTBEAT_HEAD_BYTES_MAX: usize = 2 * varint::VARINT_BYTES_MAX;
 
-/// Starts a frame by writing its number.
+/// Starts a heartbeat frame by writing the frame's sequence number.
 pub(crate) fn begin(into: &mut BytesMut, number: u64) {
     varint::put(into, number);
 }
 
-/// Returns the size in a frame of a heartbeat whose body is `body` bytes long.
+/// Returns how many bytes a heartbeat of `group` occupies in a frame, including its group ID and
+/// length prefix. `body` is the length of the encoded heartbeat.
 pub(crate) const fn heartbeat_bytes(group: GroupId, body: usize) -> usize {
     varint::length(group.get()) + varint::length(body as u64) + body
 }
@@ -35,14 +38,15 @@ pub(crate) fn put_heartbeat(into: &mut BytesMut, group: GroupId, body: &[u8]) {
     into.extend_from_slice(body);
 }
 
-/// Splits a heartbeat frame or a late response frame into its frame number and the remaining bytes.
+/// Reads the sequence number at the start of `frame`, and returns it with the remaining bytes. Both
+/// heartbeat frames and frames of delayed responses start with such a number.
 pub(crate) fn number(mut frame: &[u8]) -> Result<(u64, &[u8]), WireError> {
     let number = varint::take(&mut frame)?;
     Ok((number, frame))
 }
 
-/// Parses the heartbeats that follow the frame number. The entire frame is validated first, so a
-/// malformed frame has no effect.
+/// Parses the heartbeats in a frame, and returns the group ID and bytes of each. `frame` must start
+/// after the frame number. If any part of the frame is malformed, no heartbeats are returned.
 pub(crate) fn heartbeats(frame: &[u8]) -> Result<Vec<(GroupId, &[u8])>, WireError> {
     let mut rest = frame;
     let mut heartbeats = Vec::new();
@@ -60,14 +64,16 @@ pub(crate) fn heartbeats(frame: &[u8]) -> Result<Vec<(GroupId, &[u8])>, WireErro
 pub(crate) type BeatAnswer = Result<Bytes, Refusal>;
 
 const KIND_BITS: u32 = 2;
-/// The common "matched" response, which needs no payload.
+/// Marks the most common response, which says that the follower's log matches. This kind of
+/// response has no payload.
 const KIND_MATCHED: u64 = 0;
-/// Any other response, followed by its length and bytes.
+/// Marks a response other than "matched". The length and the bytes of the response follow.
 const KIND_REPLY: u64 = 1;
-/// A refusal, followed by its code and its length-prefixed text.
+/// Marks a heartbeat that was refused. The refusal code and the length-prefixed text follow.
 const KIND_REFUSAL: u64 = 2;
 
-/// Builds a response frame. Responses must be added in order of position.
+/// Builds a frame of heartbeat responses. Responses must be added in the order in which their
+/// heartbeats appeared in the request frame.
 #[derive(Debug)]
 pub(crate) struct AnswerFrame {
     body: BytesMut,
@@ -76,8 +82,10 @@ pub(crate) struct AnswerFrame {
 }
 
 impl AnswerFrame {
-    /// Creates a frame of at most `limit` bytes. For late responses, `number` is the number of the
-    /// heartbeat frame.
+    /// Creates an empty response frame that may grow to `limit` bytes.
+    ///
+    /// Pass `None` as `number` for the direct reply to a heartbeat frame. For responses that are
+    /// sent later, pass the number of the heartbeat frame that they belong to.
     pub(crate) fn new(number: Option<u64>, limit: usize) -> Self {
         let mut body = BytesMut::with_capacity(256);
         if let Some(number) = number {
@@ -90,8 +98,9 @@ impl AnswerFrame {
         }
     }
 
-    /// Appends the response for position `place`, which must follow all earlier positions. Returns
-    /// `false` if it does not fit.
+    /// Appends the response to the heartbeat at index `place` in the request frame. The index must
+    /// be higher than in all earlier calls. Returns `false` if the response does not fit in this
+    /// frame.
     pub(crate) fn put(&mut self, place: u32, answer: &BeatAnswer) -> bool {
         let before = self.body.len();
         let passed = u64::from(place).saturating_sub(self.next_place) << KIND_BITS;
@@ -133,8 +142,11 @@ impl AnswerFrame {
     }
 }
 
-/// Reads the next response and its position from `rest`, the unread part of the frame `whole`.
-/// `next_place` must start at 0.
+/// Reads the next response from a response frame. Returns the index of the heartbeat that the
+/// response belongs to, and the response itself.
+///
+/// `whole` is the entire frame, and `rest` is its unread part. `next_place` tracks the index
+/// between calls and must be 0 for the first call.
 pub(crate) fn take_answer(
     whole: &Bytes,
     rest: &mut &[u8],

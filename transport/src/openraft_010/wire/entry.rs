@@ -1,8 +1,8 @@
 //! Encodes and decodes a single log entry.
 //!
-//! For openraft's default entry type, the log ID is encoded without field names, separately from
-//! the application's command. The field names of a log ID would take longer to process than a small
-//! command.
+//! If the application uses openraft's default entry type, the log ID and the command are encoded
+//! separately, and the log ID is encoded without field names. Processing the field names of a log
+//! ID would take longer than processing a small command.
 
 use std::any::Any;
 
@@ -16,12 +16,12 @@ use crate::raft_common::host_value::{ValueForm, decode_value, encode_value};
 use crate::raft_common::wire::entries::with_length;
 use crate::raft_common::wire::{self, FrameLimits};
 
-/// The first byte of an entry encoded as a log ID and a command. Other entries start like any
-/// application value (R19).
+/// The first byte of an entry whose log ID and command are encoded separately. Any other entry
+/// starts with the same format tag as other application values (R19).
 const COMMAND: u8 = 2;
 
-/// Appends a length-prefixed entry and returns its size in bytes. A size over the limit means that
-/// no smaller encoding is available.
+/// Appends a length-prefixed log entry and returns its size in bytes. The size can exceed the limit
+/// in `limits` if the entry has no smaller encoding, so the caller must check it.
 pub(super) fn encode_entry<C: RaftTypeConfig>(
     entry: &C::Entry,
     limits: FrameLimits,
@@ -66,8 +66,8 @@ pub(super) fn decode_entry<C: RaftTypeConfig>(
     Ok(C::Entry::new_normal(log_id, decode_value(form, command)?))
 }
 
-/// Returns the log ID and command of an entry, if it has openraft's default entry type and contains
-/// a command.
+/// Returns the log ID and the command of `entry`. Returns `None` if the entry contains no command,
+/// or if the application uses a custom entry type.
 fn parts<C: RaftTypeConfig>(entry: &C::Entry) -> Option<(&LogIdOf<C>, &C::D)> {
     let entry: &dyn Any = entry;
     let entry = entry.downcast_ref::<Entry<CommittedLeaderIdOf<C>, EntryPayloadOf<C>>>()?;
@@ -101,7 +101,7 @@ mod tests {
         entry
     }
 
-    /// Protocol rule R19: covers entries with and without a command.
+    /// Protocol rule R19: entries with and without a command decode to the entry that was encoded.
     #[test]
     fn entries_round_trip() {
         let membership = Membership::new_with_defaults(vec![[1, 2].into()], [3]);

@@ -41,7 +41,7 @@ const LIMITS: FrameLimits = FrameLimits {
     form: ValueForm::Positional,
 };
 
-/// Protocol rules R4, V1: version and method numbers.
+/// Protocol rules R4, V1: the version numbers and method numbers have the specified values.
 #[test]
 fn versions() {
     assert_eq!(RAFT_WIRE_VERSION, 5);
@@ -62,7 +62,7 @@ fn versions() {
     assert_eq!(HEARTBEATS.get(), 0xffff_ffff_ffff_fffe);
 }
 
-/// Protocol rules R6, R7: an append frame.
+/// Protocol rules R6, R7: an append frame encodes to the expected bytes and decodes again.
 #[test]
 fn append_frame() {
     let request = AppendEntriesRequest::<TestConfig> {
@@ -98,7 +98,7 @@ fn append_frame() {
     );
 }
 
-/// Protocol rule R8: the responses to an append frame.
+/// Protocol rule R8: each kind of append response encodes to the expected bytes.
 #[test]
 fn append_replies() {
     let cases = [
@@ -121,7 +121,8 @@ fn append_replies() {
     }
 }
 
-/// Protocol rule R8: only openraft 0.10.2 produces hints, and only protocol 5 carries them.
+/// Protocol rule R8: a conflict response includes a hint only if the follower runs openraft 0.10.2
+/// and the link uses at least protocol version 5.
 #[test]
 fn conflict_hint_is_sent_only_if_both_ends_support_it() {
     let (rejected, hint) = (log_id(2, 1, 9), vec![log_id(1, 1, 4)]);
@@ -137,7 +138,8 @@ fn conflict_hint_is_sent_only_if_both_ends_support_it() {
     assert_eq!(reply(5), expected);
 }
 
-/// Protocol rule R8: openraft receives a hint only if it is bounded and ordered.
+/// Protocol rule R8: a conflict hint is passed to openraft only if it is not too long and its log
+/// IDs are in ascending order.
 #[test]
 fn conflict_hint_is_validated() {
     let prev = log_id(2, 1, 900);
@@ -157,7 +159,8 @@ fn conflict_hint_is_validated() {
     }
 }
 
-/// Protocol rule R9: vote and pre-vote.
+/// Protocol rule R9: vote requests and responses encode to the expected bytes. Pre-votes use the
+/// same format.
 #[test]
 fn votes() {
     let request = VoteRequest::<TestConfig>::new(candidate(4, 2), Some(log_id(3, 1, 9)));
@@ -199,7 +202,7 @@ fn votes() {
     assert_eq!(VoteReply::decode(&bytes).unwrap(), response);
 }
 
-/// Protocol rule R10: a leadership transfer and its responses.
+/// Protocol rule R10: a leadership transfer request and its responses encode to the expected bytes.
 #[test]
 fn transfer_of_leadership() {
     let request =
@@ -242,7 +245,8 @@ fn meta() -> SnapshotMetaOf<TestConfig> {
     }
 }
 
-/// Protocol rule R11: a snapshot header and the response.
+/// Protocol rule R11: a snapshot header and the response to a snapshot encode to the expected
+/// bytes.
 #[test]
 fn snapshot() {
     for (offset, golden) in [(0, "00"), (999, "fbe703"), (1_000, "fbe803")] {
@@ -271,7 +275,8 @@ fn snapshot() {
     assert_eq!(SnapshotReply::decode(&bytes).unwrap(), response);
 }
 
-/// Protocol rule R14: a snapshot offer request and its responses.
+/// Protocol rule R14: the request that asks how much of a snapshot the receiver has, and each
+/// possible response, encode to the expected bytes.
 #[test]
 fn snapshot_offer() {
     for (discard, golden) in [(false, "00"), (true, "01")] {
@@ -306,7 +311,7 @@ fn snapshot_offer() {
     }
 }
 
-/// Protocol rule R12: messages that break openraft's assumptions.
+/// Protocol rule R12: decoding rejects messages that would violate openraft's assumptions.
 #[test]
 fn implausible_messages_are_refused() {
     // A candidate's vote in a leader's message, and vice versa.
@@ -375,7 +380,8 @@ fn implausible_messages_are_refused() {
     }
 }
 
-/// Protocol rule R12: openraft would stop the group's core task when it looks up the missing node.
+/// Protocol rule R12: a membership is rejected if it has an empty voter set, or a voter without a
+/// `Node` entry. Looking up a missing `Node` would stop openraft's core task for the group.
 #[test]
 fn invalid_membership_is_refused() {
     let bytes = |text: &str| -> Vec<u8> {

@@ -19,8 +19,8 @@ use crate::openraft_010::testing::{TestConfig, entry, leader_vote, log_id};
 use crate::raft_common::host_value::ValueForm;
 use crate::raft_common::wire::{FrameLimits, SnapshotOfferReply, encode, encode_head};
 
-/// Parses the method names and numbers from the source, so that new constants are picked up
-/// automatically.
+/// Returns the name and number of every Raft method. They are parsed from the source of `mod.rs`,
+/// so that new methods are included automatically.
 fn methods() -> Vec<(&'static str, u16)> {
     let source = include_str!("mod.rs");
     let constants = source.lines().filter_map(|line| {
@@ -127,14 +127,16 @@ fn answers(of: Option<u64>) -> Bytes {
     frame.finish()
 }
 
-/// A method, its actual request and response bytes, and the expected bytes in hex.
+/// A test case. It holds the name and number of a method, the encoded request and response, and the
+/// expected bytes of both in hex.
 type Row = (
     (&'static str, u16),
     (Bytes, Bytes),
     (&'static str, &'static str),
 );
 
-/// Protocol rule R19: the methods that encode application values with field names.
+/// Protocol rule R19: returns the test cases for the methods that encode application values with
+/// field names.
 fn named_rows(matched: Bytes) -> [Row; 2] {
     [
         (
@@ -160,7 +162,8 @@ fn named_rows(matched: Bytes) -> [Row; 2] {
     ]
 }
 
-/// Protocol rules R4, R7 to R11, R14 to R16: a request and a response for each method.
+/// Protocol rules R4, R7 to R11, R14 to R16: for each method, a request and a response encode to
+/// the expected bytes.
 #[test]
 fn every_method_has_golden_bytes() {
     let matched = AppendReply::<TestConfig>::Matched(Some(log_id(3, 1, 5)));

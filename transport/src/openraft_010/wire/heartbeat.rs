@@ -1,8 +1,9 @@
 //! Encodes and decodes one group's heartbeat and its response.
 //!
-//! Once a leader's log has an entry from its own term, its heartbeats use a short form of a few
-//! bytes. In that form the leader is implied by the sender, and the log IDs belong to that leader.
-//! All other heartbeats use the full form.
+//! A heartbeat has two encodings. Once a leader's log has an entry from the leader's own term, its
+//! heartbeats use the short form, which takes only a few bytes. The short form omits the leader ID
+//! from the vote and the log IDs, because the receiver can derive it from the sender. All other
+//! heartbeats use the full form.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::RaftTypeConfig;
@@ -17,23 +18,27 @@ use crate::raft_common::wire::{
     AppendHead, WireError, check_leader_vote, decode, encode_tagged, split_tag,
 };
 
-/// Tag of the full form, which includes every field.
+/// The first byte of a heartbeat in the full encoding, which includes every field.
 const WHOLE: u8 = 0;
-/// Tag of the short form. The vote is the sender's committed vote, so only its term is sent. The
-/// log IDs belong to that leader, so only their indexes are sent.
+/// The first byte of a heartbeat in the short encoding. This encoding contains only the term of the
+/// vote and the indexes of the log IDs. The receiver fills in the sender as the leader of that
+/// term.
 const SHORT: u8 = 1;
 
-/// In the short form, `prev_log_id` is encoded as its index plus this offset, or as 0 for `None`.
+/// In the short heartbeat encoding, `prev_log_id` is written as its index plus this offset. The
+/// value 0 stands for `None`.
 const PREV_SOME: u64 = 1;
-/// In the short form, this value means that `leader_commit` equals `prev_log_id`.
+/// In the short heartbeat encoding, `leader_commit` is written as this value if it equals
+/// `prev_log_id`.
 const COMMIT_IS_PREV: u64 = 1;
-/// In the short form, any other `leader_commit` is encoded as its index plus this offset.
+/// In the short heartbeat encoding, a `leader_commit` that differs from `prev_log_id` is written as
+/// its index plus this offset.
 const COMMIT_SOME: u64 = 2;
 
-/// Appends an encoded heartbeat. `request` must have no entries.
+/// Encodes `request` as a heartbeat and appends it to `into`. The request must have no entries.
 ///
-/// `own` is this node's Raft ID, if the receiver can derive it from the certificate. Without it,
-/// the heartbeat uses the full form.
+/// `own` is the Raft ID of this node. Pass `None` if the receiver cannot derive that ID from this
+/// node's certificate. The heartbeat then always uses the full encoding, which includes the ID.
 pub(crate) fn encode_heartbeat<C: RaftTypeConfig>(
     request: AppendEntriesRequest<C>,
     own: Option<&C::NodeId>,
@@ -54,8 +59,8 @@ pub(crate) fn encode_heartbeat<C: RaftTypeConfig>(
     RaftCodec::encode(&head, into)
 }
 
-/// Returns the short encodings of `prev_log_id` and `leader_commit`, or `None` if the heartbeat
-/// needs the full form.
+/// Returns the two integers that represent `prev_log_id` and `leader_commit` in the short heartbeat
+/// encoding. Returns `None` if the heartbeat needs the full encoding.
 fn short_form<C: RaftTypeConfig>(
     request: &AppendEntriesRequest<C>,
     own: &C::NodeId,
@@ -81,7 +86,8 @@ fn short_form<C: RaftTypeConfig>(
     Some((before, committed))
 }
 
-/// Returns a leader's committed vote and the leader ID used in its log IDs.
+/// Returns the committed vote of `node` as the leader of `term`, and the leader ID that appears in
+/// the log IDs of that leader.
 fn vote_of<C: RaftTypeConfig>(
     term: C::Term,
     node: C::NodeId,
@@ -132,9 +138,9 @@ pub(crate) fn decode_heartbeat<C: RaftTypeConfig>(
 /// The response to a heartbeat.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum HeartbeatReply<C: RaftTypeConfig> {
-    /// The log contains the heartbeat's `prev_log_id`.
+    /// The follower's log contains the heartbeat's `prev_log_id`.
     Matched,
-    /// The log does not contain the heartbeat's `prev_log_id`.
+    /// The follower's log does not contain the heartbeat's `prev_log_id`.
     Conflict,
     /// The follower has seen a higher vote.
     HigherVote(VoteOf<C>),
@@ -163,8 +169,8 @@ impl<C: RaftTypeConfig> HeartbeatReply<C> {
         }
     }
 
-    /// Checks that this is a possible response to a heartbeat with `prev` as its `prev_log_id`, and
-    /// converts it for openraft.
+    /// Validates this response and converts it to the type that openraft expects. `prev` is the
+    /// `prev_log_id` of the heartbeat that was sent.
     pub(crate) fn judge(self, prev: Option<LogIdOf<C>>) -> Result<AppendOutcome<C>, WireError> {
         match (self, prev) {
             (Self::Matched, prev) => Ok(Ok(prev)),
@@ -177,5 +183,6 @@ impl<C: RaftTypeConfig> HeartbeatReply<C> {
     }
 }
 
-/// The one-byte encoding of the common "matched" response. A response frame reduces it to two bits.
+/// The single byte that encodes `HeartbeatReply::Matched`, the most common response. In a frame of
+/// batched responses, it is shortened further to two bits.
 pub(crate) const HEARTBEAT_MATCHED: u8 = 1;

@@ -44,7 +44,8 @@ fn parts(request: &Request) -> impl PartialEq + std::fmt::Debug {
     (request.vote, request.prev_log_id, request.leader_commit)
 }
 
-/// Protocol rule R16: both forms of a heartbeat.
+/// Protocol rule R16: heartbeats encode to the expected bytes, in both the short and the full
+/// encoding.
 #[test]
 fn heartbeats_match_golden_bytes() {
     let vote = leader_vote(3, 1);
@@ -84,7 +85,7 @@ fn heartbeats_match_golden_bytes() {
     );
 }
 
-/// Protocol rule R16: the responses to a heartbeat.
+/// Protocol rule R16: each kind of heartbeat response encodes to the expected bytes.
 #[test]
 fn heartbeat_responses_match_golden_bytes() {
     let prev = Some(log_id(3, 1, 9));
@@ -112,7 +113,7 @@ fn heartbeat_responses_match_golden_bytes() {
     ));
 }
 
-/// Protocol rules R12, R16: heartbeats that no correct node sends.
+/// Protocol rules R12, R16: decoding rejects heartbeats that no correct node would send.
 #[test]
 fn invalid_heartbeats_are_refused() {
     let candidate = request(VoteOf::<TestConfig>::new(3, 1), None, None);
@@ -136,7 +137,7 @@ fn invalid_heartbeats_are_refused() {
     }
 }
 
-/// Protocol rule R15: a frame of heartbeats.
+/// Protocol rule R15: a frame with several heartbeats encodes to the expected bytes.
 #[test]
 fn heartbeat_frame_matches_golden_bytes() {
     let mut bytes = BytesMut::new();
@@ -181,7 +182,8 @@ fn answers(frame: &Bytes) -> Result<Vec<(usize, BeatAnswer)>, WireError> {
     Ok(answers)
 }
 
-/// Protocol rule R15: a response frame, both as the direct reply and as a late one.
+/// Protocol rule R15: a frame of heartbeat responses encodes to the expected bytes, both when it is
+/// the direct reply to a heartbeat frame and when it is sent later.
 #[test]
 fn response_frame_matches_golden_bytes() {
     let said: [(u32, BeatAnswer); 4] = [
@@ -207,7 +209,8 @@ fn response_frame_matches_golden_bytes() {
     assert_eq!(hex(&late.finish()), "ac0208");
 }
 
-/// Protocol rule R15: a response must refer to a valid position in a frame.
+/// Protocol rule R15: a heartbeat response is rejected if it is malformed, or if it refers to a
+/// position that no heartbeat frame can have.
 #[test]
 fn malformed_or_out_of_range_responses_are_refused() {
     let last = u32::try_from(HEARTBEATS_PER_FRAME_MAX).unwrap() - 1;

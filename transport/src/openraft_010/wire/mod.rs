@@ -46,11 +46,13 @@ use crate::raft_common::wire::{WireError, check_voters};
 /// The first protocol version that has conflict hints and [`method::TRANSFER_VOTE`].
 const HINTS_AND_TRANSFER_VOTES_SINCE: u16 = 5;
 
-/// Method numbers, which appear in the header of a call, an append session or a snapshot transfer.
+/// The method numbers that identify the kind of a Raft message. The number is sent in the header of
+/// each call, append stream and snapshot transfer.
 pub(crate) mod method {
-    /// A session of append frames.
+    /// A stream of append requests, which replicates log entries.
     pub(crate) const APPEND: u16 = 1;
-    /// An append without entries, batched with those of other groups.
+    /// A heartbeat, which is an append without entries. It is sent in a batch with the heartbeats
+    /// of other groups.
     pub(crate) const HEARTBEAT: u16 = 2;
     /// A vote request, sent as a call on the Control lane.
     pub(crate) const VOTE: u16 = 3;
@@ -64,15 +66,18 @@ pub(crate) mod method {
     pub(crate) const SNAPSHOT_OFFER: u16 = 7;
     /// Like [`APPEND`], but entries are encoded with field names.
     pub(crate) const APPEND_NAMED: u16 = 8;
-    /// Like [`SNAPSHOT`], but nodes are encoded with field names.
+    /// Like [`SNAPSHOT`], but the header, which contains the application's `Node` values, is
+    /// encoded with field names.
     pub(crate) const SNAPSHOT_NAMED: u16 = 9;
     /// Like [`VOTE`], but names the leader that has transferred its leadership to the candidate.
     pub(crate) const TRANSFER_VOTE: u16 = 10;
 
-    /// A frame of heartbeats from all groups, sent to the node as a call on the Control lane.
+    /// A batch of heartbeats from any number of groups. It is sent as a call on the Control lane,
+    /// addressed to the peer's heartbeat service rather than to one group.
     pub(crate) const BEATS: u16 = 1;
-    /// Heartbeat responses that missed the reply to their frame, sent to the node as a call on the
-    /// Control lane.
+    /// A batch of heartbeat responses that were not ready when the reply to their heartbeat frame
+    /// was sent. It is sent as a separate call on the Control lane, addressed to the peer's
+    /// heartbeat service.
     pub(crate) const LATE_ANSWERS: u16 = 2;
 }
 
@@ -102,8 +107,11 @@ impl<C: RaftTypeConfig> RaftTypes for C {
     }
 }
 
-/// Validates a membership with [`check_voters`]. A custom membership type has rules of its own,
-/// which only its `Deserialize` implementation can check.
+/// Checks that a membership has no empty voter set, and has a `Node` entry for every voter (see
+/// [`check_voters`]).
+///
+/// A custom membership type is always accepted. Such a type has its own rules, which only its
+/// `Deserialize` implementation can check.
 fn check_membership<C: RaftTypeConfig>(
     membership: &<C as MembershipTypes>::Stored,
 ) -> Result<(), WireError> {

@@ -1,7 +1,8 @@
-//! Encodes and decodes the header of a snapshot transfer and the response.
+//! Encodes and decodes the header of a snapshot transfer, and the response to the transfer.
 //!
-//! On the lane, the header is followed by the raw bytes from `offset` to `length`, and then by the
-//! BLAKE3 hash of all `length` bytes. The hash comes last so that a file is read only once.
+//! The sender writes the header, then the raw snapshot bytes from `offset` to `length`, and finally
+//! the BLAKE3 hash of the whole snapshot. The hash comes last so that the sender has to read a file
+//! only once.
 
 use openraft::RaftTypeConfig;
 #[cfg(test)]
@@ -25,7 +26,8 @@ pub(crate) struct SnapshotHead<C: RaftTypeConfig> {
     last_membership: StoredMembershipOf<C>,
     /// The size of the snapshot in bytes, excluding the hash.
     pub(crate) length: u64,
-    /// The number of leading bytes that the receiver already has, which are not sent.
+    /// The offset at which the transfer starts. The receiver already has the bytes before this
+    /// offset, so they are not sent.
     pub(crate) offset: u64,
 }
 
@@ -52,7 +54,7 @@ impl<C: RaftTypeConfig> SnapshotHead<C> {
         Ok(head)
     }
 
-    /// Returns the claim that identifies this snapshot and the leader sending it.
+    /// Returns a value that identifies the snapshot and the leader that is sending it.
     pub(crate) fn claim(&self) -> Claim<C> {
         Claim::new(&self.vote, self.last_log_id.clone(), self.length)
     }

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::wire::{WireError, check_leader_vote, decode, encode_tagged, split_tag};
 
-/// Notifies every node that the leader is transferring leadership to node `to`.
+/// The request with which a leader tells every node that it is transferring leadership to the node
+/// in the `to` field.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct TransferRequest<C: RaftTypeConfig> {

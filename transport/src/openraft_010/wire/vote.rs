@@ -32,10 +32,12 @@ impl<C: RaftTypeConfig> From<VoteRequest<C>> for VoteRequestBody<C> {
     }
 }
 
-/// The body of a `TRANSFER_VOTE` call: the candidate's vote, its last log ID and the leader's vote.
+/// The body of a `TRANSFER_VOTE` call. It holds the candidate's vote, the candidate's last log ID,
+/// and the vote of the leader that authorized the leadership transfer.
 type TransferVoteBody<C> = (VoteOf<C>, Option<LogIdOf<C>>, VoteOf<C>);
 
-/// Returns the method and the body of a vote request to a peer that speaks protocol `version`.
+/// Encodes a vote request for a peer that uses protocol `version`. Returns the method number to
+/// call and the encoded body.
 pub(crate) fn encode_vote<C: RaftTypeConfig>(
     request: VoteRequest<C>,
     claim: TransferClaim<C>,
@@ -60,7 +62,9 @@ pub(crate) fn encode_vote<C: RaftTypeConfig>(
 
 /// Decodes a vote or pre-vote request and checks that a correct candidate could have sent it.
 ///
-/// The returned request is an ordinary one. Use [`honor_claim`] to apply the transfer claim.
+/// The returned request is never marked as a leadership transfer. If the candidate says that
+/// leadership was transferred to it, that is returned separately. Pass both values to
+/// [`honor_claim`], which verifies the transfer and marks the request.
 pub(crate) fn decode_vote<C: RaftTypeConfig>(
     method: u16,
     bytes: &[u8],
@@ -85,15 +89,17 @@ pub(crate) fn decode_vote<C: RaftTypeConfig>(
     Ok((VoteRequest::new(vote, last_log_id), claim))
 }
 
-/// Marks `request` as a leadership transfer if `claim` refers to the leader that this node follows.
+/// Marks a vote request as part of a leadership transfer, but only if the leader that this node
+/// follows has authorized the transfer. `claim` is what the candidate says about the transfer, and
+/// `followed` is this node's current vote.
 ///
 /// A transfer overrides the leader's lease, so only that leader may authorize it. Otherwise a
 /// delayed request from an earlier transfer could elect a second leader while lease reads are still
 /// being served. openraft 0.10.0-alpha.37 does not check this itself.
 ///
-/// An anonymous claim still identifies its leader. A leader starts its term with an entry, and the
-/// target of a transfer only campaigns once it has the leader's whole log. The candidate's last
-/// entry therefore comes from the leader that authorized it.
+/// If the request does not name the authorizing leader, the candidate's last log entry identifies
+/// that leader. This works because every leader starts its term by writing an entry, and the target
+/// of a transfer only campaigns once it has the leader's whole log.
 pub(crate) fn honor_claim<C: RaftTypeConfig>(
     request: VoteRequest<C>,
     claim: &TransferClaim<C>,

@@ -19,13 +19,15 @@ use crate::raft_common::wire::{
 pub(crate) enum AppendFrame {
     /// The encoded frame, which contains the entire request.
     Whole(Bytes),
-    /// Only this many of the request's entries fit in a frame.
+    /// The request does not fit in one frame. The variant holds the number of entries that would
+    /// fit.
     TooMany(u64),
     /// The request's first entry cannot be sent.
     Unsendable(UnsendableEntry),
 }
 
-/// Encodes a request without its entries, which is also the format of a heartbeat.
+/// Encodes the header of an append request, which is everything except the entries. A heartbeat
+/// consists of only this header.
 pub(crate) fn encode_head<C: RaftTypeConfig>(
     request: &AppendEntriesRequest<C>,
 ) -> Result<BytesMut, CodecError> {
@@ -85,7 +87,7 @@ pub(crate) fn decode_append<C: RaftTypeConfig>(
     })
 }
 
-/// The leader's vote and the log range of an append.
+/// The leader's vote in an append request, and the range of log entries that the request contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AppendRange<I: NodeId> {
     pub(crate) vote: Vote<I>,
@@ -110,9 +112,10 @@ impl<I: NodeId> AppendRange<I> {
 /// The response to an append.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AppendReply<I: NodeId> {
-    /// The log matches and is flushed up to this ID.
+    /// The follower's log matches the leader's log up to this log ID, and has been flushed that
+    /// far.
     Matched(Option<LogId<I>>),
-    /// The log does not contain the request's `prev_log_id`.
+    /// The follower's log does not contain the request's `prev_log_id`.
     Conflict,
     /// The follower has seen a higher vote.
     HigherVote(Vote<I>),
@@ -123,7 +126,8 @@ impl<I: NodeId> AppendReply<I> {
     const CONFLICT: u8 = 2;
     const HIGHER_VOTE: u8 = 3;
 
-    /// Converts openraft's response to a request that covers `range`.
+    /// Converts openraft's response to an append request into the form that is sent to the leader.
+    /// `range` describes the entries in the request.
     pub(crate) fn new(response: AppendEntriesResponse<I>, range: AppendRange<I>) -> Self {
         match response {
             AppendEntriesResponse::Success => Self::Matched(range.last),
@@ -152,11 +156,14 @@ impl<I: NodeId> AppendReply<I> {
         }
     }
 
-    /// Checks that this is a possible response to `sent`, and converts it to openraft's response
-    /// for a request that ends at `last`. `sent` may be only a prefix of that request.
+    /// Validates this response and converts it to openraft's response type.
     ///
-    /// openraft trusts what a follower reports about its log, and panics on a conflict before the
-    /// first entry, so the check has to happen here.
+    /// `sent` is the range of entries that was actually sent. `last` is the last log ID of the
+    /// request that openraft is waiting for, which may extend beyond `sent`.
+    ///
+    /// The validation has to happen here, because openraft trusts what a follower reports about its
+    /// log. For example, openraft panics if a follower reports a conflict before the first log
+    /// entry.
     pub(crate) fn judge(
         self,
         sent: &AppendRange<I>,
@@ -184,10 +191,11 @@ impl<I: NodeId> AppendReply<I> {
     }
 }
 
-/// Returns whether `vote` is higher than `than`.
+/// Returns whether `vote` is higher than the vote `than`.
 ///
 /// With openraft's `single-term-leader` feature, two leader IDs can be incomparable, and comparing
-/// their committed votes would panic. No correct node sees both, so this returns `false`.
+/// their committed votes would panic. This function returns `false` in that case, because no
+/// correct node ever sees two such votes.
 fn is_higher<I: NodeId>(vote: &Vote<I>, than: &Vote<I>) -> bool {
     let compares = vote.leader_id().partial_cmp(than.leader_id()).is_some();
     (compares || !(vote.is_committed() && than.is_committed())) && vote > than

@@ -56,7 +56,7 @@ fn whole(request: &AppendEntriesRequest<TestConfig>) -> Bytes {
     }
 }
 
-/// Protocol rules V1, R18: an append.
+/// Protocol rules V1, R18: an append request encodes to the expected bytes and decodes again.
 #[test]
 fn append_frames_match_golden_bytes() {
     let request = request(&["a", "bc"]);
@@ -77,7 +77,7 @@ fn append_frames_match_golden_bytes() {
     );
 }
 
-/// Protocol rules V1, R18: a heartbeat consists of only the header.
+/// Protocol rules V1, R18: a heartbeat is encoded as just the header of an append frame.
 #[test]
 fn a_heartbeat_is_an_append_without_entries() {
     let request = request(&[]);
@@ -86,8 +86,8 @@ fn a_heartbeat_is_an_append_without_entries() {
     assert_eq!(hex(&head), "0b0000000402010103020701030206");
 }
 
-/// Protocol rule R18: a request at the limit fits. One byte more, and openraft is told how many
-/// entries fit.
+/// Protocol rule R18: a request of exactly the frame size limit fits in one frame. If the request
+/// is one byte larger, the encoder reports how many of its entries fit.
 #[test]
 fn oversized_request_reports_how_many_entries_fit() {
     let texts = |length: usize| "x".repeat(length);
@@ -107,7 +107,8 @@ fn oversized_request_reports_how_many_entries_fit() {
     assert!(matches!(frame, AppendFrame::TooMany(1)), "{frame:?}");
 }
 
-/// Protocol rules V1, R18: vote messages and append responses.
+/// Protocol rules V1, R18: vote requests, vote responses and append responses encode to the
+/// expected bytes.
 #[test]
 fn votes_and_append_responses_match_golden_bytes() {
     let vote = VoteRequest::new(Vote::new(5, 3), Some(log_id(4, 9)));
@@ -146,7 +147,8 @@ fn meta() -> SnapshotMeta<u64, EmptyNode> {
     }
 }
 
-/// Protocol rules V1, R18: a snapshot and the offer request that precedes it.
+/// Protocol rules V1, R18: the snapshot header, its response, and the request that asks how much of
+/// a snapshot the receiver has all encode to the expected bytes.
 #[test]
 fn snapshot_messages_match_golden_bytes() {
     let head = SnapshotHead::new(Vote::new_committed(4, 2), meta(), 1_000, 500);
@@ -178,7 +180,7 @@ fn snapshot_messages_match_golden_bytes() {
     assert_eq!(hex(&encode(&reply).unwrap()), "040201");
 }
 
-/// Protocol rule R12: messages that no correct node sends.
+/// Protocol rule R12: decoding rejects messages that no correct node would send.
 #[test]
 fn implausible_messages_are_refused() {
     let mut gap = request(&["a", "b"]);
@@ -208,7 +210,8 @@ fn implausible_messages_are_refused() {
     }
 }
 
-/// Protocol rule R8: some responses make openraft panic, so only plausible ones may reach it.
+/// Protocol rule R8: an append response is passed to openraft only if it is consistent with the
+/// entries that were sent. An inconsistent response could make openraft panic.
 #[test]
 fn response_is_validated_against_the_sent_range() {
     let sent = AppendRange {

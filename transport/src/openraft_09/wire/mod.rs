@@ -28,9 +28,10 @@ use crate::raft_common::node_ids::NodeIds;
 
 pub(super) use openraft09::{LogId, Vote};
 
-/// Method numbers, each 32 higher than the corresponding one for openraft 0.10.
+/// The method numbers that identify openraft 0.9 messages. Each number is 32 higher than the number
+/// of the same method for openraft 0.10.
 pub(super) mod method {
-    /// A session of append frames.
+    /// A stream of append requests, which replicates log entries.
     pub(crate) const APPEND: u16 = 33;
     /// An append without entries, sent as a call on the Control lane.
     pub(crate) const HEARTBEAT: u16 = 34;
@@ -42,7 +43,8 @@ pub(super) mod method {
     pub(crate) const SNAPSHOT_OFFER: u16 = 39;
     /// Like [`APPEND`], but entries are encoded with field names.
     pub(crate) const APPEND_NAMED: u16 = 40;
-    /// Like [`SNAPSHOT`], but nodes are encoded with field names.
+    /// Like [`SNAPSHOT`], but the header, which contains the application's `Node` values, is
+    /// encoded with field names.
     pub(crate) const SNAPSHOT_NAMED: u16 = 41;
 }
 

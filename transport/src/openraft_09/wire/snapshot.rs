@@ -10,7 +10,8 @@ use crate::raft_common::wire::{self, WireError, check_snapshot, check_voters};
 
 /// A request asking how much of a snapshot the receiver already has.
 pub(crate) type SnapshotOfferRequest<I> = wire::SnapshotOfferRequest<Ids<I>>;
-/// The receiver's vote, returned after it has installed the snapshot or seen a higher vote.
+/// The response to a snapshot transfer. It holds the receiver's vote, and is sent after the
+/// receiver has installed the snapshot or rejected it because of a higher vote.
 #[cfg(test)]
 pub(crate) type SnapshotReply<I> = wire::SnapshotReply<Ids<I>>;
 
@@ -52,7 +53,7 @@ impl<I: NodeId, N: Node> SnapshotHead<I, N> {
         Ok(head)
     }
 
-    /// Returns the claim that identifies this snapshot and the leader sending it.
+    /// Returns a value that identifies the snapshot and the leader that is sending it.
     pub(crate) fn claim(&self) -> Claim<Ids<I>> {
         Claim::new(&self.vote, self.last_log_id.clone(), self.length)
     }

@@ -1,13 +1,14 @@
 //! Maps transport errors to the error kinds that openraft acts on.
 //!
-//! openraft looks only at the kind. It backs off after `Unreachable`, retries immediately after
-//! `Network` and `Timeout`, and stops the leader after `StorageError`. The matches here have no
-//! wildcards, so a new variant does not compile until its kind has been chosen.
+//! openraft looks only at the kind of an error. It backs off after `Unreachable`, retries
+//! immediately after `Network` and `Timeout`, and stops the leader after `StorageError`. The
+//! `match` expressions here have no wildcards, so a new error variant does not compile until its
+//! kind has been chosen.
 //!
-//! A lost link is `Unreachable`, because there is no link to retry on. A replaced link or a single
-//! broken stream is `Network`. A snapshot timeout is `Unreachable`, because openraft would
-//! otherwise resend the whole snapshot immediately. A stopped remote Raft is also `Unreachable`,
-//! because openraft has no error for that case.
+//! A lost link is reported as `Unreachable`, because there is no link to retry on. A replaced link
+//! or a single broken stream is reported as `Network`. A snapshot timeout is reported as
+//! `Unreachable`, because openraft would otherwise resend the whole snapshot immediately. A stopped
+//! remote Raft is also reported as `Unreachable`, because openraft has no error for that case.
 
 use std::io;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use super::wire::{OversizedEntry, UnsendableEntry, WireError};
 use crate::{CallError, GroupId, LinkEnd, Refusal, RefusalCode};
 
-/// The kind of RPC that a call was made for.
+/// The kind of Raft RPC that is being sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// Log replication or a heartbeat.
@@ -33,8 +34,10 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// Returns the verdict for a call whose deadline has passed. openraft would resend a timed-out
-    /// snapshot immediately and indefinitely, so for snapshots it must back off instead.
+    /// Returns the kind of error that openraft receives when an RPC of this kind times out.
+    ///
+    /// A snapshot timeout is reported as `Unreachable`, which makes openraft back off. After a
+    /// `Timeout`, openraft would resend the snapshot immediately and indefinitely.
     const fn after_deadline(self) -> Verdict {
         match self {
             Self::Append | Self::Vote | Self::TransferLeader => Verdict::Timeout,
@@ -46,17 +49,19 @@ impl Purpose {
 /// The kind of error that openraft receives, which determines how it reacts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// openraft backs off before retrying.
+    /// The peer is reported as unreachable, so openraft backs off before it retries.
     Unreachable,
-    /// openraft retries immediately.
+    /// The failure is reported as a network error, so openraft retries immediately.
     Network,
     /// The call timed out, and openraft retries immediately.
     Timeout,
-    /// Local storage failed, and openraft stops the leader. Only snapshots can report this.
+    /// Local storage failed, so openraft stops the leader. Only a snapshot transfer can fail in
+    /// this way.
     LocalStorage,
 }
 
-/// Returns the verdict for a transport error.
+/// Returns the kind of error that openraft receives when an RPC fails with the transport error
+/// `error`.
 pub(crate) const fn verdict(purpose: Purpose, error: &CallError) -> Verdict {
     match error {
         CallError::Cut { end, .. } => match end {
@@ -104,11 +109,11 @@ const fn refused(purpose: Purpose, refusal: &Refusal) -> Verdict {
 /// The caller, target and group of a call, for use in error messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Route {
-    /// This node.
+    /// The certificate ID of this node.
     pub(crate) own: u64,
-    /// The peer.
+    /// The certificate ID of the peer.
     pub(crate) target: u64,
-    /// The group.
+    /// The group that the call belongs to.
     pub(crate) group: GroupId,
 }
 
@@ -129,39 +134,44 @@ impl Route {
     }
 }
 
-/// A failure at the Raft message level, as opposed to a transport error.
+/// An error in building or interpreting a Raft message, as opposed to an error in the transport
+/// that carries the message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RaftCallError {
-    /// openraft tried to call this node itself, or a node that has no certificate ID (shown as 0).
+    /// The target of the RPC is not a valid peer. Either it is this node itself, or its Raft ID
+    /// does not map to a certificate ID, in which case the message shows the ID 0.
     #[error("node {} is not a valid peer of node {} (group {})", .0.target, .0.own, .0.group)]
     NoPeer(Route),
-    /// A log entry is too large for the peer, so replication cannot get past it.
+    /// A log entry is larger than the peer accepts. Replication to that peer is blocked at this
+    /// entry.
     #[error(
         "entry {} of group {} has {} bytes, but node {} accepts at most {}",
         .1.index, .0.group, .1.size, .0.target, .1.limit
     )]
     EntryTooLarge(Route, OversizedEntry),
-    /// The peer would fail to decode the entry at this index, or decode it incorrectly, so
-    /// replication cannot get past it.
+    /// The peer would fail to decode a log entry, or would decode it incorrectly. Replication to
+    /// that peer is blocked at this entry. The fields hold the route, the log index and the reason.
     #[error("entry {} of group {} cannot be sent to node {}: {}", .1, .0.group, .0.target, .2)]
     EntryUndecodable(Route, u64, String),
     /// A request could not be encoded, or a response could not be decoded.
     #[error("failed to encode or decode a message of group {} for node {}", .0.group, .0.target)]
     Wire(Route, #[source] WireError),
-    /// The peer's partial snapshot, of the given length in bytes, differs from ours. The peer was
-    /// told to discard it.
+    /// The part of the snapshot that the peer had stored differs from the snapshot on this node, so
+    /// the peer was told to discard it. The number is the length of that part in bytes.
     #[error(
         "node {} had a different partial snapshot of group {}: the first {} bytes do not match",
         .0.target, .0.group, .1
     )]
     OtherBytes(Route, u64),
-    /// The peer's offer changed while this node was hashing the offered prefix.
+    /// A snapshot transfer could not resume, because the peer's partial snapshot changed while this
+    /// node was hashing the corresponding part of its own snapshot.
     #[error(
         "node {} no longer offers the same first {} bytes of the snapshot of group {}",
         .0.target, .1, .0.group
     )]
     OtherPart(Route, u64),
-    /// There is still no link to the peer after a request was held for the given time.
+    /// A request waited for the given time for a link to the peer, but the peer is still
+    /// unreachable.
     #[cfg_attr(
         not(feature = "openraft-010"),
         allow(dead_code, reason = "openraft 0.9 requests are never held")
@@ -192,13 +202,13 @@ impl RaftCallError {
     }
 }
 
-/// Any failure of an RPC made for openraft.
+/// Any error with which a Raft RPC can fail.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(crate) enum CallFailure {
     /// A transport error.
     Call(#[from] CallError),
-    /// An error at the Raft message level.
+    /// An error in building or interpreting a Raft message.
     Raft(#[from] RaftCallError),
     /// The local snapshot could not be read.
     Unreadable(#[from] io::Error),
@@ -214,7 +224,8 @@ impl CallFailure {
         }
     }
 
-    /// Returns the timeout that expired, or zero if it is unknown, as it is for a refusal.
+    /// Returns the duration of the timeout that caused this failure. Returns zero if the duration
+    /// is unknown, for example because the peer refused the request.
     pub(crate) const fn waited(&self) -> Duration {
         match self {
             Self::Call(CallError::Timeout { limit, .. }) => *limit,

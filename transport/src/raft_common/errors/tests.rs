@@ -1,4 +1,4 @@
-//! Checks the verdict for every error variant.
+//! Checks which kind of error (`Verdict`) openraft receives for every error variant.
 
 use super::*;
 use crate::raft_common::codec::CodecError;
@@ -48,10 +48,11 @@ pub(crate) fn timeout() -> CallError {
     }
 }
 
-/// An error, its usual verdict, and its verdict for a snapshot.
+/// A test case. It holds a transport error, the expected verdict for most RPCs, and the expected
+/// verdict for a snapshot transfer.
 pub(crate) type Row = (CallError, Verdict, Verdict);
 
-/// Returns a row for every reason that a peer can be unreachable.
+/// Returns one test case for each reason why a peer can be unreachable.
 fn not_sent() -> Vec<Row> {
     [
         UnreachableReason::Unknown,
@@ -76,7 +77,7 @@ fn not_sent() -> Vec<Row> {
     .into()
 }
 
-/// Returns a row for every refusal code.
+/// Returns one test case for each refusal code.
 fn refused_rows() -> Vec<Row> {
     use Verdict::{Network, Timeout, Unreachable};
     [
@@ -100,7 +101,7 @@ fn refused_rows() -> Vec<Row> {
     .into()
 }
 
-/// Returns a row for every kind of `CallError`.
+/// Returns test cases that cover every kind of `CallError`.
 pub(crate) fn table() -> Vec<Row> {
     use Verdict::{LocalStorage, Network, Timeout, Unreachable};
     let (peer, group) = (peer(), GROUP);
@@ -149,7 +150,8 @@ fn every_transport_error_has_the_expected_verdict() {
     }
 }
 
-/// Returns examples of `RaftCallError` with their verdicts.
+/// Returns example `RaftCallError` values, each with the kind of error that openraft should receive
+/// for it.
 pub(crate) fn own_errors() -> [(RaftCallError, Verdict); 8] {
     let entry = OversizedEntry {
         index: 9,

@@ -1,7 +1,8 @@
 //! Compares two values by a digest of their serialized form.
 //!
-//! Field names, `Option` nesting and lengths affect the digest. The order of maps and sequences
-//! does not, because a deserialized hash map or set iterates in a different order.
+//! Field names, `Option` nesting and lengths affect the digest. The order of the elements in maps
+//! and sequences is ignored, because a hash map or set iterates in a different order after it has
+//! been deserialized.
 
 use std::fmt::Display;
 use std::hash::{BuildHasher as _, RandomState};
@@ -9,15 +10,16 @@ use std::sync::LazyLock;
 
 use serde::ser::{self, Serialize};
 
-/// A random seed per process, so that colliding values cannot be crafted.
+/// A random seed that is chosen once per process, so that nobody can craft two values with the same
+/// digest.
 static SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8));
 
 /// The digest of a value's serialized form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Digest {
     hash: u64,
-    /// Whether the value contains a `Some` that wraps nothing, such as `Some(None)`. Most
-    /// self-describing formats encode that as `None`.
+    /// Whether the value contains `Some(None)` or `Some(())`. Most self-describing formats encode
+    /// these in the same way as `None`.
     pub(super) has_hollow_some: bool,
 }
 
@@ -35,7 +37,7 @@ impl Digest {
     }
 }
 
-/// The digest of `None` and `()`, and of no other value.
+/// The digest of both `None` and `()`. No other value has this digest.
 const NOTHING: u64 = 0;
 
 /// A tag that gives values of different kinds different digests.

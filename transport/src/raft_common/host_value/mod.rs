@@ -1,9 +1,9 @@
-//! Encodes application values, such as log entries with their commands and nodes, forwarded
-//! commands, and command results (PROTOCOL.md, R19).
+//! Encodes values that contain the application's own types (PROTOCOL.md, R19). Examples are log
+//! entries, forwarded commands and command results.
 //!
 //! Whatever the application's types are, either the peer decodes exactly the value that was
-//! encoded, or encoding fails. Otherwise a follower could silently apply a different command than
-//! its leader.
+//! encoded, or encoding fails. Without this guarantee, a follower could silently apply a different
+//! command than its leader.
 
 mod digest;
 mod named;
@@ -20,24 +20,25 @@ use crate::link::Peer;
 /// The first protocol version that supports [`ValueForm::Named`].
 const NAMED_SINCE: u16 = 4;
 
-/// The encoding of application values. A message's method number determines which encoding it uses.
+/// The format in which values of the application's types, such as commands, are encoded. The method
+/// number of a message tells the receiver which format the message uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(
     clippy::exhaustive_enums,
     reason = "a new encoding requires a new protocol version"
 )]
 pub enum ValueForm {
-    /// MessagePack with field and variant names. This supports any type that round-trips through
-    /// serde_json, and one end may have more fields than the other.
+    /// MessagePack with field and variant names. This format supports any type that round-trips
+    /// through serde_json, and lets the sender and the receiver differ in which fields they know.
     Named,
-    /// Fields are identified by position, using codec 1. This is the only encoding that protocol
-    /// version 3 supports.
+    /// bincode (codec ID 1), which identifies fields by their position instead of their name. This
+    /// is the only format that protocol version 3 supports.
     Positional,
 }
 
 impl ValueForm {
-    /// Returns the encoding for `peer`, based on the protocol version of its current or most recent
-    /// link.
+    /// Returns the encoding to use for values that are sent to `peer`. The choice depends on the
+    /// protocol version of the current or most recent link to that peer.
     pub fn of(peer: &Peer) -> Self {
         Self::of_version(peer.version())
     }
@@ -47,7 +48,8 @@ impl ValueForm {
         Self::of_version(Some(handle.lowest_version()))
     }
 
-    /// Selects the method number that corresponds to this encoding.
+    /// Chooses between two method numbers. Returns `named` if this encoding has field names, and
+    /// `positional` otherwise.
     pub(crate) const fn method(self, positional: u16, named: u16) -> u16 {
         match self {
             Self::Positional => positional,
@@ -55,8 +57,8 @@ impl ValueForm {
         }
     }
 
-    /// Returns the encoding for a protocol version. A peer whose version is unknown is assumed to
-    /// support names.
+    /// Returns the encoding to use for a peer on protocol `version`. If the version is unknown, the
+    /// peer is assumed to support the encoding with field names.
     const fn of_version(version: Option<u16>) -> Self {
         match version {
             Some(version) if version < NAMED_SINCE => Self::Positional,
@@ -65,15 +67,16 @@ impl ValueForm {
     }
 }
 
-/// Tags in the first byte of a value sent under [`ValueForm::Named`].
+/// Under [`ValueForm::Named`], each value starts with a tag byte. `NAMED` means that MessagePack
+/// follows, and `POSITIONAL` means that the sender fell back to bincode.
 const NAMED: u8 = 0;
 const POSITIONAL: u8 = 1;
 
 /// Appends the encoding of `value` to `into` and returns its size in bytes.
 ///
-/// If the named encoding is longer than `bytes_max`, the positional encoding is used where
-/// possible. It can halve the size of a byte vector, and entries that were logged under protocol
-/// version 3 must still fit.
+/// If the encoding with field names is longer than `bytes_max`, this falls back to the encoding
+/// without field names ([`ValueForm::Positional`]) where possible. That encoding can halve the size
+/// of a byte vector, so entries that were logged under protocol version 3 still fit.
 ///
 /// # Errors
 ///
@@ -106,8 +109,11 @@ pub fn encode_value<T: Serialize + DeserializeOwned>(
     Ok(size)
 }
 
-/// Returns the encoding actually used for a value that was encoded under [`ValueForm::Named`].
-/// Returns `None` if `bytes` does not start with a known tag.
+/// Returns the format of `bytes`, which must have been encoded with [`ValueForm::Named`] requested.
+/// The result can be [`ValueForm::Positional`], because the encoder falls back to that format for
+/// some values.
+///
+/// Returns `None` if `bytes` does not start with a known format tag.
 pub fn written_form(bytes: &[u8]) -> Option<ValueForm> {
     match *bytes.first()? {
         NAMED => Some(ValueForm::Named),
@@ -132,14 +138,15 @@ pub fn decode_value<T: DeserializeOwned>(form: ValueForm, bytes: &[u8]) -> Resul
     }
 }
 
-/// Returns whether the named encoding of `value` decodes to the same value. It does not for
-/// `Some(None)`, or for a value that is nested too deeply.
+/// Returns whether `encoded`, the MessagePack encoding of `value`, decodes to the same value.
+/// Returns `false` if the value contains `Some(None)` or is nested too deeply.
 fn is_exact<T: Serialize>(value: &T, encoded: &[u8]) -> bool {
     let exact = || Digest::of(value).is_some_and(|digest| !digest.has_hollow_some);
     named::has_nil(encoded).is_ok_and(|has_nil| !has_nil || exact())
 }
 
-/// Appends the positional encoding of `value`, after checking that it decodes to the same value.
+/// Appends the bincode encoding of `value`, which has no field names, and returns its size in
+/// bytes. Fails if the bytes would not decode to the same value.
 fn encode_positional<T: Serialize + DeserializeOwned>(
     value: &T,
     into: &mut BytesMut,

@@ -1,10 +1,12 @@
-//! MessagePack with field and variant names, in serde's human-readable mode.
+//! Encodes application values as MessagePack with field and variant names, in serde's
+//! human-readable mode.
 //!
 //! Every type that round-trips through serde_json also round-trips in this encoding, and a newer
 //! version of an application can add fields.
 //!
-//! Human-readable mode is required because serde's internal buffer for `tag`, `untagged` and
-//! `flatten` always uses it. An IP address encoded as bytes could not be decoded from that buffer.
+//! For types with the `tag`, `untagged` or `flatten` attribute, serde decodes from an internal
+//! buffer that is always in human-readable mode. The encoder must use the same mode. Otherwise an
+//! IP address, for example, would be encoded as bytes and could not be decoded from that buffer.
 
 use std::io;
 
@@ -33,8 +35,9 @@ pub(super) fn encode<T: Serialize + ?Sized>(
     })
 }
 
-/// A writer that appends each slice in one step. An entry has dozens of markers, names and numbers,
-/// each written separately.
+/// An `io::Write` adapter that appends each slice to a `BytesMut` in a single step. Speed matters
+/// here, because encoding one log entry takes dozens of small writes for markers, names and
+/// numbers.
 struct Appended<'a>(&'a mut BytesMut);
 
 impl io::Write for Appended<'_> {
@@ -68,7 +71,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     T::deserialize(&mut deserializer).map_err(|source| CodecError::Decode(Box::new(source)))
 }
 
-/// A structural error found before deserialization starts.
+/// An error in the structure of MessagePack input, which is detected before deserialization starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ShapeError {
     #[error("the value is truncated")]
@@ -118,8 +121,8 @@ fn pass_value(rest: &mut &[u8], depth: usize) -> Result<bool, ShapeError> {
     Ok(has_nil)
 }
 
-/// Reads the length that follows `marker`, if any. Returns the number of data bytes and the number
-/// of nested values that come next.
+/// Returns what follows a MessagePack `marker`, as the number of data bytes and the number of
+/// nested values. If the marker has a length field, this consumes that field from `rest`.
 fn follows(marker: Marker, rest: &mut &[u8]) -> Result<(usize, usize), ShapeError> {
     Ok(match marker {
         Marker::Null | Marker::True | Marker::False | Marker::FixPos(_) | Marker::FixNeg(_) => {

@@ -1,4 +1,4 @@
-//! Tests both encodings with many kinds of types.
+//! Tests the encodings of application values, with and without field names, on many kinds of types.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
@@ -21,8 +21,8 @@ fn encoded<T: Serialize + DeserializeOwned>(value: &T, form: ValueForm) -> Bytes
     bytes
 }
 
-/// Asserts that `value` round-trips in the named encoding, even if protocol version 3 cannot
-/// represent it.
+/// Asserts that `value` round-trips when it is encoded with field names. The encoding without field
+/// names, which protocol version 3 uses, must either round-trip or return an error.
 fn round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
     let bytes = encoded(&value, ValueForm::Named);
     assert_eq!(bytes[0], NAMED, "{value:?}");
@@ -151,7 +151,9 @@ fn types_supported_by_serde_json_round_trip() {
     round_trips(Ok::<u8, String>(7));
 }
 
-/// A node on protocol version 3 would have applied `{memo: Some(5), moves: []}` instead.
+/// Encoding without field names fails if the bytes would decode to a different value. Without this
+/// check, a node on protocol version 3 would read the value in this test as
+/// `{memo: Some(5), moves: []}`.
 #[test]
 fn value_that_would_be_misread_positionally_is_refused() {
     let value = Transfer {
@@ -173,7 +175,8 @@ fn value_that_would_be_misread_positionally_is_refused() {
     assert!(bytes.is_empty());
 }
 
-/// MessagePack encodes `Some(None)` and `None` identically.
+/// MessagePack encodes `Some(None)` and `None` identically, so a value that contains `Some(None)`
+/// is encoded with bincode instead.
 #[test]
 fn nested_option_falls_back_to_the_positional_encoding() {
     for value in [None, Some(None), Some(Some(1_u8))] {
@@ -188,8 +191,8 @@ fn nested_option_falls_back_to_the_positional_encoding() {
     assert!(matches!(refused, Err(CodecError::Misread { .. })));
 }
 
-/// A byte vector can be twice as large in the named encoding. One that fit in the positional
-/// encoding must still fit.
+/// MessagePack can need twice as many bytes for a `Vec<u8>` as bincode does. If that exceeds the
+/// size limit, the value is encoded with bincode instead, so that it still fits.
 #[test]
 fn value_over_the_limit_falls_back_to_the_positional_encoding() {
     let value = vec![255_u8; 1_000];
@@ -220,7 +223,8 @@ fn value_over_the_limit_falls_back_to_the_positional_encoding() {
     );
 }
 
-/// A newer version of the application adds a field and a variant.
+/// An old and a new version of an application can decode each other's values after the new version
+/// has added a field. A variant that the old version lacks causes an error that names the variant.
 #[test]
 fn old_and_new_versions_of_a_type_decode_each_other() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -273,8 +277,9 @@ impl Nested {
     }
 }
 
-/// A peer cannot overflow the stack. Deeper values use the positional encoding, where the
-/// application bounds the depth.
+/// The MessagePack decoder rejects values that are nested more than `VALUE_DEPTH_MAX` levels deep,
+/// so that a peer cannot overflow the stack. The sender encodes such values with bincode instead,
+/// for which the application itself must limit the depth.
 #[test]
 fn depth_is_bounded_at_the_limit_and_one_past_it() {
     let mut bytes = vec![0x91; VALUE_DEPTH_MAX - 1];
@@ -295,7 +300,8 @@ fn depth_is_bounded_at_the_limit_and_one_past_it() {
     }
 }
 
-/// A length without the corresponding data must not allocate.
+/// An input that announces a huge length but lacks the data is rejected before any memory is
+/// allocated.
 #[test]
 fn length_without_elements_is_refused_before_deserializing() {
     for bytes in [
@@ -321,7 +327,8 @@ fn unknown_tag_and_trailing_bytes_are_refused() {
     assert!(decode_value::<Vec<()>>(ValueForm::Named, &[NAMED, 0xdc, 1, 0]).is_err());
 }
 
-/// Nodes on protocol version 3 support only the positional encoding.
+/// Values are encoded with field names unless the peer is on protocol version 3, which does not
+/// support them.
 #[test]
 fn the_form_follows_from_the_version_of_the_peer() {
     assert_eq!(ValueForm::of_version(Some(3)), ValueForm::Positional);
@@ -366,7 +373,8 @@ fn any_value() -> impl Strategy<Value = Any> {
 }
 
 proptest! {
-    /// In either encoding, a value round-trips or fails to encode.
+    /// With or without field names, encoding a value either fails or produces bytes that decode to
+    /// the same value.
     #[test]
     fn no_value_is_read_as_another(value in any_value(), bytes_max in 0_usize..300) {
         for form in [ValueForm::Named, ValueForm::Positional] {

@@ -1,4 +1,4 @@
-//! Identifies a snapshot and the prefix of it that a receiver already has.
+//! Types that identify a snapshot and describe how much of it a receiver already has.
 
 use crate::raft_common::line::RaftTypes;
 
@@ -14,7 +14,8 @@ pub(crate) struct Claim<C: RaftTypes> {
 }
 
 impl<C: RaftTypes> Claim<C> {
-    /// Creates the claim for a snapshot sent by the leader with `vote`.
+    /// Describes a snapshot of `length` bytes that ends at `last_log_id`. `vote` is the vote of the
+    /// leader that sends the snapshot.
     pub(crate) fn new(vote: &C::Vote, last_log_id: Option<C::LogId>, length: u64) -> Self {
         Self {
             leader: C::leader(vote),
@@ -23,8 +24,8 @@ impl<C: RaftTypes> Claim<C> {
         }
     }
 
-    /// Returns whether both claims have the same last log ID and size. The contents may still
-    /// differ, so they are also compared by hash.
+    /// Returns whether the two snapshots have the same last log ID and size. Their contents may
+    /// still differ, which a separate comparison of hashes detects.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.last_log_id == other.last_log_id && self.length == other.length
     }

@@ -158,7 +158,7 @@ pub struct FileSnapshotReader {
     offset: u64,
     /// Data that has been read but not yet consumed.
     chunk: Bytes,
-    /// The pending read of the next chunk.
+    /// The background task that is reading the next chunk, if one has been started.
     ahead: Option<JoinHandle<io::Result<BytesMut>>>,
     memory: Chunks,
 }
@@ -196,8 +196,8 @@ impl FileSnapshotReader {
         })
     }
 
-    /// Polls for the rest of the current chunk, or the next one. Returns `None` at the end of the
-    /// file.
+    /// Polls for the next piece of the file. Returns the unconsumed part of the current chunk if
+    /// there is any, and the next chunk otherwise. Returns `None` at the end of the file.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         if !self.chunk.is_empty() {
             return Poll::Ready(Some(Ok(std::mem::take(&mut self.chunk))));

@@ -1,4 +1,5 @@
-//! Writes an incoming snapshot to a file, with the checkpoints needed to resume after a restart.
+//! Writes an incoming snapshot to a file, together with the checkpoint hashes that are needed to
+//! resume the transfer after a restart.
 
 use std::fs::File as StdFile;
 use std::io::{self, SeekFrom};
@@ -16,12 +17,13 @@ use super::part_files::Part;
 
 /// A sink that writes an incoming snapshot to a file.
 ///
-/// Dropping the sink keeps the file for resuming after a restart, provided that it has at least one
-/// checkpoint. [`SnapshotSink::discard`] removes the file.
+/// If at least one checkpoint hash has been stored, dropping the sink keeps the file, so that the
+/// transfer can resume after a restart. [`SnapshotSink::discard`] removes the file.
 #[derive(Debug)]
 pub struct FileSnapshotSink {
     bytes: File,
-    /// `None` if the file is already unlinked and disappears when it is closed.
+    /// The files that let the transfer resume after a restart. This is `None` if the data is
+    /// written to an unlinked temporary file, which disappears when it is closed.
     part: Option<Part>,
     bytes_max: u64,
 }

@@ -1,5 +1,7 @@
-//! Hashes snapshot data in a single pass while it is sent, and verifies a partial snapshot against
-//! its checkpoint hashes after a crash.
+//! Hashes snapshot data while the data is being sent, so that it is read only once.
+//!
+//! This module also verifies a partly received snapshot after a crash, by comparing the data with
+//! the hashes (checkpoints) that were stored with it.
 
 use std::io;
 use std::pin::Pin;
@@ -26,8 +28,11 @@ pub struct HashedPrefix {
 }
 
 impl HashedPrefix {
-    /// Reads a partial snapshot from the start and returns the prefix that ends at the last valid
-    /// checkpoint in `marks`.
+    /// Verifies a partly received snapshot, and returns the length and hash of its intact prefix.
+    ///
+    /// `source` yields the stored data from the start. `marks` holds the checkpoint hashes that
+    /// were stored with the data. The returned prefix ends at the last checkpoint that matches the
+    /// data.
     ///
     /// The stored data is not trusted. If it is truncated, or is corrupt because it never reached
     /// the disk, the result is a shorter or empty prefix.
@@ -46,7 +51,8 @@ impl HashedPrefix {
         Self::verify_each(source, marks, SNAPSHOT_MARK_BYTES).await
     }
 
-    /// Verifies like `verify`, with checkpoints that are `distance` bytes apart.
+    /// Returns the intact prefix of a partly received snapshot, given checkpoint hashes that were
+    /// taken every `distance` bytes.
     pub(super) async fn verify_each(
         source: &mut (impl AsyncRead + Unpin),
         marks: &[SnapshotMark],
@@ -103,7 +109,8 @@ impl HashedPrefix {
         self.hasher.finalize()
     }
 
-    /// Returns the number of bytes until the next checkpoint, which is never 0.
+    /// Returns how many more bytes must be hashed before the next checkpoint hash is due. The
+    /// result is never 0.
     pub(super) fn to_mark(&self) -> usize {
         let left = SNAPSHOT_MARK_BYTES - self.length % SNAPSHOT_MARK_BYTES;
         usize::try_from(left).unwrap_or(usize::MAX)
@@ -114,8 +121,8 @@ impl HashedPrefix {
 ///
 /// # Errors
 ///
-/// Returns [`Elapsed`] if a read takes longer than `stall_limit`, which does not yet count as a
-/// storage failure. The inner result holds any I/O error, including an early end of the source.
+/// Returns [`Elapsed`] if a read takes longer than `stall_limit`. Such a timeout is not treated as
+/// a storage failure. The inner result holds any I/O error, including an early end of the source.
 ///
 /// # Cancel safety
 ///
@@ -140,10 +147,11 @@ pub(crate) async fn hash_prefix(
     Ok(Ok(prefix))
 }
 
-/// A stream that yields the chunks after a prefix, up to `length` bytes in total, followed by the
-/// BLAKE3 hash of the whole snapshot.
+/// A stream that yields the data of a snapshot in chunks, and then the BLAKE3 hash of the whole
+/// snapshot.
 ///
-/// A source that ends early is an error. Data beyond `length` is ignored.
+/// The stream can start after a prefix that has already been hashed. It yields an error if the
+/// source ends before the snapshot has `length` bytes, and it ignores any data beyond that length.
 #[derive(Debug)]
 pub(crate) struct HashedChunks<S> {
     chunks: S,
@@ -154,8 +162,8 @@ pub(crate) struct HashedChunks<S> {
 }
 
 impl<S> HashedChunks<S> {
-    /// Creates the stream for a snapshot of `length` bytes whose prefix `read` has already been
-    /// hashed.
+    /// Creates the stream for a snapshot of `length` bytes. `read` describes the prefix that has
+    /// already been hashed, and `chunks` yields the data after that prefix.
     pub(crate) const fn behind(read: HashedPrefix, chunks: S, length: u64) -> Self {
         Self {
             chunks,

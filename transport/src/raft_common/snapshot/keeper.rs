@@ -1,14 +1,16 @@
 //! Stores a group's incoming snapshot, and keeps the partial data if the transfer is interrupted.
 //!
-//! A transfer ends with its link, but the data that it delivered must survive. Each storage step
-//! therefore runs as its own task, one at a time. A write to the sink is never cancelled halfway,
-//! so the stored bytes always match the hashed bytes. At most one partial snapshot is kept, which
-//! may come from before a restart.
+//! A transfer is cancelled when its link closes, but the data that it has delivered must survive.
+//! Each storage step therefore runs as its own task, one at a time. A write to the sink is never
+//! cancelled halfway, so the stored bytes always match the hashed bytes. Each group keeps at most
+//! one partial snapshot, which may date from before a restart.
 //!
-//! A newer transfer replaces an older one, unless it comes from an earlier leader. The older
-//! transfer may be stuck on a link whose failure has not been detected yet. Partial data is never
-//! trusted. The sender compares its hash with the local snapshot before resuming, and the final
-//! hash covers all bytes.
+//! A new transfer replaces the transfer in progress, because the old transfer may be stuck on a
+//! link whose failure has not been detected yet. The exception is a new transfer from an earlier
+//! leader, which is refused.
+//!
+//! Partial data is never trusted. Before the sender resumes, it compares the hash of the partial
+//! data with its own snapshot. The hash at the end of the transfer also covers all bytes.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -26,38 +28,42 @@ use super::{Claim, LeftPart, Offer, ReceiveError, SnapshotIo, SnapshotSink};
 use crate::GroupId;
 use crate::raft_common::line::RaftTypes;
 
-/// Spawns a task that is cancelled when the transport stops.
+/// A function that spawns a task. The task is cancelled when the transport stops.
 pub(crate) type Spawn = Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>;
 
-/// Receives the snapshots of one group.
+/// Stores the incoming snapshots of one group, and keeps the data of an interrupted transfer so
+/// that the transfer can resume.
 pub(crate) struct SnapshotKeeper<C: RaftTypes, I: SnapshotIo> {
     group: GroupId,
     io: I,
     spawn: Spawn,
-    /// Permits for requests that are waiting for the lock.
+    /// Limits how many snapshot requests may wait for the lock on `kept`.
     claims: Semaphore,
-    /// The sequence number of the only transfer that may write. The channel has a receiver while a
-    /// transfer is in progress.
+    /// The sequence number of the newest transfer, which is the only transfer that may write. The
+    /// channel has a receiver only while a transfer is in progress.
     transfer: watch::Sender<u64>,
     kept: Arc<Mutex<Kept<C, I::Sink>>>,
 }
 
-/// The partial snapshot state of one group.
+/// The snapshot data that is currently stored for one group, and the state of its expiry timer.
 struct Kept<C: RaftTypes, S> {
-    /// A partial snapshot from before a restart. Never set at the same time as `partial`.
+    /// A partial snapshot that was stored before a restart. This field and `partial` are never both
+    /// `Some`.
     left: Option<LeftPart<S>>,
     partial: Option<Partial<C, S>>,
     /// Whether the state machine is installing a received snapshot. The data stays on disk
     /// meanwhile, in case the process stops.
     handed_over: bool,
-    /// When the snapshot was last written to or asked about.
+    /// The last time that data was stored, or that a leader asked how much data is stored. The
+    /// expiry time is measured from this instant.
     touched: Instant,
-    /// Set while the expiry task runs. Dropping the sender stops that task.
+    /// `Some` while the task that discards expired data is running. Dropping the sender stops that
+    /// task.
     ageing: Option<oneshot::Sender<()>>,
 }
 
 struct Partial<C: RaftTypes, S> {
-    /// The snapshot's identity, and the latest leader that sent it or asked about it.
+    /// Identifies the snapshot, and the latest leader that sent the snapshot or asked about it.
     claim: Claim<C>,
     sink: S,
     /// The length and hash of the stored data.
@@ -97,10 +103,11 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         keeper
     }
 
-    /// Returns the stored prefix of the claimed snapshot, if any. Ends any transfer in progress
-    /// first, so that the prefix cannot change.
+    /// Returns the length and hash of the data that is already stored for the snapshot that `claim`
+    /// identifies, or `None` if there is no such data. Any transfer in progress is ended first, so
+    /// that the stored data cannot change.
     ///
-    /// If `discard` is set, the stored data is discarded instead.
+    /// If `discard` is `true`, this discards the stored data and returns `None`.
     pub(crate) async fn offer(
         self: &Arc<Self>,
         claim: Claim<C>,
@@ -163,8 +170,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         beginning.await
     }
 
-    /// Records that the last received snapshot is installed, so its copy for crash recovery can be
-    /// removed.
+    /// Records that the state machine has installed the last received snapshot. The copy that was
+    /// kept for crash recovery is then removed in the background.
     pub(crate) fn installed(self: &Arc<Self>) {
         let this = Arc::clone(self);
         (self.spawn)(Box::pin(async move {
@@ -193,8 +200,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         async { answer.await.unwrap_or(Err(ReceiveError::Stopped)) }
     }
 
-    /// Waits for the lock and ends any transfer in progress. Fails if the stored snapshot belongs
-    /// to a later leader.
+    /// Locks the stored snapshot data on behalf of a request, and ends any transfer in progress.
+    /// Fails if the stored data belongs to a later leader than the leader in `claim`.
     async fn turn(
         &self,
         claim: &Claim<C>,
@@ -216,10 +223,11 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         Ok(kept)
     }
 
-    /// Verifies a partial snapshot from before a restart and returns its valid prefix. This hashes
-    /// all of the stored data.
+    /// Verifies a partial snapshot that was stored before a restart, and returns the part that is
+    /// intact. Verification hashes all of the stored data.
     ///
-    /// The data is discarded unless it is `wanted` and matches `claim`.
+    /// Discards the data and returns `None` if `wanted` is `false`, or if `claim` identifies a
+    /// different snapshot.
     async fn recover(
         &self,
         left: LeftPart<I::Sink>,
@@ -266,7 +274,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         stored
     }
 
-    /// Completes a transfer and returns the snapshot, after checking its length and `hash`.
+    /// Completes a transfer and returns the snapshot. Fails if the stored data does not have the
+    /// announced length or does not match `hash`.
     pub(super) async fn finish(
         &self,
         transfer: u64,
@@ -286,8 +295,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         data
     }
 
-    /// Returns the partial snapshot that `transfer` writes to, or an error if a newer transfer has
-    /// replaced it.
+    /// Returns the partial snapshot for writing. Fails if the transfer with the sequence number
+    /// `transfer` has been replaced by a newer transfer.
     fn partial_of<'a>(
         &self,
         kept: &'a mut Kept<C, I::Sink>,
@@ -299,8 +308,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
             .ok_or(ReceiveError::Superseded)
     }
 
-    /// Removes the snapshot that was passed to the state machine, unless a newer one has been
-    /// stored since.
+    /// Removes the stored copy of the snapshot that was passed to the state machine. Does nothing
+    /// if data of a newer snapshot has been stored in the meantime.
     async fn forget(&self, kept: &mut Kept<C, I::Sink>) {
         if std::mem::take(&mut kept.handed_over) && kept.is_empty() {
             self.warned(guarded(self.io.forget(self.group)).await);
@@ -349,8 +358,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         kept.ages().then_some(stale_at)
     }
 
-    /// Logs an error and returns `None`. Partial data is only an optimization, and without it the
-    /// transfer starts over.
+    /// Returns the value in `found`, or logs the error as a warning and returns `None`. Such an
+    /// error is harmless, because a transfer simply starts over if its partial data is unavailable.
     fn warned<T>(&self, found: Result<T, ReceiveError>) -> Option<T> {
         let warn = |error: &ReceiveError| {
             tracing::warn!(
@@ -372,7 +381,8 @@ impl<C: RaftTypes, S: SnapshotSink> Kept<C, S> {
         self.left.is_none() && self.partial.is_none() && !self.handed_over
     }
 
-    /// Returns whether the expiry task is running, after stopping it if nothing is stored.
+    /// Stops the expiry task if no snapshot data is stored. Returns whether the task is still
+    /// running.
     fn ages(&mut self) -> bool {
         if self.is_empty() {
             self.ageing = None;
@@ -380,7 +390,7 @@ impl<C: RaftTypes, S: SnapshotSink> Kept<C, S> {
         self.ageing.is_some()
     }
 
-    /// Discards any resumable data.
+    /// Discards any partial snapshot, including one that was stored before a restart.
     fn discard(&mut self) {
         if let Some(partial) = self.partial.take() {
             partial.sink.discard();
@@ -392,7 +402,8 @@ impl<C: RaftTypes, S: SnapshotSink> Kept<C, S> {
 }
 
 impl<C: RaftTypes, S: SnapshotSink> Partial<C, S> {
-    /// Stores and hashes a chunk, which must be shorter than the distance between checkpoints.
+    /// Stores and hashes one chunk of the snapshot. The chunk must be shorter than the interval, in
+    /// bytes, at which checkpoint hashes are stored.
     async fn store(&mut self, bytes: &[u8]) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
@@ -409,8 +420,8 @@ impl<C: RaftTypes, S: SnapshotSink> Partial<C, S> {
     }
 }
 
-/// Runs application code, and converts a panic to an error so that the task survives and the caller
-/// can report it.
+/// Awaits a future that the application has provided, and converts a panic into an error. The
+/// storage task therefore survives the panic, and the caller can report it.
 async fn guarded<T>(host: impl Future<Output = io::Result<T>>) -> Result<T, ReceiveError> {
     match AssertUnwindSafe(host).catch_unwind().await {
         Ok(result) => result.map_err(ReceiveError::Store),

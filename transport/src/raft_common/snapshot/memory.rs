@@ -104,7 +104,7 @@ impl<D: MemoryData> SnapshotIo for MemorySnapshots<D> {
     }
 }
 
-/// Fails if a snapshot of `length` bytes exceeds the application's limit.
+/// Returns an error if the snapshot size `length` exceeds the application's limit `bytes_max`.
 pub(crate) fn check_length(length: u64, bytes_max: u64) -> io::Result<()> {
     if length <= bytes_max {
         return Ok(());

@@ -4,8 +4,9 @@
 //! conversion. Implementations are provided for memory ([`MemorySnapshots`]) and files
 //! ([`FileSnapshots`]).
 //!
-//! Data is moved and hashed in chunks, and the data from an interrupted transfer is kept for a
-//! while. A whole snapshot is never held in memory unless the application's type does so.
+//! Data is transferred and hashed in chunks, and the data from an interrupted transfer is kept for
+//! a while. A whole snapshot is held in memory only if the application's snapshot type stores it
+//! there.
 
 mod claim;
 mod file;
@@ -44,8 +45,8 @@ pub trait SnapshotIo: Send + Sync + 'static {
     type Data: Send + 'static;
     /// A reader for the bytes of one outgoing snapshot.
     ///
-    /// The source is read from the start even when a transfer resumes. The prefix that the receiver
-    /// already has is hashed but not sent.
+    /// The source is read from the start even when a transfer resumes. In that case, the bytes that
+    /// the receiver already has are hashed but not sent.
     type Source: AsyncRead + Send + Unpin;
     /// A writer for the bytes of one incoming snapshot.
     type Sink: SnapshotSink<Data = Self::Data>;
@@ -88,11 +89,12 @@ pub trait SnapshotIo: Send + Sync + 'static {
     /// retries later.
     fn receive(&self, length: u64) -> impl Future<Output = io::Result<Self::Sink>> + Send;
 
-    /// Creates a sink like [`SnapshotIo::receive`], whose data may survive a restart.
+    /// Creates a sink for an incoming snapshot, like [`SnapshotIo::receive`], except that the
+    /// written data may survive a restart.
     ///
-    /// After a restart, [`SnapshotIo::left`] must find the data by `group` and return it with
-    /// `label`. The new sink replaces any data stored for the group. By default, nothing survives a
-    /// restart.
+    /// `label` identifies the snapshot. Store it with the data, because [`SnapshotIo::left`] must
+    /// return both when it is called for `group` after a restart. The new sink replaces any data
+    /// stored for the group. With the default implementation, no data survives a restart.
     ///
     /// # Errors
     ///
@@ -142,7 +144,8 @@ pub trait SnapshotIo: Send + Sync + 'static {
 pub struct LeftPart<S> {
     /// The label that was passed to [`SnapshotIo::receive_lasting`].
     pub label: [u8; 32],
-    /// A sink that continues the snapshot after [`SnapshotSink::recover`] has been called.
+    /// The sink that holds the partial data. [`SnapshotSink::recover`] is called on it before any
+    /// more data is written.
     pub sink: S,
 }
 
@@ -165,7 +168,7 @@ pub trait SnapshotSink: Send + 'static {
     /// An error refuses the snapshot, and the sink is dropped.
     fn write(&mut self, bytes: &[u8]) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Stores a checkpoint, which is the hash of the data so far.
+    /// Stores a checkpoint, which is the hash of the snapshot data from the start up to this point.
     ///
     /// This is called once every [`SNAPSHOT_MARK_BYTES`](super::limits::SNAPSHOT_MARK_BYTES) bytes.
     /// After a crash, [`HashedPrefix::verify`] uses the checkpoints to find out how much of the
@@ -181,8 +184,9 @@ pub trait SnapshotSink: Send + 'static {
 
     /// Prepares to resume a snapshot of `length` bytes that was partly stored before a restart.
     ///
-    /// Verify the stored data, keep the valid prefix and return it. Subsequent writes follow that
-    /// prefix. This is called once, on the sink of a [`LeftPart`].
+    /// An implementation must verify the stored data, keep only the intact prefix, and return the
+    /// length and hash of that prefix. Later writes append to the prefix. This method is called
+    /// once, on the sink in a [`LeftPart`].
     ///
     /// # Errors
     ///
@@ -236,7 +240,8 @@ pub(crate) enum ReceiveError {
     /// The application's snapshot code panicked.
     #[error("storing the snapshot panicked")]
     Panicked,
-    /// The transfer resumes after a prefix that this node does not have.
+    /// The sender tried to resume a transfer, but this node does not have the data before the
+    /// starting offset.
     #[error(
         "cannot resume the snapshot at offset {offset}: the receiver does not have that prefix"
     )]
@@ -244,13 +249,15 @@ pub(crate) enum ReceiveError {
         /// The offset at which the transfer starts.
         offset: u64,
     },
-    /// A later leader is sending this group a snapshot, or has sent part of one.
+    /// The request was refused because a leader that was elected later is sending a snapshot to
+    /// this group, or has already sent part of a snapshot.
     #[error("the receiver holds a snapshot from a later leader")]
     Outranked,
-    /// A newer transfer or offer request for the same group replaced this transfer.
+    /// This transfer was ended because a newer snapshot request arrived for the same group. That
+    /// request either starts another transfer or asks how much data is stored.
     #[error("a newer snapshot transfer replaced this one")]
     Superseded,
-    /// Too many snapshot requests are waiting for this group.
+    /// Too many snapshot requests for this group are already waiting to be processed.
     #[error("too many snapshot requests are waiting for this group")]
     Busy,
     /// The storage task was cancelled because the transport is stopping.

@@ -1,12 +1,14 @@
 //! Stores a partial snapshot on disk so that a transfer can resume after a restart.
 //!
-//! One file holds the data, and a marks file holds the label and the checkpoint hashes. Each group
-//! has at most one partial snapshot, so the files are named after the group. The marks file is
-//! locked while in use. Two receivers therefore cannot write to the same file, even if they share a
-//! directory by mistake or an old receiver is still shutting down.
+//! A partial snapshot consists of two files. The data file holds the received bytes. The marks file
+//! holds a label that identifies the snapshot, followed by the checkpoint hashes of the data. Each
+//! group has at most one partial snapshot, so the files are named after the group.
 //!
-//! These functions block. Nothing is synced, because data left by a crash is verified before it is
-//! used.
+//! The marks file is locked while it is in use. Two receivers therefore cannot write to the same
+//! file, even if they share a directory by mistake or an old receiver is still shutting down.
+//!
+//! These functions block. They never sync the files to disk, because data left by a crash is
+//! verified before it is used.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -38,22 +40,24 @@ impl Names {
         }
     }
 
-    /// Removes both files. The marks file goes last, because a data file without it would be
-    /// orphaned.
+    /// Removes both files of the partial snapshot. The checkpoint file (`marks`) is removed last,
+    /// because a data file without a checkpoint file would be orphaned.
     pub(super) fn remove(&self) -> io::Result<()> {
         found(fs::remove_file(&self.bytes))?;
         found(fs::remove_file(&self.marks)).map(drop)
     }
 }
 
-/// Owns the files of a partial snapshot. Dropping it releases the lock, and removes the files
-/// unless `stays` is set.
+/// Owns the two files of a partial snapshot. Dropping this value releases the file lock. It also
+/// removes the files, unless the `stays` field is `true`.
 #[derive(Debug)]
 pub(super) struct Part {
     names: Names,
-    /// The locked marks file, which contains the label followed by the checkpoint hashes.
+    /// The locked checkpoint file. It contains a label that identifies the snapshot, followed by
+    /// the checkpoint hashes.
     pub(super) marks: tokio::fs::File,
-    /// Whether enough data is stored to resume from, so the files should be kept.
+    /// Whether the files are kept when this value is dropped. This is `true` once they hold enough
+    /// data to resume a transfer.
     pub(super) stays: bool,
 }
 
@@ -82,8 +86,11 @@ impl Part {
         }
     }
 
-    /// Replaces the group's files with empty ones labelled `label`, and returns the data file and
-    /// its `Part`. Returns `None` if another receiver is using the files.
+    /// Creates the files for a new partial snapshot of `group`, replacing any existing files.
+    /// `label` identifies the snapshot and is stored with it.
+    ///
+    /// Returns the empty data file and the `Part` that owns the files, or `None` if another
+    /// receiver is using the existing files.
     pub(super) fn create(
         folder: &Path,
         group: GroupId,
@@ -108,8 +115,9 @@ impl Part {
         Ok(Some((bytes, Self::new(names, marks, false))))
     }
 
-    /// Opens the group's partial snapshot from before a restart, and returns its data file, `Part`
-    /// and label.
+    /// Opens the partial snapshot that was stored for `group` before a restart, if there is one.
+    /// Returns the data file, the `Part` that owns the files, and the label that identifies the
+    /// snapshot.
     pub(super) fn find(
         folder: &Path,
         group: GroupId,
@@ -142,7 +150,7 @@ fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Returns the options with which both files are opened.
+/// Returns options that open a file for both reading and writing.
 fn read_and_write() -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true);

@@ -15,14 +15,15 @@ use super::*;
 
 #[expect(clippy::cast_possible_truncation, reason = "only a few MiB")]
 const MARK: usize = SNAPSHOT_MARK_BYTES as usize;
-/// The snapshot's length, and how much has arrived when the receiver stops (a little over two
-/// checkpoints).
+/// The length of the test snapshot in bytes. `CAME` is the number of bytes that have arrived when
+/// the receiver stops, which is a little more than two checkpoint intervals.
 const LENGTH: usize = 3 * MARK + 7;
 const CAME: usize = 2 * MARK + 300_000;
 
 type Keeper = Arc<SnapshotKeeper<TestIds, FileSnapshots>>;
 
-/// Generates data that differs between checkpoints.
+/// Generates `length` bytes of test data in which no two checkpoint intervals have the same
+/// content.
 fn bytes(length: usize) -> Vec<u8> {
     (0..length)
         .map(|index| u8::try_from((index / 1_000 + index * 31) % 251).unwrap())
@@ -32,8 +33,8 @@ fn bytes(length: usize) -> Vec<u8> {
 // --- Verifying a partial snapshot ---
 
 proptest! {
-    /// However a crash damages the data and checkpoints, the result is the longest intact prefix
-    /// that ends at a valid checkpoint.
+    /// A crash may damage the data and the checkpoint hashes in any way. Verification always
+    /// returns the longest intact prefix that ends at a valid checkpoint.
     #[test]
     fn only_the_verified_prefix_is_recovered(
         stored in 0..60_usize, marked in 0..7_usize, distance in 1..12_usize,
@@ -63,7 +64,8 @@ proptest! {
 
 // --- Restarting the receiver ---
 
-/// One incarnation of a node. Ending it aborts its tasks at any point.
+/// Simulates a node from one start until it stops. Calling `end` aborts the node's tasks, as a
+/// crash would.
 struct Run {
     keeper: Keeper,
     tasks: Arc<Mutex<JoinSet<()>>>,
@@ -124,7 +126,8 @@ fn parts(dir: &Path) -> usize {
     fs::read_dir(dir).unwrap().count()
 }
 
-/// Returns the paths of the data file and marks file of the only partial snapshot in a directory.
+/// Returns the paths of the data file and the checkpoint file in `dir`. The directory must contain
+/// exactly one partial snapshot.
 fn files(dir: &Path) -> (PathBuf, PathBuf) {
     let listed = fs::read_dir(dir).unwrap();
     let mut paths: Vec<_> = listed.map(|entry| entry.unwrap().path()).collect();
@@ -134,8 +137,8 @@ fn files(dir: &Path) -> (PathBuf, PathBuf) {
     (bytes, paths.pop().unwrap())
 }
 
-/// Returns a directory in which an earlier incarnation left `CAME` bytes of a snapshot. Waits for
-/// the last write, which completes in the background.
+/// Returns a directory that holds the first `CAME` bytes of a snapshot, as left by a node that
+/// stopped during the transfer. Waits until the last background write has completed.
 async fn left(claim: &Claim<TestIds>, data: &[u8]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let run = Run::start(dir.path());
@@ -169,7 +172,8 @@ async fn partial_snapshot_survives_a_restart() {
     assert_eq!(run.offered(&claim).await, None);
 }
 
-/// Protocol rule R14: stopping during installation loses only the data after the last checkpoint.
+/// Protocol rule R14: if the receiver stops while it installs a snapshot, only the data after the
+/// last checkpoint has to be sent again.
 #[tokio::test]
 async fn complete_snapshot_survives_a_restart_until_installed() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -203,8 +207,8 @@ fn clear(path: &Path, from: usize) {
     cut(path, length);
 }
 
-/// Protocol rule R14: after any crash, only valid data is offered, and the completed snapshot is
-/// intact.
+/// Protocol rule R14: however a crash damages the files, the receiver offers to resume only from
+/// intact data, and the completed snapshot is correct.
 #[tokio::test]
 async fn data_damaged_by_a_crash_is_not_offered() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -251,8 +255,8 @@ async fn data_damaged_by_a_crash_is_not_offered() {
     }
 }
 
-/// Protocol rule R14: leftover data is used only for the same snapshot, and only if the sender
-/// wants it.
+/// Protocol rule R14: data from before a restart is reused only if the same snapshot is sent again
+/// and the sender asks to resume.
 #[tokio::test]
 async fn leftover_data_is_removed_for_a_different_snapshot() {
     let (data, first) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -275,7 +279,8 @@ async fn leftover_data_is_removed_for_a_different_snapshot() {
     run.installed(dir.path()).await;
 }
 
-/// The application has lowered its size limit.
+/// A partial snapshot is removed after a restart if the application has lowered its size limit
+/// below the size of that snapshot.
 #[tokio::test]
 async fn leftover_data_over_a_lowered_size_limit_is_removed() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -287,8 +292,8 @@ async fn leftover_data_over_a_lowered_size_limit_is_removed() {
     }
 }
 
-/// Protocol rule R14: leftover data is kept until the age limit and then removed, even without a
-/// request.
+/// Protocol rule R14: a partial snapshot from before a restart is removed when it expires, even if
+/// no request arrives for the group.
 #[tokio::test(start_paused = true)]
 async fn leftover_data_is_removed_when_it_expires() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -304,7 +309,8 @@ async fn leftover_data_is_removed_when_it_expires() {
     assert_eq!(run.offered(&claim).await, None);
 }
 
-/// Two nodes share a directory, or a group restarts while its previous service is still stopping.
+/// Two receivers that use the same directory do not write to the same file. This case arises if two
+/// nodes share a directory, or if a group restarts while its previous service is still stopping.
 #[tokio::test]
 async fn two_receivers_in_one_directory_do_not_share_files() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));
@@ -346,7 +352,7 @@ async fn remove_stale_removes_only_old_partial_snapshots() {
     assert_eq!(files(dir.path()), (others[0].clone(), others[1].clone()));
 }
 
-/// Simulates removing a group from this node.
+/// When a group is removed from this node, `forget` deletes only the files of that group.
 #[tokio::test]
 async fn forget_removes_only_the_given_group() {
     let (data, claim) = (bytes(LENGTH), claim(1, 1, LENGTH as u64));

@@ -1,4 +1,5 @@
-//! Tests what is kept of an interrupted transfer, which leader may resume it, and when it expires.
+//! Tests which data is kept after a transfer is interrupted, which leader may resume the transfer,
+//! and when the data expires.
 
 use std::io::Cursor;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,12 +19,14 @@ use crate::raft_common::node_ids::NodeIds;
 
 const MS: Duration = Duration::from_millis(1);
 const CHUNK: usize = SNAPSHOT_CHUNK_BYTES;
-/// A stall timeout that is never reached, because no source in these tests blocks.
+/// The timeout for reading from a snapshot source. It never expires, because no source in these
+/// tests blocks.
 const LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) const GROUP: GroupId = GroupId::new(7);
 
-/// Raft types that use plain terms and indexes as IDs.
+/// A `RaftTypes` implementation for tests, in which a vote is just a term and a log ID is just an
+/// index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TestIds;
 
@@ -53,8 +56,8 @@ impl RaftTypes for TestIds {
     }
 }
 
-/// Builds the claim for a snapshot of `length` bytes up to log index `index`, from the leader of
-/// `term`.
+/// Describes a snapshot of `length` bytes that ends at log index `index` and is sent by the leader
+/// of `term`.
 pub(super) fn claim(term: u64, index: u64, length: u64) -> Claim<TestIds> {
     Claim {
         leader: term,
@@ -76,8 +79,8 @@ fn bytes(length: usize) -> Vec<u8> {
 // --- Resumption rules ---
 
 proptest! {
-    /// Protocol rule R14: a transfer resumes only for the same snapshot, at the exact stored
-    /// offset, from the same or a later leader.
+    /// Protocol rule R14: a transfer can resume only if it sends the same snapshot, starts exactly
+    /// where the stored data ends, and comes from the same leader or a later one.
     #[test]
     fn transfer_resumes_only_from_matching_stored_data(
         terms in (1..4_u64, 1..4_u64), indexes in (1..3_u64, 1..3_u64),
@@ -123,7 +126,8 @@ async fn empty_keeper_makes_no_offer_and_cannot_resume() {
 
 // --- Storage tasks ---
 
-/// An in-memory store whose writes a test can block, and which counts its live sinks.
+/// An in-memory snapshot store for tests. A test can block its writes and can check how many of its
+/// sinks exist.
 #[derive(Clone)]
 struct Disk {
     /// Each write needs one permit. Closing the semaphore unblocks all writes.
@@ -219,7 +223,8 @@ impl SnapshotSink for DiskSink {
 type TestKeeper = Arc<SnapshotKeeper<TestIds, Disk>>;
 type Received = Result<Vec<u8>, ReceiveError>;
 
-/// Returns the bytes that a sender writes to the lane when it resumes at `offset`.
+/// Returns the bytes that a sender transmits when it resumes at `offset`: the rest of `data`,
+/// followed by the hash of all of `data`.
 pub(super) async fn body(data: &[u8], offset: usize) -> Vec<u8> {
     let mut source = data;
     let hashed = hash_prefix(&mut source, offset as u64, LIMIT).await;
@@ -229,7 +234,8 @@ pub(super) async fn body(data: &[u8], offset: usize) -> Vec<u8> {
     joined(chunks).await.unwrap()
 }
 
-/// Starts a transfer, and returns a stream for writing to it and the receiving task.
+/// Starts a transfer. Returns a stream into which the test writes the snapshot data, and the task
+/// that receives the data.
 async fn start(
     keeper: &TestKeeper,
     claim: Claim<TestIds>,
@@ -252,8 +258,8 @@ async fn offered(keeper: &TestKeeper, claim: &Claim<TestIds>) -> Option<Offer> {
     keeper.offer(claim.clone(), false).await.unwrap()
 }
 
-/// Protocol rule R14: wherever and however often a transfer is interrupted, the offer is accurate
-/// and the final snapshot is intact.
+/// Protocol rule R14: a transfer may be interrupted at any offset and any number of times. The
+/// receiver always reports correctly how much data it has, and the final snapshot is intact.
 #[tokio::test(start_paused = true)]
 async fn snapshot_resumes_where_it_was_interrupted() {
     let data = bytes(3 * CHUNK + 7);
@@ -310,7 +316,8 @@ async fn a_write_outlives_its_transfer() {
     assert_eq!(offer.hash, blake3::hash(&data[..CHUNK + 5]));
 }
 
-/// Protocol rule R14: partial data is discarded once a different snapshot is requested.
+/// Protocol rule R14: the receiver discards a partial snapshot when a request for a different
+/// snapshot arrives.
 #[tokio::test(start_paused = true)]
 async fn different_snapshot_replaces_the_partial_data() {
     let data = bytes(100);
@@ -334,7 +341,8 @@ async fn different_snapshot_replaces_the_partial_data() {
     }
 }
 
-/// Protocol rule R14: a sender whose data differs can have the partial data discarded.
+/// Protocol rule R14: the receiver discards a partial snapshot when the sender asks it to. A sender
+/// does so if the stored data differs from its own snapshot.
 #[tokio::test(start_paused = true)]
 async fn discard_request_removes_the_partial_data() {
     let disk = Disk::new();
@@ -346,8 +354,9 @@ async fn discard_request_removes_the_partial_data() {
     assert_eq!(offered(&keeper, &claim).await, None);
 }
 
-/// Protocol rule R14: partial data is kept until the age limit and then freed, even without a
-/// request. An offer restarts the timer, because the sender must hash the prefix before resuming.
+/// Protocol rule R14: a partial snapshot is freed when it expires, even if no further request
+/// arrives. Asking how much data is stored restarts the expiry timer, because the sender then needs
+/// time to hash that much of its own snapshot.
 #[tokio::test(start_paused = true)]
 async fn partial_data_is_freed_when_it_expires() {
     let disk = Disk::new();
@@ -390,7 +399,7 @@ async fn transfer_in_progress_never_expires() {
     assert_eq!(transfer.await.unwrap().unwrap(), data);
 }
 
-/// Protocol rule R14: a transfer can resume only at exactly the stored offset.
+/// Protocol rule R14: a transfer can resume only at exactly the offset where the stored data ends.
 #[tokio::test(start_paused = true)]
 async fn transfer_from_the_wrong_offset_is_refused_and_changes_nothing() {
     let keeper = keeper(Disk::new());
@@ -412,7 +421,8 @@ async fn transfer_from_the_wrong_offset_is_refused_and_changes_nothing() {
     assert_eq!(offered(&keeper, &first).await.unwrap().offset, 3);
 }
 
-/// Protocol rule R14: the final hash covers the stored prefix, so corrupt data is never installed.
+/// Protocol rule R14: the hash at the end of a resumed transfer also covers the data from the
+/// earlier attempt, so corrupt data is never installed.
 #[tokio::test(start_paused = true)]
 async fn final_hash_covers_the_stored_prefix() {
     let disk = Disk::new();
@@ -434,8 +444,8 @@ async fn final_hash_covers_the_stored_prefix() {
     assert_eq!(offered(&keeper, &claim).await, None, "it begins at 0 again");
 }
 
-/// Protocol rule R14: of two concurrent transfers, the newer one continues from the data that is
-/// already stored.
+/// Protocol rule R14: if a second transfer starts while the first is still running, the second
+/// replaces the first and can continue from the data that is already stored.
 #[tokio::test(start_paused = true)]
 async fn a_newer_transfer_takes_over() {
     for asks_first in [true, false] {
@@ -463,7 +473,8 @@ async fn a_newer_transfer_takes_over() {
     }
 }
 
-/// A sender that never stops cannot block the next one, however slow the disk is.
+/// A transfer that never stops sending data cannot block the next snapshot request, however slow
+/// the disk is.
 #[tokio::test(start_paused = true)]
 async fn endless_transfer_is_superseded_by_an_offer_request() {
     let disk = Disk::blocked();
@@ -487,7 +498,8 @@ async fn endless_transfer_is_superseded_by_an_offer_request() {
     assert!(matches!(error, ReceiveError::Superseded), "{error}");
 }
 
-/// Protocol rule R14: an earlier leader can neither take over a transfer nor discard its data.
+/// Protocol rule R14: a leader from an earlier term can neither take over the transfer of a later
+/// leader nor discard the data of that transfer.
 #[tokio::test(start_paused = true)]
 async fn an_earlier_leader_does_not_disturb_a_later_one() {
     let keeper = keeper(Disk::new());
@@ -514,8 +526,8 @@ async fn an_earlier_leader_does_not_disturb_a_later_one() {
     assert_eq!(transfer.await.unwrap().unwrap(), data);
 }
 
-/// Protocol rule R14: a later leader resumes from an earlier leader's data, and then takes priority
-/// over that leader.
+/// Protocol rule R14: a new leader can resume a transfer that the previous leader started. Requests
+/// from the previous leader are then refused.
 #[tokio::test(start_paused = true)]
 async fn later_leader_resumes_the_same_snapshot() {
     let keeper = keeper(Disk::new());

@@ -27,7 +27,8 @@ pub(super) async fn joined(chunks: impl Stream<Item = io::Result<Bytes>>) -> io:
     chunks.try_fold(Vec::new(), add).await
 }
 
-/// Returns the snapshot's length and the bytes that a sender writes to the lane.
+/// Returns the length of the snapshot, and the bytes that a sender would transmit for it: the data
+/// followed by its hash.
 async fn send<I: SnapshotIo>(io: &I, data: I::Data) -> io::Result<(u64, Vec<u8>)> {
     let (length, source) = io.open(data).await?;
     let chunks = io.chunks(source, length);

@@ -1,4 +1,5 @@
-//! Reads one incoming snapshot transfer and passes its data to the keeper.
+//! Reads the data of one incoming snapshot transfer and passes it to the `SnapshotKeeper`, which
+//! stores it.
 
 use std::io;
 use std::sync::Arc;
@@ -15,22 +16,25 @@ use super::keeper::SnapshotKeeper;
 use super::{ReceiveError, SnapshotIo};
 use crate::raft_common::line::RaftTypes;
 
-/// An accepted snapshot transfer. Dropping it keeps the data read so far for a later transfer.
+/// An incoming snapshot transfer that this node has accepted. If the transfer is dropped, the data
+/// read so far is kept, so that a later transfer can resume from it.
 pub(crate) struct Transfer<C: RaftTypes, I: SnapshotIo> {
     keeper: Arc<SnapshotKeeper<C, I>>,
     number: u64,
-    /// Changes when a newer transfer replaces this one.
+    /// The sequence number of the group's newest transfer. It changes when another transfer
+    /// replaces this transfer.
     newest: watch::Receiver<u64>,
-    /// The offset of the first byte that has not been passed to the keeper.
+    /// The offset in the snapshot of the first byte that has not been passed to `keeper` for
+    /// storage.
     offset: u64,
     length: u64,
-    /// The bytes read so far, starting at `offset`.
+    /// The bytes that have been read but not yet stored. They start at `offset` in the snapshot.
     chunk: BytesMut,
 }
 
 impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
-    /// Creates the newest transfer, for a snapshot of `length` bytes that is already stored up to
-    /// `offset`.
+    /// Creates a transfer for a snapshot of `length` bytes, of which the first `offset` bytes are
+    /// already stored. The transfer takes the group's newest sequence number.
     pub(super) fn new(keeper: Arc<SnapshotKeeper<C, I>>, offset: u64, length: u64) -> Self {
         let newest = keeper.transfers();
         let number = *newest.borrow();
@@ -64,8 +68,8 @@ impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
         self.keeper.run(finishing).await
     }
 
-    /// Passes the data in `body` to the keeper and returns the hash that follows it. Each chunk is
-    /// read while the previous one is being stored.
+    /// Reads the snapshot data from `body`, stores it, and returns the hash that follows the data.
+    /// Each chunk is read while the previous chunk is being stored.
     async fn hand_over(
         &mut self,
         body: &mut (impl AsyncRead + Unpin + Send),

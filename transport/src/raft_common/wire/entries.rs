@@ -1,4 +1,5 @@
-//! The length-prefixed layout of an append frame, and its size limits.
+//! Encodes and decodes append frames, which consist of a length-prefixed header and length-prefixed
+//! log entries. Also defines the size limits of these frames.
 
 use bytes::{BufMut, BytesMut};
 use serde::de::DeserializeOwned;
@@ -39,11 +40,12 @@ pub(crate) struct FrameLimits {
 }
 
 impl FrameLimits {
-    /// Returns the limits of the link to `peer`, or this node's own limits if there is no link.
+    /// Returns the frame limits of the link to `peer`, or this node's own limits if there is no
+    /// link.
     ///
-    /// A log can contain an entry that exceeds the limit for proposals, and the group cannot commit
-    /// anything further until that entry is replicated. Any entry that fits in a frame is therefore
-    /// sent.
+    /// Any entry that fits in a frame may be sent, even if it exceeds the size limit for new
+    /// proposals. A log can already contain such an entry, and the group cannot commit anything
+    /// further until that entry is replicated.
     pub(crate) fn of(peer: &Peer) -> Self {
         let frame_bytes = peer.frame_bytes_max();
         Self {
@@ -59,8 +61,8 @@ impl FrameLimits {
         self.entry_bytes.min(CODEC_INPUT_BYTES_MAX).min(room)
     }
 
-    /// Returns the maximum size of a value encoded with field names. Beyond this size, the names
-    /// are not worth the extra time.
+    /// Returns the maximum size in bytes of a value that is encoded with field names. Larger values
+    /// are encoded without field names where possible, which takes less time.
     pub(crate) fn named_bytes(&self) -> usize {
         self.entry_bytes.min(ENTRY_BYTES_MAX)
     }
@@ -92,8 +94,9 @@ pub(crate) enum UnsendableEntry {
 }
 
 impl UnsendableEntry {
-    /// Checks the result of encoding entry `index` against `limit` bytes. Returns the reason if the
-    /// entry cannot be sent.
+    /// Returns the reason why the log entry at `index` cannot be sent, or `None` if it can be sent.
+    /// `encoded` is the entry's encoded size or the encoding error, and `limit` is the maximum size
+    /// in bytes.
     pub(crate) fn find(
         index: u64,
         encoded: Result<usize, CodecError>,
@@ -120,8 +123,8 @@ pub(crate) fn encode_with_length<T: Serialize>(
     with_length(body, |body| RaftCodec::encode(value, body))
 }
 
-/// Appends a length-prefixed entry and returns its size in bytes. A size over the limit means that
-/// no smaller encoding is available.
+/// Appends a length-prefixed log entry and returns its size in bytes. The size can exceed the limit
+/// in `limits` if the entry has no smaller encoding, so the caller must check it.
 pub(crate) fn encode_entry<E: Serialize + DeserializeOwned>(
     entry: &E,
     limits: FrameLimits,
@@ -154,8 +157,8 @@ pub(crate) fn with_length<T>(
     encoded
 }
 
-/// Decodes a frame's header and checks that it has a leader's vote. Returns the header and the rest
-/// of the frame.
+/// Decodes the header of an append frame, and checks that the vote in the header is committed, as a
+/// leader's vote must be. Returns the header and the rest of the frame.
 pub(crate) fn decode_head<C: RaftTypes>(
     mut body: &[u8],
 ) -> Result<(AppendHead<C>, &[u8]), WireError> {
@@ -164,11 +167,11 @@ pub(crate) fn decode_head<C: RaftTypes>(
     Ok((head, body))
 }
 
-/// Decodes the entries that follow a frame's header. `check` validates each entry and returns its
-/// index.
+/// Decodes the log entries that follow the header of an append frame. The function `check`
+/// validates each entry and returns its log index.
 ///
-/// Decoding stops at an entry that the application cannot decode. That is an error only if it is
-/// the first entry, so that the log advances as far as possible.
+/// If the application cannot decode an entry, this returns the entries before it, so that the log
+/// advances as far as possible. If the very first entry cannot be decoded, this returns an error.
 pub(crate) fn decode_entries<E>(
     mut body: &[u8],
     prev_index: Option<u64>,

@@ -1,6 +1,7 @@
 //! Encoding helpers and validity checks shared by the messages of both openraft versions.
 //!
-//! A message is usually one codec value, sometimes preceded by a tag byte.
+//! A message usually consists of a single value encoded with bincode, sometimes preceded by a tag
+//! byte.
 
 pub(crate) mod entries;
 mod snapshot;
@@ -27,10 +28,10 @@ use super::line::RaftTypes;
 /// An error from decoding or validating a Raft message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    /// The codec failed.
+    /// A value could not be encoded or decoded.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// This node's application cannot decode a log entry.
+    /// A log entry could not be decoded into the application's entry type on this node.
     #[error("log entry {index} could not be decoded")]
     Entry {
         /// The entry's log index.
@@ -46,15 +47,15 @@ pub(crate) enum WireError {
     Implausible(&'static str),
 }
 
-/// Encodes a message that consists of one codec value.
+/// Encodes `message` with the Raft codec (bincode).
 pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::with_capacity(64);
     RaftCodec::encode(message, &mut bytes)?;
     Ok(bytes.freeze())
 }
 
-/// Encodes a snapshot header. It contains the application's node type, so it is encoded as an
-/// application value.
+/// Encodes the header of a snapshot transfer in the format `form`. The header contains the
+/// application's `Node` type, so it is encoded in the same way as other application values.
 pub(crate) fn encode_head<T: Serialize + DeserializeOwned>(
     head: &T,
     form: ValueForm,
@@ -64,7 +65,7 @@ pub(crate) fn encode_head<T: Serialize + DeserializeOwned>(
     Ok(bytes.freeze())
 }
 
-/// Decodes a message that consists of one codec value.
+/// Decodes a message that was encoded with the Raft codec (bincode).
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     Ok(RaftCodec::decode(bytes)?)
 }
@@ -77,7 +78,8 @@ pub(crate) fn split_tag(bytes: &[u8]) -> Result<(u8, &[u8]), WireError> {
         .ok_or(WireError::Malformed("no tag"))
 }
 
-/// Encodes a tag byte followed by one codec value.
+/// Encodes a message as the byte `tag` followed by `value`, which is encoded with the Raft codec
+/// (bincode).
 pub(crate) fn encode_tagged<T: Serialize>(tag: u8, value: &T) -> Result<Bytes, CodecError> {
     // With an exact capacity, `freeze` needs no second allocation.
     let mut bytes = BytesMut::with_capacity(1 + RaftCodec::encoded_size(value)?);
@@ -86,8 +88,8 @@ pub(crate) fn encode_tagged<T: Serialize>(tag: u8, value: &T) -> Result<Bytes, C
     Ok(bytes.freeze())
 }
 
-/// Checks that a leader's message carries a committed vote, which openraft assumes without
-/// checking.
+/// Checks that `vote` is committed, as the vote in a leader's message must be. openraft assumes
+/// this without checking it.
 pub(crate) fn check_leader_vote<C: RaftTypes>(vote: &C::Vote) -> Result<(), WireError> {
     if C::is_leader(vote) {
         Ok(())
@@ -98,10 +100,11 @@ pub(crate) fn check_leader_vote<C: RaftTypes>(vote: &C::Vote) -> Result<(), Wire
     }
 }
 
-/// Checks that every voter set is non-empty and every voter has a node.
+/// Checks that no voter set of a membership is empty, and that the membership has a `Node` entry
+/// for every voter.
 ///
-/// openraft assumes that each voter has a node when it leads or campaigns. Having no voter sets at
-/// all is valid, because that is the state before the first membership entry.
+/// openraft relies on those `Node` entries when it leads or campaigns. A membership without any
+/// voter sets is valid, because that is the state before the first membership entry.
 pub(crate) fn check_voters<N>(
     joint: &[BTreeSet<N>],
     has_node: impl Fn(&N) -> bool,

@@ -1,5 +1,5 @@
-//! Snapshot messages shared by both openraft versions, including the offer request used to resume a
-//! transfer.
+//! Snapshot messages that both openraft versions share. They include the offer request, with which
+//! a leader asks how much of a snapshot the receiver already has.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -11,14 +11,16 @@ use crate::raft_common::limits::SNAPSHOT_HASH_BYTES;
 use crate::raft_common::line::RaftTypes;
 use crate::raft_common::snapshot::{Claim, Offer};
 
-/// Returns the number of bytes that follow the snapshot header on the lane, including the hash.
-/// Returns `None` if `offset` exceeds `length` or the result overflows.
+/// Returns how many bytes follow the header when a snapshot of `length` bytes is sent from
+/// `offset`. The count includes the final hash. Returns `None` if `offset` exceeds `length` or the
+/// result overflows.
 pub(crate) fn transfer_length(length: u64, offset: u64) -> Option<u64> {
     (length.checked_sub(offset)?).checked_add(SNAPSHOT_HASH_BYTES as u64)
 }
 
-/// Checks that a snapshot comes from a leader and is not from a later term than that leader.
-/// openraft asserts this during installation, and a panic would stop the group's core task.
+/// Checks that `vote` is a leader's vote, and that the last log ID of the snapshot is not from a
+/// later term than that leader. openraft asserts both conditions when it installs a snapshot, and a
+/// panic would stop the group's core task.
 pub(crate) fn check_snapshot<C: RaftTypes>(
     vote: &C::Vote,
     last_log_id: Option<&C::LogId>,
@@ -39,13 +41,14 @@ pub(crate) struct SnapshotOfferRequest<C: RaftTypes> {
     pub(crate) vote: C::Vote,
     pub(crate) last_log_id: Option<C::LogId>,
     pub(crate) length: u64,
-    /// Whether the receiver must discard its partial snapshot, because it differs from the
-    /// sender's.
+    /// Whether the receiver must discard its partial snapshot. The sender sets this if the partial
+    /// data differs from its own snapshot.
     pub(crate) discard: bool,
 }
 
 impl<C: RaftTypes> SnapshotOfferRequest<C> {
-    /// Creates an offer request for a snapshot of `length` bytes.
+    /// Creates a request that asks how much of a snapshot of `length` bytes the receiver already
+    /// has.
     pub(crate) const fn new(
         vote: C::Vote,
         last_log_id: Option<C::LogId>,
@@ -67,30 +70,31 @@ impl<C: RaftTypes> SnapshotOfferRequest<C> {
         Ok(request)
     }
 
-    /// Returns whether a Raft with `vote` follows the requesting leader and has already applied
-    /// everything in the snapshot.
+    /// Returns whether this node already follows the requesting leader and has applied everything
+    /// in the snapshot. `vote` is this node's current vote, and `applied` is its last applied log
+    /// ID.
     ///
-    /// This happens when the response to an earlier transfer was lost. openraft would not install
-    /// the snapshot again.
+    /// This case occurs when the response to an earlier transfer was lost. openraft would not
+    /// install the snapshot again.
     pub(crate) fn is_applied(&self, vote: &C::Vote, applied: &Option<C::LogId>) -> bool {
         self.last_log_id.is_some() && *vote == self.vote && *applied >= self.last_log_id
     }
 
-    /// Returns the claim that identifies this snapshot and the leader sending it.
+    /// Returns a value that identifies the snapshot and the leader that wants to send it.
     pub(crate) fn claim(&self) -> Claim<C> {
         Claim::new(&self.vote, self.last_log_id.clone(), self.length)
     }
 }
 
-/// The response to an offer request, which says how much of the snapshot the receiver has.
+/// The response that tells a leader how much of a snapshot the receiver already has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotOfferReply<V> {
     /// The receiver has nothing to resume from.
     Nothing,
     /// The receiver has a prefix of the snapshot.
     Kept(Offer),
-    /// The receiver has this vote and has applied everything in the snapshot, so no transfer is
-    /// needed.
+    /// The receiver has already applied everything in the snapshot, so no transfer is needed. The
+    /// variant holds the receiver's vote.
     Applied(V),
 }
 
@@ -120,7 +124,8 @@ impl<V: Serialize + DeserializeOwned> SnapshotOfferReply<V> {
     }
 }
 
-/// The receiver's vote, returned after it has installed the snapshot or seen a higher vote.
+/// The response to a snapshot transfer. It holds the receiver's vote, and is sent after the
+/// receiver has installed the snapshot or rejected it because of a higher vote.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct SnapshotReply<C: RaftTypes> {

@@ -1,14 +1,18 @@
 //! Decides when the next append request is sent, so that requests are batched where possible.
 //!
-//! One append costs as much as dozens of entries in the leader's core, at both ends of the link,
-//! and in the follower's core. A commit update without entries therefore first yields to the
-//! writers whose writes it completed. If the peer responds quickly, the update also waits briefly
-//! for their next entries. Requests to a distant or slow peer never wait for a timer, because
+//! Each append request has a fixed overhead in the leader's core, at both ends of the link, and in
+//! the follower's core. That overhead is as high as the cost of dozens of entries.
+//!
+//! Before the sender sends a commit update (a request without entries), it therefore yields to
+//! other tasks. The clients whose writes were just committed can then write again, and their
+//! entries are sent in the same request. If the peer responds quickly, the sender also waits
+//! briefly for such entries. Requests to a distant or slow peer never wait for a timer, because
 //! latency matters more there.
 //!
-//! Concurrent writers are kept in one batch. Writers that get their responses together write again
-//! together, so a batch that is split once stays split and costs one append per part. No request
-//! waits for a response.
+//! The sender also tries to keep concurrent writes in one batch. Clients that get their responses
+//! together also write again together. Once a batch has been split, it therefore stays split, and
+//! each part costs a separate request. A request is never delayed until an earlier response
+//! arrives.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -84,8 +88,9 @@ where
         Next::Request(request)
     }
 
-    /// Replaces an empty `request` with a later one that supersedes it and has entries, if one
-    /// arrives in time.
+    /// Waits briefly for new entries that can be sent with `request`, which has no entries. Returns
+    /// the latest request from openraft that can replace `request`, or `request` itself if no such
+    /// request arrives in time.
     async fn with_entries(
         &mut self,
         mut request: AppendEntriesRequest<C>,
@@ -109,8 +114,11 @@ where
         request
     }
 
-    /// Returns the next request if it supersedes the empty request `alone`. openraft applies the
-    /// later request's acknowledgement to both. Cancel safe.
+    /// Returns the next request from openraft if it can replace `alone`, a request without entries.
+    /// That is the case if both have the same vote and `prev_log_id`. openraft then applies one
+    /// acknowledgement to both requests.
+    ///
+    /// This method is cancel safe.
     async fn next_with(
         &mut self,
         alone: &AppendEntriesRequest<C>,
@@ -122,8 +130,8 @@ where
     }
 }
 
-/// Yields to ready writers, so that their entries are included when openraft builds the next
-/// request.
+/// Yields to other tasks, so that clients that are ready to write can add their entries before
+/// openraft builds the next request.
 async fn let_writers_run(last_entries: usize, is_unanswered: bool) {
     match last_entries {
         APPEND_FULL_ENTRIES.. => {}

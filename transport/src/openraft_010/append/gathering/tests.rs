@@ -1,4 +1,5 @@
-//! Tests when requests are sent, with nearby and distant peers and with few and many writers.
+//! Tests how long append requests are delayed for batching. The cases cover fast and slow peers,
+//! and few and many concurrent writers.
 
 use std::time::Duration;
 
@@ -44,7 +45,8 @@ impl Asked {
         }
     }
 
-    /// Creates a fixture whose peer has acknowledged entries after `took`.
+    /// Creates a fixture whose peer has already acknowledged one request, with the response time
+    /// `took`.
     async fn answering_in(took: Duration) -> Self {
         let mut this = Self::new();
         this.ask(request(1, 2, 0));
@@ -85,8 +87,8 @@ async fn requests_to_a_slow_peer_are_sent_immediately() {
     assert_eq!(start.elapsed(), Duration::ZERO);
 }
 
-/// Returns how many entries are sent with a commit update if new entries arrive after `yields`
-/// yields.
+/// Queues a commit update, and supplies two new entries after the sender has yielded `yields`
+/// times. Returns the number of entries that are sent with the commit update.
 fn entries_after(asked: &mut Asked, yields: usize) -> usize {
     asked.ask(request(2, 2, 1));
     let requests = asked.requests.clone().unwrap();
@@ -113,7 +115,8 @@ async fn commit_is_sent_with_the_entries_of_ready_writers() {
     }
 }
 
-/// Counts the yields after a request with `entries` entries, if every yield takes the time `each`.
+/// Returns how many times the sender yields after it has sent a request with `entries` entries. The
+/// clock is advanced by the duration `each` at every yield.
 async fn yields_behind(entries: usize, each: Duration) -> usize {
     let (mut asked, entries) = (Asked::new(), entries as u64);
     asked.ask(request(0, entries, 0));
@@ -150,7 +153,8 @@ async fn busy_node_stops_yielding_when_the_window_ends() {
     }
 }
 
-/// Before the first response, the peer's latency is unknown.
+/// Requests are not delayed until the first response has arrived, because the peer's latency is
+/// still unknown.
 #[tokio::test(start_paused = true)]
 async fn requests_are_not_delayed_before_the_first_response() {
     let mut asked = Asked::new();
