@@ -1,7 +1,7 @@
 //! Computes how many items fit in a batch of limited size.
 
-/// Returns how many of the leading items fit in `limit` bytes. The result is at least one unless
-/// `sizes` is empty.
+/// Returns how many items, counted from the first, fit in `limit` bytes together. Unless `sizes` is
+/// empty, the result is at least one, even if the first item is too large.
 pub(crate) fn that_fit(sizes: impl ExactSizeIterator<Item = usize>, limit: usize) -> usize {
     let most = sizes.len();
     let ends = sizes.scan(0_usize, |end, size| {

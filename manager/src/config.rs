@@ -25,7 +25,7 @@ pub struct RaftManagerConfig {
     /// The initial retry delay when no leader is found or the leader cannot serve a request.
     ///
     /// Defaults to 20 ms, about the duration of a leadership transfer. Redirects to a known leader
-    /// are followed without delay, so this applies only to elections and lost links.
+    /// are followed immediately, so this delay applies only during elections and after lost links.
     pub retry_min: Duration,
     /// The maximum retry delay. The delay doubles after each attempt.
     ///
@@ -35,7 +35,7 @@ pub struct RaftManagerConfig {
     /// The number of groups that bulk operations work on concurrently. Defaults to 32.
     pub parallelism: usize,
     /// How long one group may take to shut down. Defaults to 10 s. A group that takes longer is
-    /// reported, and ends when the process exits.
+    /// reported as timed out, and may keep running until the process exits.
     pub shutdown_timeout: Duration,
     /// The maximum lag, in entries, at which a node may be promoted to voter or made the leader.
     ///
@@ -43,10 +43,10 @@ pub struct RaftManagerConfig {
     /// writes a thousand entries in less than a second.
     pub promote_lag_max: u64,
     /// The maximum number of log entries that a leader retains for a follower that is receiving a
-    /// snapshot and will need the entries written during the transfer.
+    /// snapshot. The follower will need the entries that are written during the transfer.
     ///
     /// Defaults to 100,000, which at 1,000 writes per second allows a transfer of more than 90 s.
-    /// Beyond this limit, or if it is 0, openraft's `max_in_snapshot_log_to_keep` determines the
+    /// If the limit is exceeded or is 0, openraft's `max_in_snapshot_log_to_keep` determines the
     /// length of the log, and a follower that needs older entries is sent another snapshot.
     pub catch_up_entries_max: u64,
     /// The timeout for one control request to another node, such as an identity or registration
@@ -55,12 +55,12 @@ pub struct RaftManagerConfig {
     /// How long one step of a membership change may take before the group's leader is looked up
     /// again. Defaults to 10 s, which tolerates a disk that is busy for several seconds.
     pub step_timeout: Duration,
-    /// How long cluster formation works on adding one node before it starts over with that node.
-    /// Other nodes are added concurrently. Defaults to 60 s.
+    /// The timeout for one attempt to add a node during cluster formation. After a timeout, a new
+    /// attempt starts. Other nodes are added concurrently. Defaults to 60 s.
     ///
-    /// This is also how long the application's [`GroupFactory`](crate::GroupFactory) may take to
-    /// destroy a group before the call is retried, and to open a group before its concurrency slot
-    /// goes to another group.
+    /// This timeout also applies to the application's [`GroupFactory`](crate::GroupFactory). A
+    /// slower call to destroy a group is retried. A slower call to open a group continues, but no
+    /// longer counts towards the concurrency limit.
     pub change_timeout: Duration,
     /// How long a group's bootstrap node waits for voters that have not registered yet. Voters that
     /// register later are added to the running group. If the bootstrap node itself has not
@@ -68,35 +68,40 @@ pub struct RaftManagerConfig {
     ///
     /// Defaults to 5 s, because processes that are started together are rarely further apart.
     pub founding_patience: Duration,
-    /// How often the manager samples all groups and links for events and metrics, which bounds how
-    /// stale they can be. Defaults to 1 s. Changes of leader, term or membership are detected
-    /// immediately.
+    /// How often the manager samples all groups and links to produce events and metrics. Events and
+    /// metrics can be out of date by up to this interval. Defaults to 1 s.
+    ///
+    /// Changes of leader, term or membership are detected immediately.
     pub watch_interval: Duration,
     /// How long one group may take to transfer its leadership, or to report its progress.
     ///
-    /// Defaults to 5 s. A transfer takes two round trips, and if it fails, an election with the
-    /// local-network presets ends well within this time.
+    /// Defaults to 5 s. A transfer takes two round trips. If the transfer fails, an election with
+    /// the local-network presets also ends well within 5 s.
     pub transfer_timeout: Duration,
-    /// The number of groups whose leadership a drain transfers concurrently. Defaults to 4, which
-    /// drains 64 groups in under a second at a round trip of 20 ms, with only four paused at a
-    /// time.
+    /// The number of leadership transfers that run concurrently when a node is drained of its
+    /// leaders.
+    ///
+    /// Defaults to 4. At a round trip of 20 ms, this drains 64 groups in under a second, and pauses
+    /// only four groups at a time.
     pub drain_parallelism: usize,
-    /// How long a stopping node tries to transfer its leaderships to other nodes. Groups that it
-    /// still leads afterwards hold an election. Defaults to 5 s. Zero disables the transfers.
+    /// How long a stopping node tries to transfer leadership of its groups to other nodes. Any
+    /// group that the node still leads after this time holds an election. Defaults to 5 s. Zero
+    /// disables the transfers.
     pub drain_timeout: Duration,
-    /// How long a voter may go without acknowledging anything and still be chosen as leader by a
-    /// balance, a drain or [`RaftManager::step_down`](crate::RaftManager::step_down).
+    /// How long a voter may go without acknowledging a message and still be chosen as the new
+    /// leader. This applies to leader balancing, to draining a node, and to
+    /// [`RaftManager::step_down`](crate::RaftManager::step_down).
     ///
     /// Defaults to 3 s, which exceeds the heartbeat interval and round trip of any supported
     /// network. Regardless of this setting, a leader never transfers to a voter that has been
     /// silent for longer than the group's maximum election timeout.
     pub candidate_silence_max: Duration,
     /// Whether to [stagger](crate::raft_config::staggered) election timeouts by group ID and node
-    /// ID, so that a dead leader's groups do not all hold elections at the same moment or elect the
-    /// same node.
+    /// ID. When a node that leads many groups dies, staggering keeps those groups from all holding
+    /// elections at the same moment or electing the same node.
     ///
-    /// Defaults to `true`, which makes a group's failover up to a sixth longer. Must be the same on
-    /// all nodes.
+    /// Defaults to `true`, which makes a group's failover take up to one sixth longer. The setting
+    /// must be the same on all nodes.
     pub stagger_elections: bool,
 }
 

@@ -41,8 +41,8 @@ impl fmt::Display for NodeAt {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// No leader served the request before the deadline, and it had no effect. A read also fails
-    /// this way if the local state machine has not caught up by the deadline.
+    /// No leader served the request before the deadline, and the request had no effect. A read also
+    /// fails with this error if the local state machine has not caught up by the deadline.
     #[error(
         "group {group}: no leader served within {waited:?}{}; last: {last}",
         known(leader)
@@ -52,7 +52,7 @@ pub enum RequestError {
         group: GroupName,
         /// The node believed to be the leader, if any.
         leader: Option<NodeAt>,
-        /// How long the request was tried.
+        /// The time spent on all attempts to send the request.
         waited: Duration,
         /// The error of the last attempt.
         last: String,
@@ -65,7 +65,7 @@ pub enum RequestError {
         /// The maximum number of in-flight requests.
         limit: usize,
     },
-    /// The command exceeds the size limit of a log entry or a call. It had no effect.
+    /// The command exceeds the size limit of a log entry or an RPC. The command had no effect.
     #[error("group {group}: a command of {size} bytes is over the limit of {limit}")]
     TooLarge {
         /// The group's name.
@@ -90,9 +90,11 @@ pub enum RequestError {
         /// The group's name.
         group: GroupName,
     },
-    /// **The command may or may not have been applied.** It was sent to a leader, but no response
-    /// arrived. The response missed the deadline, was lost or was too large for a frame, or the
-    /// leader was replaced before it had a result.
+    /// **The command may or may not have been applied.** The command was sent to a leader, but no
+    /// response arrived.
+    ///
+    /// Either the response was late, lost or too large for a frame, or the leader was replaced
+    /// before it had a result.
     #[error("group {group}: it is unknown whether {asked} applied the command: {reason}")]
     Unknown {
         /// The group's name.
@@ -156,7 +158,7 @@ pub enum StartGroupError {
         /// The group's name.
         group: GroupName,
     },
-    /// The group ID belongs to another group, so the two would receive each other's messages.
+    /// Another group already has this group ID. The two groups would receive each other's messages.
     #[error("group {group} cannot have ID {id}, which belongs to group {holder}")]
     IdTaken {
         /// The name of the new group.
@@ -189,14 +191,14 @@ pub enum StartGroupError {
         /// The group's name.
         group: GroupName,
     },
-    /// The type config has a custom `Membership` or `MembershipEdit`, which openraft 0.10.2 allows.
-    /// The manager plans membership changes for majority quorums only.
+    /// The Raft type config uses a custom `Membership` or `MembershipEdit` type. openraft 0.10.2
+    /// allows this, but the manager can plan membership changes only for majority quorums.
     #[error(
         "group {group} cannot start: the manager does not support a custom membership type; use \
          openraft's default `Membership` and `MembershipEdit`, or run the group on the transport"
     )]
     CustomMembership {
-        /// The group.
+        /// The group's name.
         group: GroupName,
     },
 }
@@ -227,8 +229,9 @@ pub enum OperationError {
         /// The group's name.
         group: GroupName,
     },
-    /// No leader served the request before the deadline. It is safe to retry. If an attempt was
-    /// interrupted, `last` says so, and the operation may have taken effect.
+    /// No leader served the request before the deadline. It is safe to retry. The operation may
+    /// still have taken effect if an attempt was interrupted, in which case the `last` field
+    /// reports the interruption.
     #[error(
         "group {group}: no leader served within {waited:?}{}; last: {last}",
         known(leader)
@@ -238,7 +241,7 @@ pub enum OperationError {
         group: GroupName,
         /// The node believed to be the leader, if any.
         leader: Option<NodeAt>,
-        /// How long the request was tried.
+        /// The time spent on all attempts to send the request.
         waited: Duration,
         /// The error of the last attempt.
         last: String,
@@ -264,7 +267,7 @@ pub enum OperationError {
         group: GroupName,
         /// The ID of the node being changed.
         node: u64,
-        /// How long the change was tried.
+        /// The time spent on all attempts to make the change.
         limit: Duration,
         /// The error of the last attempt.
         last: String,

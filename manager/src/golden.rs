@@ -1,9 +1,9 @@
-//! Golden bytes for the manager's messages between nodes, and for the log and snapshots of the
-//! `meta` group.
+//! Golden tests that fix the encoding of the manager's messages between nodes, and of the log and
+//! snapshots of the `meta` group.
 //!
-//! During a rolling upgrade, two releases must read each other's data. A failure here calls for a
-//! new protocol version (PROTOCOL.md, V1), not for new bytes in the test. Every new enum variant
-//! and method needs golden bytes here too.
+//! During a rolling upgrade, two releases must read each other's data. If one of these tests fails,
+//! add a new protocol version (PROTOCOL.md, V1) instead of updating the expected bytes. Every new
+//! enum variant and method also needs expected bytes here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -79,7 +79,8 @@ fn variants<T: DeserializeOwned + Debug>() -> usize {
     digits.parse().unwrap()
 }
 
-/// Asserts that every row has its golden bytes, and that the rows cover every variant.
+/// Asserts that the value in each row encodes to the expected bytes, and that the rows cover every
+/// variant of the enum.
 fn all_variants<T>(rows: &[(T, &str)])
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
@@ -123,7 +124,8 @@ fn methods(source: &'static str) -> impl Iterator<Item = (&'static str, u16)> {
     })
 }
 
-/// A method's name and number, and the actual and golden bytes of a request and a response.
+/// One test case: a method's name and number, then the actual and expected bytes of a request, then
+/// the same for a response.
 type Row = (
     &'static str,
     u16,
@@ -312,7 +314,7 @@ fn check(rows: &[Row], source: &'static str) {
     assert_eq!(known, shown, "a method has no golden bytes");
 }
 
-/// Protocol rules M1, M2: requests to a group.
+/// Protocol rules M1, M2: every request to a group, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_group_has_golden_bytes() {
     check(&rows_of_groups(), include_str!("forward/wire.rs"));
@@ -332,7 +334,7 @@ fn every_method_of_a_group_has_golden_bytes() {
     }
 }
 
-/// Protocol rules M1, M3, M4, M6: requests to a node.
+/// Protocol rules M1, M3, M4, M6: every request to a node, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_node_has_golden_bytes() {
     check(&rows_of_nodes(), include_str!("control/wire.rs"));
@@ -364,7 +366,7 @@ fn every_method_of_a_node_has_golden_bytes() {
     ]);
 }
 
-/// Protocol rule M1: the types used in changes to a group.
+/// Protocol rule M1: the steps, refusals and actions of a group have a fixed encoding.
 #[test]
 fn steps_refusals_and_actions_have_golden_bytes() {
     all_variants(&[
@@ -598,7 +600,7 @@ fn refusals_of_the_meta_group_have_golden_bytes() {
     ]);
 }
 
-/// Covers the snapshot state of the `meta` group and of session tables.
+/// The snapshots of the `meta` group and of session tables have a fixed encoding.
 #[test]
 fn states_have_golden_bytes() {
     let entry = NodeEntry {
@@ -652,7 +654,8 @@ fn status() -> GroupStatus {
     }
 }
 
-/// The bytes of [`report`]: the node, its machine, its groups, its links and its timing warnings.
+/// The expected encoding of [`report`], which covers the node, its host machine, its groups, its
+/// links and its timing warnings.
 const REPORT: &str = "01 07 05 01 01 03 01 01 61 01 62 \
      01 68 01 6f 01 31 01 78 02 03 04 05 01 30 \
      01 03 612f31 09 01 01 78 05 54332d4e31 01 01 02 01 02 01 04 01 05 01 04 00 01 01 02 \
@@ -729,7 +732,7 @@ fn heartbeat() -> UnsafeTiming {
     }
 }
 
-/// Protocol rule M1: the enums in a node's report.
+/// Protocol rule M1: the enums in a node's report have a fixed encoding.
 #[test]
 fn report_enums_have_golden_bytes() {
     all_variants(&[
@@ -763,7 +766,8 @@ fn report_enums_have_golden_bytes() {
     ]);
 }
 
-/// The tests above rely on this count to detect variants without golden bytes.
+/// Checks the helper that counts enum variants. The other tests rely on that count to detect
+/// variants without expected bytes.
 #[test]
 fn the_variants_of_an_enum_are_counted() {
     assert_eq!(variants::<GroupRole>(), 2);

@@ -5,8 +5,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The maximum length of a family name in bytes. Like a DNS label, it is limited to 63 so that
-/// names fit in metric labels, log fields and directory names.
+/// The maximum length in bytes of a family name, which is the part of a group name before the `/`.
+/// The limit is the same as for a DNS label, so that names fit in metric labels, log fields and
+/// directory names.
 const FAMILY_BYTES_MAX: usize = 63;
 
 /// The name of a group: a family name, followed by `/` and a shard number if the family is sharded.

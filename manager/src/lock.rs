@@ -1,8 +1,9 @@
-//! Locks mutexes whose values stay consistent even if another thread panicked.
+//! A helper that locks a mutex and ignores poisoning, for values that stay consistent even if
+//! another thread panicked.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Acquires a briefly held lock, ignoring poisoning.
+/// Locks `mutex`, ignoring poisoning. The caller should hold the guard only briefly.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -41,7 +41,7 @@ pub struct InvalidShardCount {
     pub count: u32,
 }
 
-/// A shard number that the family does not have.
+/// The error returned when a shard number is beyond the last shard of a family.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("family {family} has no shard {shard}; its last one is {last}")]
 #[non_exhaustive]
@@ -128,7 +128,8 @@ impl ShardFamily {
 mod tests {
     use super::*;
 
-    /// These are golden values: a change would move keys to different groups.
+    /// Checks the shards of some keys against fixed values. These values must never change, or
+    /// existing keys would map to different groups.
     #[test]
     fn key_to_shard_mapping_is_stable() {
         let orders = ShardFamily::new("orders", 32).unwrap();

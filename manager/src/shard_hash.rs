@@ -1,11 +1,12 @@
 //! The hash that maps keys to shards. It must never change, or keys would be looked up in the wrong
 //! groups.
 
-/// Returns the hash of a key: the first 8 bytes of its BLAKE3 hash, as a little-endian integer.
+/// Returns the hash of a key: the first 8 bytes of the key's BLAKE3 hash, as a little-endian
+/// integer.
 ///
-/// The application's data layout depends on this function, so it never changes. Any language with
-/// BLAKE3 can compute it. It spreads any set of keys evenly, and colliding keys can be found only
-/// by brute force.
+/// The application's data layout depends on this function, so it will never change. The hash can be
+/// computed in any language that has a BLAKE3 library. It spreads any set of keys evenly, and
+/// colliding keys can be found only by brute force.
 pub fn shard_hash(key: &[u8]) -> u64 {
     let hash = blake3::hash(key);
     // A BLAKE3 hash has 32 bytes, so the first 8 always exist.

@@ -1,7 +1,7 @@
 //! Shuts down all of a node's groups in the order that disrupts other nodes least.
 //!
-//! The application's requests are refused first and the peers' last, so that leadership is
-//! transferred while peers are still served.
+//! The node refuses requests from the application first, and requests from peers last. Peers are
+//! therefore still served while leadership is being transferred.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +17,8 @@ pub struct GroupStopped {
     /// The result of the leadership transfer. An error means that this node stayed the leader until
     /// it stopped, so the other nodes have to hold an election.
     pub leadership: Result<LeaderMove, OperationError>,
-    /// The number of the application's proposals and reads that were still in flight. They fail
-    /// with an error.
+    /// The number of the application's proposals and reads that were still in flight when the group
+    /// stopped. Those requests fail with an error.
     pub requests_cut: usize,
 }
 
@@ -31,12 +31,13 @@ impl RaftManager {
     /// 1. No new group can start, and existing groups refuse the application's proposals and reads.
     ///    Requests from peers are still served.
     /// 2. Leadership is transferred to other nodes ([`RaftManager::drain`]), and in-flight requests
-    ///    may finish. Both together take at most
+    ///    may finish. This stage takes at most
     ///    [`RaftManagerConfig::drain_timeout`](crate::RaftManagerConfig::drain_timeout).
-    /// 3. Each group is made unreachable for peers and its Raft is shut down. Each may take
+    /// 3. Each group is made unreachable for peers and its Raft is shut down. Each group may take
+    ///    up to
     ///    [`RaftManagerConfig::shutdown_timeout`](crate::RaftManagerConfig::shutdown_timeout), and
-    ///    [`RaftManagerConfig::parallelism`](crate::RaftManagerConfig::parallelism) groups stop at
-    ///    a time.
+    ///    up to [`RaftManagerConfig::parallelism`](crate::RaftManagerConfig::parallelism) groups
+    ///    stop concurrently.
     ///
     /// # Cancel safety
     ///

@@ -1,5 +1,8 @@
-//! Brings a node back into a group that it left: fetches its floor (the entry that it must reach)
-//! and waits until the log has reached it. The group's rejoin rule restricts the node until then.
+//! Lets a node rejoin a group that it left earlier.
+//!
+//! The node asks the leader for its floor, which is the log entry that the node must reach, and
+//! then waits until its log contains that entry. Until then, the node's part in elections is
+//! restricted.
 
 use std::sync::Arc;
 
@@ -15,7 +18,8 @@ use crate::GroupName;
 use crate::group::{Group, Left, Returned};
 
 impl Cluster {
-    /// Returns whether this node was previously a member of a group that it is opening.
+    /// Returns whether this node left the given group at an earlier time. Called while the group is
+    /// being opened.
     pub(crate) fn earlier(&self, name: &GroupName, id: GroupId) -> Left {
         let state = self.meta.state();
         let known = state.groups.get(name);
@@ -29,7 +33,8 @@ impl Cluster {
         }
     }
 
-    /// Spawns a task that completes this node's rejoin of a group, however long that takes.
+    /// Spawns a task that waits, without a timeout, until this node has caught up with a group that
+    /// it rejoined. Does nothing if the node is not rejoining the group.
     pub(crate) fn bring_back<C, SM>(self: &Arc<Self>, group: Group<C, SM>)
     where
         C: RaftTypeConfig,
@@ -91,7 +96,8 @@ impl Cluster {
         self.problem(name, None);
     }
 
-    /// Asks the group's leader for this node's floor.
+    /// Asks the group's leader for the log entry that this node must reach to finish rejoining the
+    /// group.
     async fn ask_floor<C>(&self, group: &GroupName) -> Result<ReadLogId<C>, String>
     where
         C: RaftTypeConfig,
@@ -102,8 +108,10 @@ impl Cluster {
         point.map_err(|error| error.to_string())
     }
 
-    /// Records that this node left a group, with its floor if known. Retries until the record is on
-    /// disk.
+    /// Records that this node left a group, and retries until the record is on disk.
+    ///
+    /// `floor` is the encoded log entry that the node must reach to rejoin, or an empty string if
+    /// that entry is not known.
     pub(super) async fn note_left(&self, id: u64, group: &GroupName, floor: &str) {
         let left = |notes: &mut Notes| drop(notes.left.insert(id, floor.to_owned()));
         self.have_noted(group, left).await;
@@ -120,7 +128,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until the log is durable up to the floor. Returns `false` if the group stops first.
+    /// Waits until the local log is durable up to the entry that this node must reach to rejoin the
+    /// group. Returns `false` if the group stops first.
     async fn reaches_floor<C, SM>(&self, group: &Group<C, SM>, returned: &Returned<C>) -> bool
     where
         C: RaftTypeConfig,
@@ -141,7 +150,8 @@ impl Cluster {
         true
     }
 
-    /// Records why the node cannot vote in a group yet, and logs it once.
+    /// Records why this node cannot vote in `group` yet. Logs a warning unless the group already
+    /// had a recorded problem.
     fn waits(&self, group: &GroupName, why: &str) {
         let why = format!(
             "node {} has come back to the group and does not vote yet: {why}; start a majority of \

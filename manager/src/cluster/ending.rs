@@ -1,17 +1,18 @@
-//! Shuts down and deletes this node's replica of a group that was deleted or moved elsewhere. The
-//! application deletes the data in the background, so the requester does not have to wait.
+//! Shuts down and deletes this node's replica of a group that was deleted or moved to other nodes.
+//! The application deletes the data in the background, so the requester does not have to wait.
 //!
-//! A node that missed the notification finds out by itself that it left a group. The applied state
-//! only prompts it to check, because old states are applied again after a restart. The group's
-//! leader and a linearizable read of `meta` decide.
+//! A node that missed the notification discovers by itself that it left a group. The locally
+//! applied meta state only prompts the node to check, because old states are applied again after a
+//! restart. The decision comes from the group's leader and from a linearizable read of the meta
+//! group.
 //!
-//! The node shuts down its replica before the final check. Otherwise the group could rely on
-//! entries acknowledged after the check, which would then be deleted. A driver with an outdated
-//! goal may have added the node back by then, in which case the replica keeps running and is
-//! deleted later.
+//! The node shuts down its replica before the final check. Otherwise the replica could acknowledge
+//! entries after the check, and the group could rely on entries that are then deleted. A membership
+//! change that works from outdated information may have added the node back in the meantime. In
+//! that case the replica keeps running and is deleted later.
 //!
-//! The application stores data by group ID, which is never reused, so the data cannot be mistaken
-//! for that of a later group with the same name.
+//! The application stores data by group ID, and IDs are never reused. The data therefore cannot be
+//! mistaken for the data of a later group with the same name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,8 +27,9 @@ use crate::meta::{MetaState, NodeStanding};
 use crate::{GroupName, OperationError};
 
 impl Cluster {
-    /// Deletes the stored groups that the cluster has deleted, and those that an earlier
-    /// incarnation left without deleting.
+    /// Starts deleting local group data that is no longer needed. This covers groups that the
+    /// cluster has deleted, and groups that this node left before a restart without deleting their
+    /// data.
     pub(super) fn end_stored(self: &Arc<Self>, state: &MetaState) {
         for (id, name) in self.notes.stored() {
             // No group relies on a node that has left it and does not know its floor.
@@ -38,8 +40,8 @@ impl Cluster {
         }
     }
 
-    /// Periodically deletes the groups that this node was removed from while it was unreachable.
-    /// Runs until the cluster stops.
+    /// Periodically deletes the local replicas of groups that removed this node while the node was
+    /// unreachable. Runs until the cluster stops.
     pub(super) async fn end_left(self: Arc<Self>) {
         let mut looks = interval(self.config().ask_timeout);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -58,9 +60,10 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the group's leader confirms that this node is no longer a member. A
-    /// departure is recorded before it happens, and until then the group may rely on this node's
-    /// data.
+    /// Returns whether the group's leader confirms that this node is no longer a member.
+    ///
+    /// The meta group records a departure before the group carries it out, and the group may rely
+    /// on this node's data in between.
     async fn is_out(&self, group: &GroupName) -> bool {
         let state = self.meta.state();
         let (Some(own), Ok(group)) = (
@@ -103,8 +106,8 @@ impl Cluster {
         }
     }
 
-    /// Spawns a task that shuts down the local replica and has the application delete its data,
-    /// retrying until it succeeds.
+    /// Spawns a task that shuts down the local replica of a group and asks the application to
+    /// delete the group's data. The task retries until the deletion succeeds.
     fn end_group(self: &Arc<Self>, name: GroupName, id: u64) {
         let begun = |ending: &mut BTreeMap<_, _>| ending.insert(id, name.clone()).is_none();
         if !self.ending.send_if_modified(begun) {
@@ -129,10 +132,11 @@ impl Cluster {
     }
 
     /// Records that this node is leaving a group that it may later rejoin. Returns `false` if the
-    /// node has been assigned to the group again, or if the group may still rely on it.
+    /// node has been assigned to the group again, or if the group may still rely on the node's
+    /// data.
     ///
-    /// The replica must already be shut down, or the group could rely on entries that are then
-    /// deleted.
+    /// The replica must already be shut down. Otherwise the group could rely on entries that are
+    /// then deleted.
     async fn leaves(&self, name: &GroupName, id: u64) -> bool {
         loop {
             let state = self.meta.state();
@@ -194,7 +198,7 @@ impl Cluster {
         }
     }
 
-    /// Has the application delete a group's data, retrying until it succeeds.
+    /// Asks the application to delete a group's data, and retries until the deletion succeeds.
     async fn delete_group_data(&self, name: &GroupName, id: u64) {
         loop {
             let destroyed = self.factory.destroy(name.clone(), GroupId::new(id));

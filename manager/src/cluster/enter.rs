@@ -1,10 +1,10 @@
-//! Joins this node to its cluster: asks peers about its identity, stores the cluster ID, and starts
-//! the meta group. The `identity` module interprets the responses.
+//! Joins this node to its cluster. The node asks its peers what they know about it, stores the
+//! cluster ID, and starts the meta group. The `identity` module interprets the peers' responses.
 //!
-//! The cluster ID on disk distinguishes a new node from one that lost its disk. The node stores it
-//! before it is recorded as registered, and starts no group before that. Peers report a node as
-//! unregistered only from a current state, because a stale one could admit a voter with an empty
-//! disk.
+//! The cluster ID on disk distinguishes a new node from a node that lost its disk. A node stores
+//! the ID before the cluster records the node as registered, and starts no group before that. A
+//! peer reports a node as unregistered only if the peer's state is up to date, because a stale
+//! state could admit a voter with an empty disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,8 @@ pub(crate) struct Entrance {
     pub(crate) blank: bool,
     /// The index of the last entry in the meta group's log.
     pub(crate) last_log_index: Option<u64>,
-    /// Starts the meta group, whose types only the application knows.
+    /// A future that starts the meta group. It is boxed because only the application knows the
+    /// group's types.
     pub(crate) start: BoxFuture<'static, Result<Arc<dyn MetaGroup>, StartGroupError>>,
 }
 
@@ -78,8 +79,10 @@ impl Cluster {
         Ok((group, floor))
     }
 
-    /// Registers this node through the first peer in `via` that reaches the meta leader. A peer
-    /// that has since been removed has no leader. Returns `None` if no peer succeeded.
+    /// Registers this node with the cluster, trying each peer in `via` until one reaches the leader
+    /// of the meta group. A peer that has been removed from the cluster cannot reach that leader.
+    ///
+    /// Returns the log index of the registration, or `None` if no peer succeeded.
     async fn register(&self, via: Vec<u64>) -> Result<Option<u64>, ClusterError> {
         let mut why = BTreeMap::new();
         for peer in via {

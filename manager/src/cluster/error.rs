@@ -38,9 +38,11 @@ pub enum ClusterError {
         /// The node ID in this node's certificate.
         own: u64,
     },
-    /// The cluster expects this node to have data, but its disk is empty. Its votes and entries are
-    /// lost, so it must never vote or lead under this ID again. Give it a new ID and a different
-    /// port, and call `replace_node(old, new)` on a member.
+    /// The cluster expects this node to have data, but the node's disk is empty.
+    ///
+    /// The node has lost its votes and log entries, so it must never vote or lead under this ID
+    /// again. Give the node a new ID and a different port, and call `replace_node(old, new)` on a
+    /// cluster member.
     #[error(
         "node {node} has lost its disk: cluster {uid:032x} expects it to have data; start it \
          with a new ID and a different port, and call replace_node({node}, new) on a member"
@@ -51,7 +53,7 @@ pub enum ClusterError {
         /// The cluster ID.
         uid: u128,
     },
-    /// This node was removed, or is being removed.
+    /// This node was removed from the cluster, or is being removed.
     #[error("node {node} is {standing}; IDs are not reused, so it needs a new ID to rejoin")]
     Gone {
         /// This node's ID.
@@ -105,8 +107,8 @@ pub enum ClusterError {
         /// The unfinished groups, each with its error.
         failed: BTreeMap<GroupName, OperationError>,
     },
-    /// The node did not register in time, because it is not running or cannot reach the cluster.
-    /// Fix that and repeat the call.
+    /// The node being added did not register with the cluster in time, because it is not running or
+    /// cannot reach the cluster. Fix the cause and repeat the call.
     #[error("node {node} has not registered within {waited:?}; start it, and call it again")]
     NotSeated {
         /// The ID of the node being added.
@@ -143,7 +145,8 @@ pub enum ClusterError {
     /// The cluster ID could not be stored.
     #[error("cannot store the cluster ID on this node: {0}")]
     Uid(String),
-    /// The file that lists the groups this node stores and has left could not be read or written.
+    /// This node could not read or write the file that lists its stored groups and the groups that
+    /// it has left.
     #[error("cannot read or write the list of groups that this node stores and has left: {0}")]
     GroupNotes(String),
     /// Another service in this process is registered under the manager's reserved group ID.

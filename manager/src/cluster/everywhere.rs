@@ -1,5 +1,5 @@
-//! Operator requests that are sent to several nodes concurrently, each of which reports its own
-//! result.
+//! Sends an operator's request to several nodes concurrently, and collects the result from each
+//! node.
 
 use std::collections::BTreeSet;
 

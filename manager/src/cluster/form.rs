@@ -1,12 +1,14 @@
 //! Forms the cluster. The meta group's leader records the bootstrap and adds the configured members
-//! as they arrive. If the leader is not a configured member, the other nodes add them. After a
-//! crash, the next leader simply continues.
+//! as they come online. If the leader is not a configured member itself, the other nodes add those
+//! members instead. After a crash, the next leader continues the work.
 //!
-//! The cluster starts with one node, which bootstraps `meta` by itself and records all others as
-//! joining. One code path therefore serves any cluster size, both at bootstrap and later. Every
-//! other group is bootstrapped by one of its voters, with all voters that have registered, so
-//! leaders are spread out from the start. A node added through an API call is left to that caller,
-//! which may want to observe each step.
+//! The cluster starts with one node, which bootstraps the meta group alone and records all other
+//! nodes as joining. One code path therefore serves any cluster size, both at bootstrap and later.
+//! Every other group is bootstrapped by one of its own voters, together with all voters that have
+//! registered, so leaders are spread out from the start.
+//!
+//! This module does not handle a node that is added through an API call. The caller completes that
+//! change, because it may want to observe each step.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +21,8 @@ use super::{Cluster, MetaGroup};
 use crate::meta::{MetaState, NodeStanding};
 
 impl Cluster {
-    /// Drives cluster formation until the cluster stops.
+    /// Bootstraps the cluster if necessary, and adds the configured members as they register. Runs
+    /// until the cluster stops.
     pub(super) async fn form(self: Arc<Self>, group: Arc<dyn MetaGroup>) {
         let (mut changes, mut moves) = (self.meta.changes(), group.moves().fuse());
         // Add nodes independently, because one may wait for a group that another bootstraps.
@@ -57,8 +60,10 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the leader is not a configured member. Such a leader joined later and may
-    /// not list the configured members, so every node that does list them adds them.
+    /// Returns whether `leader` is missing from this node's configured members.
+    ///
+    /// Such a leader joined the cluster later, and its own configuration may not list the original
+    /// members. Every node whose configuration lists those members then adds them itself.
     fn is_stranger(&self, leader: Option<u64>) -> bool {
         leader.is_some_and(|leader| !self.spec.configured().contains(&leader))
     }
@@ -73,8 +78,8 @@ impl Cluster {
         noted.is_ok()
     }
 
-    /// Returns the configured members that have registered and can be added now. Records a problem
-    /// for those that have not.
+    /// Returns the configured members that have registered and can now be added to their groups.
+    /// Records a problem for each joining member that has not registered yet.
     fn registered_joiners(&self, state: &MetaState) -> Vec<u64> {
         let joining = state.nodes.values().filter(|entry| {
             let node = entry.record.node;
@@ -89,8 +94,8 @@ impl Cluster {
         seated.iter().map(|entry| entry.record.node).collect()
     }
 
-    /// Adds a node to its groups and returns its ID. After a failure, pauses before the caller
-    /// retries.
+    /// Makes one attempt to add `node` to its groups, and returns the node's ID. After a failure,
+    /// sleeps briefly so that the caller does not retry immediately.
     async fn enter_once(self: &Arc<Self>, node: u64) -> u64 {
         let options = ChangeOptions::until(Instant::now() + self.config().change_timeout);
         let failed = Change::new(self, node, &options).take_in().await.err();

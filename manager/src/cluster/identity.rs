@@ -1,6 +1,8 @@
 //! Decides whether this node is a restarting member, the bootstrap node, a joining node, or a node
-//! that lost its disk. This module is pure: it maps the local state and the peers' responses to a
-//! verdict, or to the reason why the node must not start.
+//! that lost its disk.
+//!
+//! This module does no I/O. It takes the local state and the peers' responses, and returns either
+//! the next action or the reason why the node must not start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,24 +25,26 @@ pub(super) struct Disk {
     pub(super) force_found: bool,
 }
 
-/// Each peer's response, or the reason why there is none.
+/// Each peer's response to an identity request, or the reason why the peer did not respond.
 type Heard = BTreeMap<u64, Result<Identity, String>>;
 
 /// The next action for this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// The node is a restarting member, and starts its groups.
+    /// The node is already a member and has restarted, so it can start its groups.
     Return,
-    /// The node bootstraps the cluster. `uid` is the ID from an interrupted attempt, or 0 to
-    /// generate a new one.
+    /// The node bootstraps the cluster. `uid` is the cluster ID from an interrupted bootstrap, or 0
+    /// if a new ID must be generated.
     Found { uid: u128 },
-    /// The node joins: it stores `uid`, registers through a peer in `via`, and starts its groups.
+    /// The node joins an existing cluster. It stores the cluster ID `uid`, registers through one of
+    /// the peers in `via`, and starts its groups.
     Sit { uid: u128, via: Vec<u64> },
-    /// No decision is possible yet. Holds the reason for each peer.
+    /// The node cannot decide yet. The map gives the reason for waiting on each peer.
     Wait(BTreeMap<u64, String>),
 }
 
-/// Decides what this node does next. A node that has cluster data on disk needs no responses.
+/// Decides whether this node restarts, bootstraps, joins or waits. A node that has cluster data on
+/// disk needs no responses from its peers.
 pub(super) fn judge(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError> {
     if !disk.blank {
         return Ok(Verdict::Return);
@@ -92,15 +96,19 @@ pub(super) fn is_founder(me: u64, configured: &BTreeSet<u64>) -> bool {
     configured.first() == Some(&me)
 }
 
-/// Returns the first responding peer with a lower ID that also forces a bootstrap. All nodes often
-/// share one configuration, and must not each bootstrap their own cluster.
+/// Returns the lowest peer that forces a bootstrap and has a lower ID than this node, if such a
+/// peer has responded.
+///
+/// Nodes often share one configuration that forces a bootstrap, and they must not each create a
+/// separate cluster.
 fn forced_before(disk: &Disk, heard: &Heard) -> Option<u64> {
     let mut before = heard.range(..disk.me);
     let forced = before.find(|(_, it)| matches!(it, Ok(Identity::Empty { forced: true, .. })));
     forced.map(|(peer, _)| *peer)
 }
 
-/// Returns the verdict for a blank node if any peer already belongs to a cluster.
+/// Decides what a node with an empty disk does when a peer already belongs to a cluster. Returns
+/// `None` if no peer reports a cluster.
 fn known_to_a_cluster(disk: &Disk, heard: &Heard) -> Result<Option<Verdict>, ClusterError> {
     let lost = |uid| {
         let node = disk.me;
@@ -193,7 +201,7 @@ mod tests {
         Err("down".to_owned())
     }
 
-    /// Returns the verdict, or the full error message.
+    /// Returns the decision of `judge`, with any error converted to its message.
     fn judged(disk: &Disk, heard: &Heard) -> Result<Verdict, String> {
         judge(disk, heard).map_err(|stop| stop.to_string())
     }
@@ -226,7 +234,7 @@ mod tests {
         assert!(matches!(judged(&forced, &heard), Ok(Verdict::Wait(_))));
     }
 
-    /// If all nodes force a bootstrap, those that can reach each other form one cluster.
+    /// If all nodes force a bootstrap, the nodes that can reach each other form a single cluster.
     #[test]
     fn lowest_forced_node_bootstraps() {
         let mut forced = disk(2);
@@ -249,7 +257,7 @@ mod tests {
         assert_eq!(judged(&begun, &heard), Ok(Verdict::Found { uid: 7 }));
     }
 
-    /// Protocol rules M3, M4: a node that registered earlier and is now empty has lost its disk.
+    /// Protocol rules M3, M4: a node that registered earlier and now has no data has lost its disk.
     #[test]
     fn joining_node_is_admitted_unless_it_lost_its_disk() {
         let via = |via: &[u64]| {
@@ -349,8 +357,8 @@ mod tests {
     }
 
     proptest! {
-        /// For any responses, no node bootstraps next to an existing cluster, and no node that
-        /// should have data starts with an empty disk.
+        /// Whatever the peers respond, a node never bootstraps a second cluster when one already
+        /// exists. A node that should have data never starts with an empty disk.
         #[test]
         fn no_second_cluster_and_no_lost_disk(
             me in 1..4_u64,

@@ -1,6 +1,7 @@
 //! The application's entry points for adding, moving and removing nodes and groups.
 //!
-//! Every call here can be repeated on any node, and resumes where the previous one stopped.
+//! Every call in this module can be repeated on any node, and resumes where the previous call
+//! stopped.
 
 use tokio::time::Instant;
 
@@ -40,8 +41,8 @@ impl RaftManager {
         self.join(record, groups, GroupRole::Voter, options).await
     }
 
-    /// Adds a node to the cluster as a learner of `groups`, which receives their logs but does not
-    /// vote.
+    /// Adds a node to the cluster as a learner of `groups`. A learner receives a group's log but
+    /// does not vote.
     ///
     /// # Errors
     ///
@@ -132,22 +133,23 @@ impl RaftManager {
         Ok(change.into_report())
     }
 
-    /// Permanently removes a node from all groups and from the cluster. Its ID can never be used
-    /// again.
+    /// Permanently removes a node from all groups and from the cluster. The node's ID can never be
+    /// used again.
     ///
-    /// The node does not have to be running. It first loses its leaderships, then its votes. Once
-    /// it has left all groups, every node closes its link to it and tells it that it was removed.
+    /// The node does not have to be running. It first gives up leading any group, and then stops
+    /// being a voter. Once the node has left all groups, every peer closes its link to the node and
+    /// reports the removal as the reason.
     ///
-    /// If the node is a voter of `meta`, where [not all nodes vote](crate::META_VOTERS_MAX),
-    /// another responsive node is promoted there first.
+    /// If the node is a voter of the meta group, where [not all nodes
+    /// vote](crate::META_VOTERS_MAX), another responsive node is first promoted to replace it.
     ///
-    /// A group does not give up a voter that it needs for a quorum while other voters are
-    /// unresponsive. The error names those voters: restart them, or remove them first.
+    /// A group refuses to remove a voter that it needs for a quorum while other voters are
+    /// unresponsive. The error names the unresponsive voters: restart them, or remove them first.
     ///
     /// # Errors
     ///
     /// See [`RaftManager::add_node`]. [`MetaRefusal::LastVoter`] names a group whose only voter is
-    /// this node.
+    /// the node being removed.
     ///
     /// # Cancel safety
     ///
@@ -289,7 +291,7 @@ fn has_more(state: &MetaState, node: u64, other: u64) -> bool {
 }
 
 impl Change<'_> {
-    /// Adds the node `new` with the groups and roles of the node `old`.
+    /// Adds the node `new` to every group of the node `old`, with the same role in each group.
     async fn succeed(&mut self, old: u64, new: &NodeRecord) -> Result<(), ClusterError> {
         // Read the current state, because a group missing from a stale state would lose a voter.
         let state = self.cluster.current(self.options.deadline).await?;

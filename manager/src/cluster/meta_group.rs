@@ -12,19 +12,22 @@ use crate::{GroupOperations, NodeAt, RequestError, RequestOptions};
 
 /// This node's replica of the `meta` group.
 pub(crate) trait MetaGroup: GroupOperations {
-    /// Proposes a command to the current leader, and returns its log index and the reply. All
-    /// commands are idempotent.
+    /// Proposes a command to the current leader, and returns the command's log index and the reply.
+    /// All meta commands are idempotent.
     fn note(
         &self,
         command: MetaCommand,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(u64, MetaReply), RequestError>>;
-    /// Waits until the local state includes everything acknowledged before the call.
+    /// Waits until the local meta state includes every write that was acknowledged before this
+    /// call.
     fn read(&self, deadline: Instant) -> BoxFuture<'_, Result<u64, RequestError>>;
     /// Waits until the entry at `index` is applied locally.
     fn applied(&self, index: u64) -> BoxFuture<'_, ()>;
-    /// Returns the known leader. The value is updated before [`GroupOperations::moves`] yields,
-    /// whereas openraft publishes the metrics for [`GroupOperations::status`] slightly later.
+    /// Returns the ID of the leader, if this node knows it.
+    ///
+    /// The value is already up to date when [`GroupOperations::moves`] reports a change. In
+    /// contrast, [`GroupOperations::status`] uses metrics that openraft publishes slightly later.
     fn leader(&self) -> Option<u64>;
 }
 

@@ -1,8 +1,8 @@
-//! This node's role in its cluster: bootstrap, formation, admission of peers, and placement of
-//! groups.
+//! Runs this node's part of the cluster: it bootstraps and forms the cluster, admits peers, and
+//! opens the groups assigned to this node.
 //!
-//! The decisions are pure functions in `identity`, `roster` and the groups' step planner. The code
-//! here sends requests, waits and applies the results.
+//! The decisions are made by pure functions in the `identity` and `roster` modules and in the
+//! planner for membership steps. The remaining code sends requests, waits and applies the results.
 
 mod bootstrap;
 mod change;
@@ -59,8 +59,8 @@ use notes::GroupNotes;
 /// This node's progress in joining the cluster.
 #[derive(Clone, Debug)]
 pub(crate) enum Phase {
-    /// The node is still asking peers about its identity. Holds the reason for waiting on each
-    /// peer.
+    /// The node is still asking its peers whether a cluster exists and knows this node. The map
+    /// gives the reason for waiting on each peer.
     Asking(BTreeMap<u64, String>),
     /// The local meta group is running.
     Running,
@@ -77,18 +77,20 @@ pub(crate) struct Cluster {
     factory: Arc<dyn GroupFactory>,
     group: OnceLock<Arc<dyn MetaGroup>>,
     phase: watch::Sender<Phase>,
-    /// The groups that the factory is opening, until it succeeds or fails.
+    /// The groups that the application's factory is currently opening.
     opening: watch::Sender<BTreeSet<GroupName>>,
     /// Limits how many groups the factory opens concurrently.
     opening_turns: Semaphore,
-    /// The groups being deleted locally, by ID, until the application has deleted their data.
+    /// The groups that are being deleted on this node, by ID. A group stays in the map until the
+    /// application has deleted its data.
     ending: watch::Sender<BTreeMap<u64, GroupName>>,
-    /// The durable record of the groups that this node stores and has left.
+    /// The on-disk record of the groups that this node stores and the groups that it has left.
     notes: GroupNotes,
-    /// Whether the applied state is at least as new as the one that admitted this node, so that its
-    /// node list is complete.
+    /// Whether the locally applied meta state is at least as new as the state that admitted this
+    /// node. Only then is the list of nodes known to be complete.
     current: AtomicBool,
-    /// The problem that currently blocks each node or group, by name.
+    /// The problem that currently blocks each node or group, keyed by the name of that node or
+    /// group.
     problems: Mutex<BTreeMap<String, String>>,
     registration: Mutex<Option<Registration>>,
     tasks: TaskTracker,
@@ -231,8 +233,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until the applied state satisfies `is_so`, and returns it. Returns `None` at the
-    /// deadline.
+    /// Waits until the locally applied meta state satisfies the predicate `is_so`, and returns that
+    /// state. Returns `None` if the deadline passes first.
     async fn once(
         &self,
         deadline: Instant,
@@ -256,7 +258,8 @@ impl Cluster {
         answer.await.map_err(|error| error.to_string())
     }
 
-    /// Sends a control request concurrently to all of `nodes` except this one.
+    /// Sends a control request concurrently to every node in `nodes` except the local node, and
+    /// returns the result from each.
     async fn ask_all<A: DeserializeOwned>(
         &self,
         nodes: impl IntoIterator<Item = u64>,
@@ -311,7 +314,7 @@ impl Cluster {
         }
     }
 
-    /// Records that another node has stored the cluster ID.
+    /// Records in the meta group that `node` has stored the cluster ID, which registers the node.
     pub(crate) async fn seat(&self, node: u64, deadline: Instant) -> Result<Seated, RequestError> {
         let deadline = self.answer_by(deadline);
         let seat = MetaCommand::Seat { node };
@@ -326,15 +329,15 @@ impl Cluster {
         }
     }
 
-    /// Returns a state that includes everything recorded before the call.
+    /// Returns an up-to-date meta state, which includes every change recorded before this call.
     async fn current(&self, deadline: Instant) -> Result<Arc<MetaState>, ClusterError> {
         let group = self.running(deadline).await?;
         group.read(deadline).await.map_err(ClusterError::Meta)?;
         Ok(self.meta.state())
     }
 
-    /// Returns the deadline for serving a request, leaving time for the response and a retry before
-    /// the requester gives up.
+    /// Returns the time by which this node should finish serving a peer's request. This leaves time
+    /// for the response and a retry before the peer gives up.
     fn answer_by(&self, deadline: Instant) -> Instant {
         at_most(deadline, self.config().ask_timeout / 2)
     }
@@ -344,8 +347,8 @@ impl Cluster {
         Instant::now() + self.config().ask_timeout
     }
 
-    /// Sets or clears the problem that blocks a node or a group. Returns whether there was one
-    /// before.
+    /// Records the problem that blocks a node or a group, or clears the problem if `why` is `None`.
+    /// Returns whether a problem was already recorded.
     fn problem(&self, what: impl fmt::Display, why: Option<String>) -> bool {
         let mut problems = lock(&self.problems);
         let before = match why {
@@ -373,7 +376,7 @@ impl Cluster {
     }
 }
 
-/// Returns the earlier of `deadline` and `limit` from now.
+/// Returns `deadline`, shortened if necessary so that it is at most `limit` from now.
 pub(crate) fn at_most(deadline: Instant, limit: Duration) -> Instant {
     deadline.min(Instant::now() + limit)
 }

@@ -1,8 +1,8 @@
 //! The on-disk record of the groups that this node stores and the groups that it has left.
 //!
 //! At startup, a node opens every group that it stores, regardless of its recorded role, because
-//! the group may still rely on its vote. A node that has deleted its data must not be mistaken for
-//! the member that it used to be (see [`Returned`](crate::group::Returned)).
+//! the group may still rely on the node's vote. A node that has deleted a group's data must not be
+//! treated as if it still had that data (see [`Returned`](crate::group::Returned)).
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -14,30 +14,36 @@ use crate::GroupName;
 use crate::group::Left;
 use crate::lock::lock;
 
-/// The name of the file, in the transport's incarnation directory.
+/// The name of the file that holds the record. The file is in the transport's incarnation
+/// directory.
 const FILE: &str = "groups";
 
-/// The record of this node's groups. A change takes effect immediately, and its call returns once
-/// it is on disk. A change that failed to be written is included in the next write.
+/// The on-disk record of the groups that this node stores and the groups that it has left.
+///
+/// A change takes effect in memory immediately, and the call returns once the change is on disk. If
+/// the write fails, the change is included in the next write.
 #[derive(Debug)]
 pub(super) struct GroupNotes {
     handle: TransportHandle,
     notes: Mutex<Notes>,
-    /// The text on disk. The lock serializes writes in the order of the changes.
+    /// The text that is currently on disk. The lock ensures that changes are written in the order
+    /// in which they were made.
     written: tokio::sync::Mutex<String>,
-    /// Whether the record covers every earlier incarnation.
+    /// Whether every earlier run of this node kept the record up to date.
     complete: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Notes {
-    /// The incarnation that wrote the record, or 0 if an earlier one may have left groups without
-    /// recording it.
+    /// The epoch (run number) of the process that wrote the record, or 0 if an earlier run may have
+    /// left groups without recording them.
     epoch: u64,
     /// The groups for which the application may have data, by ID.
     pub(super) stored: BTreeMap<u64, GroupName>,
-    /// The groups that the node has left and not fully rejoined, by ID. The value is the floor, or
-    /// an empty string if that is not known yet.
+    /// The groups that the node has left and not fully rejoined, by ID.
+    ///
+    /// Each value is the encoded log entry that the node must reach to rejoin the group, or an
+    /// empty string if that entry is not known yet.
     pub(super) left: BTreeMap<u64, String>,
 }
 
@@ -72,16 +78,17 @@ impl Notes {
         Some(notes)
     }
 
-    /// Returns whether the record is still complete in incarnation `epoch`. Versions that predate
-    /// this file do not update it, but do advance the epoch.
+    /// Returns whether the record is complete for the run numbered `epoch`, which requires that the
+    /// previous run wrote it. Versions that predate this file advance the epoch without updating
+    /// the file.
     const fn are_complete(&self, epoch: u64) -> bool {
         self.epoch != 0 && self.epoch.saturating_add(1) == epoch
     }
 }
 
 impl GroupNotes {
-    /// Loads the record from disk. `first` means that the node has no data yet, and so has left no
-    /// group.
+    /// Loads the record from disk. Pass `true` for `first` if the node has no data yet, and
+    /// therefore cannot have left any group.
     pub(super) fn open(handle: &TransportHandle, first: bool) -> Result<Self, String> {
         let text = handle.kept(FILE).map_err(|error| error.to_string())?;
         let notes = text.map_or_else(|| Some(Notes::default()), |text| Notes::parse(&text));
@@ -100,7 +107,7 @@ impl GroupNotes {
         })
     }
 
-    /// Returns whether this node was previously a member of `group`.
+    /// Returns whether this node left `group` at an earlier time.
     pub(super) fn earlier(&self, group: u64) -> Left {
         match self.notes().left.get(&group) {
             Some(floor) => Left::Noted(floor.clone()),
@@ -114,7 +121,7 @@ impl GroupNotes {
         self.notes().stored.clone()
     }
 
-    /// Applies `change`, and writes the record if it differs from the one on disk.
+    /// Applies `change` to the record, and writes the result if it differs from the record on disk.
     pub(super) async fn change(&self, change: impl FnOnce(&mut Notes)) -> Result<(), String> {
         let mut written = self.written.lock().await;
         let text = {

@@ -12,8 +12,8 @@ use super::error::ClusterError;
 use super::notes::keep;
 use crate::meta::{MetaCommand, MetaRefusal};
 
-/// The file in the transport's incarnation directory that holds the configured addresses last
-/// reported to the cluster, one per line.
+/// The name of the file that holds the addresses that this node last reported to the cluster, one
+/// per line. The file is in the transport's incarnation directory.
 const FILE: &str = "addresses";
 
 impl Cluster {
@@ -76,8 +76,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether `node` may be at `address`, which is the case unless it has a link from a
-    /// different address.
+    /// Returns whether `node` could be at `address`. Returns `false` only if this node has a link
+    /// to `node` at a different address.
     fn is_at(&self, node: u64, address: &str) -> bool {
         let linked = NodeId::new(node).ok().and_then(|node| {
             let status = self.handle().peer(node).status();
@@ -86,8 +86,11 @@ impl Cluster {
         linked.is_none_or(|linked| linked.to_string() == address)
     }
 
-    /// Replaces this node's recorded address with a placeholder. Nodes that swapped addresses would
-    /// otherwise wait for each other forever. Peers also keep trying the old address.
+    /// Replaces this node's address in the meta group with a placeholder, so that another node can
+    /// take the address.
+    ///
+    /// Without this step, two nodes that swapped addresses would wait for each other forever. Peers
+    /// keep trying the old address as well as the placeholder.
     async fn give_up_address(&self) {
         let node = self.me();
         let addresses = vec![format!("node-{node}.moves.invalid:1")];

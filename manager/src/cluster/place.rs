@@ -1,9 +1,10 @@
-//! Opens the groups that the cluster assigns to this node, and bootstraps each one once, on its
-//! bootstrap node. The `ending` module deletes groups.
+//! Opens the groups that the cluster assigns to this node, and bootstraps the groups that this node
+//! is responsible for. Each group is bootstrapped once, on one node. The `ending` module deletes
+//! groups.
 //!
-//! Groups that existed before the cluster keep running while it forms around them. They cannot wait
-//! for formation, because in a rolling restart each node must be back in its groups before the next
-//! one stops.
+//! Groups that existed before the cluster keep running while the cluster forms. They cannot wait
+//! for formation to finish, because in a rolling restart each node must be back in its groups
+//! before the next node stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,33 +19,37 @@ use crate::group::{GroupGoal, GroupOperations, GroupStep};
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeRecord};
 use crate::{GroupName, OperationError};
 
-/// Returns the records of those `nodes` that have registered. The others are added later, like any
-/// other node.
+/// Returns the records of the given nodes that have registered with the cluster. Unregistered nodes
+/// are left out, and are added to the group later like any new node.
 fn seated(state: &MetaState, nodes: &BTreeSet<u64>) -> Vec<NodeRecord> {
     let entries = nodes.iter().filter_map(|node| state.nodes.get(node));
     let seated = entries.filter(|entry| entry.seated);
     seated.map(|entry| entry.record.clone()).collect()
 }
 
-/// Returns the node that bootstraps `group`: its bootstrap node, or another registered voter if
-/// that node never registered. A registered bootstrap node is always waited for, because it may
-/// already have initialized the group on its own disk.
+/// Returns the node that should bootstrap `group`. This is the designated bootstrap node, or
+/// another registered voter if the designated node never registered.
+///
+/// A designated node that has registered is never replaced, because it may already have initialized
+/// the group on its own disk.
 fn founder(state: &MetaState, group: &GroupRecord) -> Option<u64> {
     let seated = |node: &&u64| state.nodes.get(node).is_some_and(|entry| entry.seated);
     let mut voters = [&group.founder].into_iter().chain(&group.voters);
     voters.find(seated).copied()
 }
 
-/// Returns whether all results are `true`. Awaits all of them, so that an early failure does not
-/// cancel slower ones.
+/// Returns whether every item of `results` is `true`. Always drains the stream, so that an early
+/// failure does not cancel slower operations.
 async fn all_done(results: impl Stream<Item = bool>) -> bool {
     results
         .fold(true, |all, done| std::future::ready(all && done))
         .await
 }
 
-/// Checks that a group being taken over has a local membership. Such a group is never bootstrapped
-/// again, because on an empty disk it would accept writes that the other members do not have.
+/// Checks that a group that existed before the cluster has a membership on this node.
+///
+/// Such a group is never bootstrapped again, because a replica bootstrapped on an empty disk would
+/// accept writes that the other members do not have.
 fn has_members(group: &Arc<dyn GroupOperations>) -> Result<(), String> {
     if !group.status().voters.is_empty() {
         return Ok(());
@@ -54,8 +59,8 @@ fn has_members(group: &Arc<dyn GroupOperations>) -> Result<(), String> {
 }
 
 impl Cluster {
-    /// Opens, bootstraps and deletes groups as the meta state changes. Starts before this node has
-    /// a state, and runs until the cluster stops.
+    /// Opens, bootstraps and deletes groups as the meta state changes. This task starts before the
+    /// node has any meta state, and runs until the cluster stops.
     pub(super) async fn place_groups(self: Arc<Self>) {
         let mut changes = self.meta.changes();
         let mut openings = self.opening.subscribe();
@@ -95,7 +100,8 @@ impl Cluster {
         }
     }
 
-    /// Starts opening every closed group that is assigned to this node or stored on it.
+    /// Starts opening every group that is assigned to this node or stored on it, unless the group
+    /// is already running.
     async fn open_placed(self: &Arc<Self>, state: &MetaState) {
         let (stored, ending) = (self.notes.stored(), self.ending.borrow().clone());
         let closed = state.groups.iter().filter(|(name, group)| {
@@ -147,7 +153,8 @@ impl Cluster {
         });
     }
 
-    /// Acquires a permit and has the application open a group. Returns an error message on failure.
+    /// Asks the application's factory to open a group, subject to the limit on concurrent opens.
+    /// Returns an error message on failure.
     async fn have_opened(&self, name: &GroupName, id: u64) -> Result<(), String> {
         let turn = self.opening_turns.acquire().await;
         let manager = self.manager.clone();
@@ -175,7 +182,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the open groups that this node has to bootstrap.
+    /// Returns the groups that are running on this node and are waiting for this node to bootstrap
+    /// them.
     fn unfounded<'a>(
         &self,
         state: &'a MetaState,
@@ -191,7 +199,8 @@ impl Cluster {
         open.collect()
     }
 
-    /// Bootstraps the open groups that this node is responsible for. Returns whether none remain.
+    /// Bootstraps the locally running groups that this node is responsible for. Returns `true` if
+    /// no such group is left to bootstrap.
     async fn found_own(&self, state: &MetaState, since: &mut BTreeMap<u64, Instant>) -> bool {
         if self.unfounded(state).is_empty() {
             since.clear();
@@ -224,7 +233,8 @@ impl Cluster {
         all_done(stream::iter(founding).buffer_unordered(self.config().parallelism)).await
     }
 
-    /// Bootstraps a group once it is ready, and records that. Returns an error message otherwise.
+    /// Bootstraps `group` and records the bootstrap in the meta group. Returns an error message if
+    /// that fails, or if the group is still waiting for its voters to register.
     async fn found_group(
         &self,
         state: &MetaState,
@@ -284,12 +294,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns whether `group` existed before the cluster and is being taken over.
+    /// Returns whether `group` existed before the cluster and is configured to become part of the
+    /// cluster.
     pub(crate) fn takes_over(&self, group: &GroupName) -> bool {
         self.spec.taken_over.contains(group)
     }
 
-    /// Returns this node's groups that existed before the cluster and are not open.
+    /// Returns the IDs and names of this node's groups that existed before the cluster and are not
+    /// running yet.
     fn taken_over(&self) -> Vec<(u64, GroupName)> {
         let stored = self.notes.stored();
         let in_cluster = self.handle().cluster_uid() != 0;

@@ -1,5 +1,6 @@
-//! Detects this node's removal from the close codes of its peers, because a removed node is no
-//! longer in any group that could inform it.
+//! Detects that this node was removed from the cluster, from the codes with which peers close their
+//! connections. A removed node is no longer in any group, so it cannot learn of the removal through
+//! Raft.
 
 use std::sync::Arc;
 
@@ -13,8 +14,8 @@ use crate::RaftManager;
 use crate::meta::NodeStanding;
 
 impl Cluster {
-    /// Watches transport events for a removal. Starts before the first identity request, and runs
-    /// until the cluster stops.
+    /// Watches the transport's events for a sign that this node was removed from the cluster. This
+    /// task starts before the node first contacts its peers, and runs until the cluster stops.
     pub(super) async fn hear_removal(self: Arc<Self>) {
         let mut events = self.handle().events();
         loop {

@@ -66,8 +66,10 @@ impl FormationReport {
     }
 }
 
-/// Returns why a local group is not ready, if it is not. The first heartbeat reveals the leader,
-/// but the membership arrives with the log, which may take longer.
+/// Returns the reason why a local group is not ready, or `None` if it is ready.
+///
+/// A node learns the leader from the first heartbeat, but learns its own membership from the log,
+/// which may arrive later.
 const fn misses(leader: Option<u64>, member: bool) -> Option<&'static str> {
     match (leader, member) {
         (None, _) => Some("no leader is known"),
@@ -135,7 +137,8 @@ impl Cluster {
         misses(status.leader, member).map_or(FormationState::Done, |why| self.pending(name, why))
     }
 
-    /// Returns a pending state with the recorded problem, or with `otherwise` if there is none.
+    /// Returns a `Pending` state for the node or group `what`. The reason is the recorded problem,
+    /// or the text `otherwise` if no problem is recorded.
     fn pending(&self, what: impl fmt::Display, otherwise: &str) -> FormationState {
         let known = lock(&self.problems).get(&what.to_string()).cloned();
         FormationState::Pending(known.unwrap_or_else(|| otherwise.to_owned()))
@@ -172,7 +175,7 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    /// A heartbeat reveals the leader before the log delivers the membership.
+    /// A node can learn the leader from a heartbeat before it receives the membership in the log.
     #[test]
     fn group_is_ready_once_leader_and_membership_are_known() {
         assert_eq!(misses(None, true), Some("no leader is known"));

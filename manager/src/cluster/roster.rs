@@ -1,10 +1,13 @@
-//! Keeps the transport's roster in sync with the applied state of the meta group. The configured
-//! members serve as seeds until that state is current.
+//! Keeps the transport's roster in sync with the applied state of the meta group. Until that state
+//! is up to date, the roster also holds the configured members as seeds.
 //!
-//! A restarting node replays the history of `meta`, and an old member list could lock out the very
-//! peers that can bring it up to date. The roster therefore only grows until the node has applied
-//! the index that it received at registration, or its own last entry. A node without a link to the
-//! leader of `meta` asks the peers that it knows for the list of admitted nodes.
+//! A restarting node replays the history of the meta group, and an old member list could lock out
+//! the peers that can bring the node up to date. Nodes are therefore only added to the roster,
+//! never removed, until this node has caught up. A new node has caught up once it has applied its
+//! own registration, and a restarted node once it has applied its last stored entry.
+//!
+//! A node that has no link to the leader of the meta group asks its known peers for the list of
+//! admitted nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,15 +25,18 @@ use crate::meta::{MetaState, NodeRecord, NodeStanding};
 enum Admit {
     /// The node is admitted, at the addresses in its record.
     In(NodeRecord),
-    /// The node was removed, and is told so on every connection attempt.
+    /// The node was removed from the cluster. Every connection attempt from it is refused with that
+    /// reason.
     Removed(u64),
     /// The node is in the roster but not in the cluster.
     Unknown(u64),
 }
 
-/// Returns the updates that `state` requires for a roster that contains `known`. A state that is
-/// not `current` only adds nodes, because the peers that it would drop may be the only ones with a
-/// newer state.
+/// Returns the updates that make the roster match `state`. `known` lists the nodes that are in the
+/// roster now.
+///
+/// If `current` is `false`, the state may be stale and the updates only add nodes. The peers that a
+/// stale state would drop may be the only peers that have a newer state.
 fn admissions(state: &MetaState, me: u64, known: &[u64], current: bool) -> Vec<Admit> {
     let nodes = state.nodes.values().filter(|it| it.record.node != me);
     let listed = nodes.filter_map(|entry| match entry.standing {
@@ -47,24 +53,26 @@ fn admissions(state: &MetaState, me: u64, known: &[u64], current: bool) -> Vec<A
 /// The source of a node's address.
 #[derive(Clone, Copy, Debug)]
 enum Source {
-    /// The address is configured, or changed in the cluster while this node was up to date.
+    /// The address comes from the configuration, or was changed in the cluster while this node was
+    /// up to date.
     Said,
     /// The address is from a stored state, and may be older than this node's configuration.
     Remembered,
 }
 
-/// The parts of the state that have already been applied to the roster.
+/// The parts of the meta state that have already been applied to the roster.
 #[derive(Debug, Default)]
 struct Seen {
     /// The nodes that have been removed from the roster.
     removed: BTreeSet<u64>,
-    /// The nodes' addresses, once the state is current.
+    /// The addresses of each node, or `None` while the meta state may be stale.
     addresses: Option<BTreeMap<u64, Vec<String>>>,
 }
 
 impl Seen {
-    /// Returns the nodes whose addresses changed since the last call. Changes replayed before the
-    /// state is current are ignored, because they predate this node's start.
+    /// Returns the nodes whose addresses have changed since the last call. Changes that are
+    /// replayed while the node is catching up are ignored, because they happened before this node
+    /// started.
     fn moved(&mut self, state: &MetaState, current: bool) -> BTreeSet<u64> {
         let nodes = state.nodes.iter();
         let now: BTreeMap<_, _> = nodes
@@ -84,8 +92,8 @@ impl Cluster {
     /// Updates the roster from the meta state until the cluster stops.
     ///
     /// A node that was offline, or that was configured with only some members, may not know the
-    /// current leader and would refuse its connection. While it has no link to a leader, it
-    /// therefore asks its known peers for the node list.
+    /// current leader and would refuse the leader's connection. A node that has no link to a leader
+    /// therefore asks its known peers for the list of nodes.
     pub(super) async fn follow_roster(self: Arc<Self>, group: Arc<dyn MetaGroup>, mut floor: u64) {
         let mut changes = self.meta.changes();
         let mut seen = Seen::default();
@@ -110,8 +118,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the lowest release among the admitted nodes, or `None` while the state may be
-    /// missing some of them.
+    /// Returns the lowest release number that any admitted node runs. Returns `None` while the
+    /// local meta state may be missing some nodes.
     pub(crate) fn lowest_release(&self) -> Option<u64> {
         if !self.current.load(Ordering::Acquire) {
             return None;
@@ -134,8 +142,11 @@ impl Cluster {
         })
     }
 
-    /// Admits the nodes reported by a peer whose state is newer than the local one. Returns the
-    /// index that this node must apply to catch up with that peer.
+    /// Asks the known peers for their node lists, unless this node can reach the leader of the meta
+    /// group.
+    ///
+    /// If a peer has a newer meta state, adds that peer's nodes to the roster and returns the log
+    /// index that this node must apply to catch up.
     async fn ask_neighbours(&self, group: &dyn MetaGroup) -> Option<u64> {
         if group.leader().is_some_and(|leader| self.reaches(leader)) {
             return None;
@@ -159,8 +170,8 @@ impl Cluster {
         node == self.me() || NodeId::new(node).is_ok_and(up)
     }
 
-    /// Adds the configured members to the roster, so that they are admitted and dialled until the
-    /// applied state takes over.
+    /// Adds the configured members to the roster, so that this node accepts and dials them before
+    /// it has a meta state.
     pub(super) fn seed_roster(&self) {
         for member in &self.spec.members {
             let known = NodeId::new(member.node).map(|id| self.handle().roster().get(id));

@@ -8,8 +8,8 @@ use crate::forward::GroupClient;
 use crate::{GroupName, OperationError, RaftManager, RemoteGroup};
 
 impl RaftManager {
-    /// Returns a client for a group, using the local replica or else the placement in the applied
-    /// meta state.
+    /// Returns a client for the named group. The client finds the leader through the local replica
+    /// if possible, and otherwise through the members listed in the meta state.
     pub(crate) fn seen_group(&self, name: &GroupName) -> Result<GroupClient, OperationError> {
         let here = self.hosted(name);
         // A replica without a membership has no peers to contact. It gets its membership from the
@@ -34,7 +34,8 @@ impl RaftManager {
         seen.filter_map(Result::ok).collect()
     }
 
-    /// Returns a client that routes by the meta state, as on a node that does not host the group.
+    /// Returns a client that finds the group's members in the meta state, even if this node has a
+    /// replica of the group.
     pub(super) fn placed_group(&self, name: &GroupName) -> Result<GroupClient, OperationError> {
         let unknown = || OperationError::UnknownGroup {
             group: name.clone(),

@@ -13,9 +13,10 @@ use super::identity::is_founder;
 use crate::meta::{MetaCommand, MetaRefusal, MetaState, NUMBERS_END, NewGroup, NodeRecord};
 use crate::{GroupName, RaftManager};
 
-/// The cluster configuration of a node, which is the same on all nodes except for `me`.
+/// The cluster configuration of a node. It is the same on all nodes, except for the `me` field.
 ///
-/// Only the bootstrap uses all of it. Afterwards, the `meta` group defines the cluster.
+/// The full configuration is used only to bootstrap the cluster. Afterwards, the `meta` group
+/// defines the cluster's nodes and groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[must_use]
@@ -30,10 +31,11 @@ pub struct ClusterSpec {
     pub groups: Vec<NewGroup>,
     /// The initial groups that existed before the cluster. See [`ClusterSpec::taking_over`].
     pub taken_over: BTreeSet<GroupName>,
-    /// Whether this node may bootstrap without hearing from all members. Defaults to `false`.
+    /// Whether this node may bootstrap the cluster without a response from every member. Defaults
+    /// to `false`.
     ///
-    /// By setting this, the operator asserts that no member belongs to a cluster yet, including
-    /// those that do not respond.
+    /// By setting this, the operator asserts that no member belongs to a cluster yet, including the
+    /// members that do not respond.
     pub force_found: bool,
 }
 
@@ -55,15 +57,15 @@ impl ClusterSpec {
         self
     }
 
-    /// Adds a group that already runs outside a cluster, and keeps running while the cluster forms
-    /// around it. The group keeps its ID, its log and its members, and `group` must list those
-    /// members as they are.
+    /// Adds an existing group, which currently runs outside a cluster, to the initial groups. The
+    /// group keeps running while the cluster forms, and keeps its ID, its log and its members.
+    /// `group` must list the current members exactly.
     ///
-    /// Restart the nodes one at a time with this configuration. Each opens the group with its
-    /// [`GroupFactory`] immediately, before it has joined the cluster. The group is never
+    /// Restart the nodes one at a time with this configuration. Each node opens the group with its
+    /// [`GroupFactory`] immediately, before the node has joined the cluster. The group is never
     /// bootstrapped again. While this setting is present, every member keeps its existing `Node`
     /// value in the group's membership, because the group's previous network layer may still need
-    /// it.
+    /// that value.
     pub fn taking_over(mut self, group: NewGroup, id: GroupId) -> Self {
         self.taken_over.insert(group.name.clone());
         self.groups.push(group.numbered(id.get()));
@@ -106,8 +108,10 @@ impl ClusterSpec {
         Ok(())
     }
 
-    /// Dry-runs the bootstrap command if this node may bootstrap. Only then do the groups and
-    /// duplicate addresses matter, because any other node may have an outdated configuration.
+    /// Checks that the meta group would accept the bootstrap command built from this configuration.
+    ///
+    /// The check runs only on a node that may bootstrap the cluster. Any other node may have an
+    /// outdated configuration, in which invalid groups and duplicate addresses do not matter.
     pub(super) fn validate_founding(
         &self,
         meta: &GroupName,
@@ -137,7 +141,8 @@ impl ClusterSpec {
     }
 }
 
-/// Rejects the two highest group IDs, which are reserved (see [`GroupId`]).
+/// Returns an error if `group` asks for one of the two highest group IDs, which are reserved (see
+/// [`GroupId`]).
 pub(super) fn free_number(group: &NewGroup) -> Result<(), MetaRefusal> {
     if let Some(id) = group.id
         && id >= NUMBERS_END

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::wire::CONTROL;
 use crate::forward::encoded;
 
-/// Sends one control request and returns the response. Fails if the call fails, or if encoding or
-/// decoding does.
+/// Sends one control request to `node` and returns the response. Returns an error if the request
+/// cannot be encoded, the call fails, or the response cannot be decoded.
 pub(crate) async fn ask<Q, A>(
     handle: &TransportHandle,
     node: u64,

@@ -1,5 +1,5 @@
 //! The control service, which handles requests addressed to a node rather than to a group, such as
-//! identity and status requests. The decisions are made in `cluster`.
+//! identity and status requests. The `cluster` module decides how to respond.
 
 mod client;
 mod service;

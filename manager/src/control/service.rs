@@ -1,5 +1,5 @@
-//! Serves control requests from other nodes. It holds only a weak reference to the cluster, so a
-//! service that is still registered keeps nothing alive.
+//! Serves control requests from other nodes. The service holds only a weak reference to the
+//! cluster, so leaving the service registered does not keep the cluster alive.
 
 use std::sync::Weak;
 

@@ -14,13 +14,14 @@ pub(crate) const CONTROL: GroupId = GroupId::new(u64::MAX);
 
 /// The methods of a node's control service.
 pub(crate) mod method {
-    /// Asks for the node's identity and its record of the caller. Returns an
-    /// [`Identity`](super::Identity).
+    /// Asks a node which cluster it belongs to, and what that cluster knows about the caller. The
+    /// response is an [`Identity`](super::Identity).
     pub(crate) const IDENTITY: u16 = 1;
-    /// Registers the caller, which has stored the cluster ID. Returns a [`Seated`](super::Seated).
+    /// Tells the cluster that the caller has stored the cluster ID, which registers the caller. The
+    /// response is a [`Seated`](super::Seated).
     pub(crate) const SEAT: u16 = 2;
-    /// Asks the node to delete its replica of a group that it has left. Returns nothing, or a
-    /// refusal.
+    /// Asks a node to delete its replica of a group that the node has left. The response is empty,
+    /// or is a refusal.
     pub(crate) const CLOSE: u16 = 3;
     /// Runs an action on the node's replicas of some groups. Returns a list of
     /// [`GroupActed`](crate::GroupActed).
@@ -32,19 +33,21 @@ pub(crate) mod method {
     pub(crate) const NEIGHBOURS: u16 = 6;
 }
 
-/// A node's cluster identity, and what it knows about the caller.
+/// The response to an identity request: which cluster the responding node belongs to, and what it
+/// knows about the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Identity {
-    /// The node belongs to no cluster and its disk is empty. `configured` is its member list. If
-    /// `forced` is set, it may bootstrap without responses from the others.
+    /// The node belongs to no cluster and its disk is empty. `configured` is the node's configured
+    /// member list. If `forced` is `true`, the node may bootstrap without responses from the other
+    /// members.
     Empty {
         configured: BTreeSet<u64>,
         forced: bool,
     },
-    /// The node belongs to a cluster, but has no current state to report yet.
+    /// The node belongs to the cluster `uid`, but has no up-to-date meta state to report yet.
     Starting { uid: u128 },
-    /// The node belongs to a cluster. `standing` and `seated` are that cluster's record of the
-    /// caller.
+    /// The node belongs to the cluster `uid`. `standing` is the caller's membership state in that
+    /// cluster, and `seated` is whether the caller has registered.
     Cluster {
         uid: u128,
         standing: Option<NodeStanding>,
@@ -55,15 +58,15 @@ pub(crate) enum Identity {
 /// The response to a registration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Seated {
-    /// The registration is recorded. The node's meta state may be stale until it has applied the
-    /// index `floor`.
+    /// The registration is recorded at the log index `floor`. The caller's meta state may be stale
+    /// until the caller has applied that index.
     Done { floor: u64 },
     /// The cluster refused the registration.
     Refused(MetaRefusal),
 }
 
-/// The admitted nodes, for a caller that cannot get them from the meta group because it does not
-/// know the leader.
+/// A list of the cluster's admitted nodes. It is sent to a node that does not know the leader of
+/// the meta group, and so cannot get the list from the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Neighbours {
     /// The responder's applied index in the meta group.

@@ -1,5 +1,5 @@
-//! Drives a route: sends a request to this node or a peer, waits and retries, and gives up at the
-//! deadline.
+//! The retry loop for requests to a group's leader. It sends a request to this node or a peer,
+//! waits between attempts, and gives up at the deadline.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ where
     }
 }
 
-/// The type of [`Question::here`] when there is no direct path to a local Raft.
+/// An uninhabited type that is used for [`Question::here`] when a request cannot be passed directly
+/// to a local Raft.
 pub(super) enum Nowhere {}
 
 impl<T> AskHere<T> for Nowhere {
@@ -47,15 +48,18 @@ pub(super) struct Question<'b, H> {
     pub(super) repeatable: bool,
     pub(super) deadline: Instant,
     pub(super) here: Option<H>,
-    /// Encodes the body in the form in which the target node reads application types.
+    /// Encodes the request body. The argument is the encoding that the target node expects for
+    /// application types.
     pub(super) body: &'b (dyn Fn(ValueForm) -> Result<Bytes, MemberError> + Send + Sync),
 }
 
-/// How long a replaced leader may take to respond to a probe, in addition to three round trips.
+/// How long to wait for a former leader to respond to a liveness probe. Three round-trip times are
+/// added to this value.
 const SIGN_OF_LIFE: Duration = Duration::from_millis(50);
 
-/// The extra time that a replaced but responsive leader gets to report a command's outcome. It
-/// learns the outcome from its successor's first commit, which waits for disk writes.
+/// The extra time that a former leader gets to report a command's outcome, provided that it is
+/// still responsive. The former leader learns the outcome from the new leader's first commit, which
+/// has to wait for disk writes.
 const LAST_WORD: Duration = Duration::from_secs(1);
 
 impl GroupClient {
@@ -73,7 +77,8 @@ impl GroupClient {
         answered
     }
 
-    /// Runs the retry loop of `ask` for a request that already has a permit and is being measured.
+    /// Sends a request to the leader, and retries until it is served or the deadline passes. Unlike
+    /// `ask`, this leaves acquiring a permit and recording metrics to the caller.
     pub(super) async fn answered<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
@@ -125,12 +130,12 @@ impl GroupClient {
         }
     }
 
-    /// Makes one attempt at `node`. `leader` is the node believed to be the leader when the attempt
-    /// starts.
+    /// Sends the request to `node` once. `leader` is the node believed to be the leader when the
+    /// attempt starts.
     ///
-    /// The attempt is abandoned if the leader is replaced. The old leader may be dead, and its link
-    /// is declared lost only a second after the election. A repeatable request moves on
-    /// immediately.
+    /// The attempt is abandoned if another node becomes the leader. The old leader may be dead, and
+    /// the transport declares the link lost only about a second after the election. If the request
+    /// is safe to send twice, the attempt is abandoned without any further wait.
     async fn attempt<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
@@ -181,7 +186,8 @@ impl GroupClient {
         }
     }
 
-    /// Gives a replaced leader time to respond: briefly, or longer if it responds to a probe.
+    /// Waits so that a former leader has time to respond to a pending request. The wait is short,
+    /// unless `peer` responds to a liveness probe.
     async fn last_word(&self, peer: &Peer) {
         let until = Instant::now() + SIGN_OF_LIFE + 3 * peer.rtt().unwrap_or_default();
         // Every version responds to this request or refuses it immediately.
@@ -235,13 +241,15 @@ impl GroupClient {
     }
 }
 
-/// Returns the total number of links ever established to `peer`, or `None` if it has one now.
+/// Returns the total number of links ever established to `peer`, or `None` if the peer is currently
+/// connected.
 fn links_without_one(peer: &Peer) -> Option<u64> {
     let status = (!peer.is_linked()).then(|| peer.status())?;
     (status.links == 0).then_some(status.links_total)
 }
 
-/// Classifies a transport error by whether the request may have been executed.
+/// Converts a transport error to a `MemberError` that says whether the request may have been
+/// executed.
 fn not_answered(error: CallError) -> MemberError {
     let text = error.to_string();
     match error {
@@ -253,7 +261,8 @@ fn not_answered(error: CallError) -> MemberError {
     }
 }
 
-/// Classifies a refusal by whether the request may have been executed.
+/// Converts a peer's refusal to a `MemberError` that says whether the request may have been
+/// executed.
 const fn refused(code: RefusalCode, text: String) -> MemberError {
     match code {
         RefusalCode::UnknownGroup => MemberError::NotHosted(text),

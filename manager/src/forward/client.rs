@@ -1,5 +1,5 @@
-//! An untyped client that sends requests to a group's leader, with a shortcut if the leader is this
-//! node.
+//! An untyped client that sends requests to a group's leader. Requests bypass the network if this
+//! node is the leader.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use crate::{
 pub struct GroupClient {
     pub(crate) origin: Arc<Origin>,
     pub(super) guide: Arc<dyn Guide>,
-    /// Whether the guide is the local Raft. If that Raft fails, the request is not retried on
-    /// another member.
+    /// Whether this client finds the leader through the local Raft. If so, a failure of the local
+    /// Raft is returned to the caller, and the request is not retried on another member.
     pub(super) is_hosted: bool,
 }
 

@@ -9,9 +9,10 @@ use serde::de::DeserializeOwned;
 
 use super::MemberError;
 
-/// Returns the bytes reserved in an entry for everything but the command. openraft's log ID and the
-/// entry kind need at most 97 bytes with field names and 28 without. The application's own types
-/// may need a few more.
+/// Returns how many bytes of a log entry are reserved for everything other than the command.
+///
+/// openraft's log ID and the entry kind need at most 97 bytes when encoded with field names, and 28
+/// bytes without. The application's own types may need a few more.
 const fn entry_overhead(form: ValueForm) -> usize {
     match form {
         ValueForm::Named => 128,
@@ -19,13 +20,14 @@ const fn entry_overhead(form: ValueForm) -> usize {
     }
 }
 
-/// Returns the maximum size in bytes of a command in `form` whose entry a node with `config`
-/// accepts.
+/// Returns the maximum size in bytes of a command encoded in `form`. A larger command would exceed
+/// the log entry limit in `config`.
 const fn command_bytes_max(config: &TransportConfig, form: ValueForm) -> usize {
     config.entry_bytes_max.saturating_sub(entry_overhead(form))
 }
 
-/// Returns the maximum size in bytes of a command's response that a node with `config` sends.
+/// Returns the maximum size in bytes of the response to a command, given the frame size limit in
+/// `config`.
 pub(crate) const fn answer_bytes_max(config: &TransportConfig) -> usize {
     config.frame_bytes_max.saturating_sub(2)
 }
@@ -51,10 +53,11 @@ pub(crate) fn fits_log(
     }
 }
 
-/// Encodes a command for a leader that reads [`ValueForm::Named`].
+/// Encodes a command for a leader that accepts [`ValueForm::Named`], the encoding with field names.
 ///
-/// Fails if followers would reject the entry. Such an entry would stall the group: no follower
-/// would accept it or any later entry, while the leader would stay in office.
+/// Returns an error if followers would reject the command's log entry. Such an entry would stall
+/// the group: no follower would accept that entry or any later entry, and the leader would not be
+/// replaced.
 pub(super) fn encode_command<T: Serialize + DeserializeOwned>(
     handle: &TransportHandle,
     command: &T,
@@ -72,8 +75,8 @@ pub(super) fn encode_command<T: Serialize + DeserializeOwned>(
     Ok(bytes)
 }
 
-/// Encodes `command` in the `form` that the target node reads. `encoded` is the cached result of
-/// [`encode_command`], if any.
+/// Encodes `command` in `form`, which is the encoding that the target node expects. If the caller
+/// already has the result of [`encode_command`], it passes those bytes as `encoded`.
 pub(super) fn command_body<T: Serialize + DeserializeOwned>(
     handle: &TransportHandle,
     command: &T,
@@ -124,7 +127,7 @@ mod tests {
         }
     }
 
-    /// Tests at the limit and one byte over it, in both forms.
+    /// Checks commands at the size limit and one byte over the limit, in both encodings.
     #[test]
     fn command_limit_is_the_entry_limit_minus_overhead() {
         let mut config = TransportConfig::default();

@@ -1,4 +1,5 @@
-//! This node's knowledge of a group's leader and members, and the path for requests to itself.
+//! Tracks what this node knows about a group's leader and members, and delivers requests that the
+//! node sends to itself.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -18,17 +19,17 @@ pub(crate) trait Guide: Send + Sync {
     fn leader(&self) -> Option<u64>;
     /// Returns the members to try in turn while no leader is known.
     fn others(&self) -> Vec<u64>;
-    /// Waits until the believed leader differs from `leader`. Never completes if the implementation
-    /// cannot observe leader changes.
+    /// Waits until this node believes that the leader is no longer `leader`. Never completes if the
+    /// implementation cannot observe leader changes.
     fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()>;
     /// Records whether a node served a request as the leader.
     fn note(&self, _node: u64, _served: bool) {}
-    /// Returns whether this node knows that it was removed from its cluster, in which case no peer
-    /// responds to it.
+    /// Returns whether this node knows that it was removed from its cluster. Peers do not respond
+    /// to a removed node.
     fn is_removed(&self) -> bool {
         false
     }
-    /// Sends an encoded request to this node, as if it were a peer.
+    /// Serves an encoded request on this node, in the same way as a request from a peer.
     fn answer(
         self: Arc<Self>,
         method: u16,
@@ -37,16 +38,16 @@ pub(crate) trait Guide: Send + Sync {
     ) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 }
 
-/// The members of a group that this node may not host. The node that last served a request is
-/// assumed to be the leader.
+/// Routing information for a group that this node does not necessarily host, based on a list of the
+/// group's members. The node that last served a request is assumed to be the leader.
 pub(crate) struct Members {
     /// Returns the current members.
     named: Box<dyn Fn() -> Vec<u64> + Send + Sync>,
-    /// Returns the local group, if this node does host it.
+    /// Returns a client for the local replica, if this node hosts the group.
     hosted: Box<dyn Fn() -> Option<GroupClient> + Send + Sync>,
     /// Returns whether this node was removed from its cluster.
     removed: Box<dyn Fn() -> bool + Send + Sync>,
-    /// The node that last served a request. Cleared when that node fails to serve one.
+    /// The node that last served a request. Cleared when that node fails to serve a later request.
     served: Mutex<Option<u64>>,
 }
 

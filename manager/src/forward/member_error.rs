@@ -3,45 +3,47 @@
 
 use crate::group::GroupRefusal;
 
-/// The reason why an attempt on one node failed. `Origin::error` adds the group and the node.
+/// The reason why one attempt to send a request to one node failed. `Origin::error` converts this
+/// to a public error that names the group and the node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MemberError {
-    /// Not executed: the node is not the leader. Holds the leader, if the node knows it.
+    /// The request was not executed, because the node is not the leader. Holds the leader's ID if
+    /// the node knows it.
     #[error("it does not lead")]
     NotLeader(Option<u64>),
-    /// Not executed: the node does not host the group.
+    /// The request was not executed, because the node does not host the group.
     #[error("{0}")]
     NotHosted(String),
-    /// Not executed: the leader cannot serve now, because its lease has expired, it is busy or it
-    /// is stopping.
+    /// The request was not executed, because the leader is busy or stopping, or its lease has
+    /// expired.
     #[error("{0}")]
     NotNow(String),
-    /// Not executed: the node could not be reached.
+    /// The request was not executed, because the node could not be reached.
     #[error("{0}")]
     Unreachable(String),
-    /// Not executed: the leader refused the request.
+    /// The request was not executed, because the leader refused it.
     #[error(transparent)]
     Refused(#[from] GroupRefusal),
-    /// Not sent: the request cannot be encoded.
+    /// The request was not sent, because it cannot be encoded.
     #[error("{0}")]
     Unsendable(String),
-    /// Not sent: the request exceeds the size limit of a log entry or a call.
+    /// The request was not sent, because it exceeds the size limit of a log entry or an RPC.
     #[error("a command of {size} bytes is over the limit of {limit}")]
     TooLarge { size: usize, limit: usize },
-    /// The outcome is unknown.
+    /// The request may or may not have been executed.
     #[error("{0}")]
     Unknown(String),
-    /// The outcome is unknown, and a retry would not get a response either.
+    /// The request may or may not have been executed, and a retry would not get a response either.
     #[error("{0}")]
     Unanswerable(String),
-    /// The outcome is unknown, because the group has failed on that node.
+    /// The group has failed on the node. The request may or may not have been executed.
     #[error("{0}")]
     Failed(String),
 }
 
 impl MemberError {
-    /// Returns the error for a deadline that passed after the local Raft may have received the
-    /// request.
+    /// Returns the error for a request that reached its deadline and that the local Raft may
+    /// already have received.
     pub(crate) fn late() -> Self {
         Self::Unknown("no response before the deadline".to_owned())
     }

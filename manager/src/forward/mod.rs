@@ -1,11 +1,12 @@
-//! Forwards requests to a group's leader, whether or not this node hosts the group. Contains the
-//! routing logic, the wire format and the client.
+//! Forwards requests to a group's leader, whether or not this node hosts the group. This module
+//! contains the routing logic, the wire format and the client.
 //!
-//! Only the node on which a request originates forwards it. The receiving node either serves the
-//! request or names another node. There are therefore no forwarding loops, there is only one
-//! deadline, and one place knows whether a command was sent. A request that was refused or not sent
-//! is retried. One that was sent but got no response fails with `Unknown`, unless the caller marked
-//! it idempotent.
+//! Only the node on which a request originates forwards the request. The receiving node either
+//! serves the request or names another node to try. As a result, there are no forwarding loops,
+//! there is only one deadline, and the originating node always knows whether a command was sent.
+//!
+//! A request that was refused or not sent is retried. A request that was sent but got no response
+//! fails with `Unknown`, unless the caller marked it as idempotent.
 
 mod ask;
 mod client;

@@ -1,4 +1,4 @@
-//! Admission and error reporting for a group's requests that originate on this node.
+//! Limits the requests that this node makes to a group, and builds the errors for those requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,13 +14,14 @@ use crate::config::RaftManagerConfig;
 use crate::watch::CommandMeter;
 use crate::{GroupName, NodeAt, OperationError, RequestError};
 
-/// Returns whether `node` is this node or has a link to it.
+/// Returns `true` if `node` is the local node or is currently connected to the local node.
 pub(crate) fn reaches(handle: &TransportHandle, node: u64) -> bool {
     let id = NodeId::new(node);
     id.is_ok_and(|id| id == handle.node_id() || handle.peer(id).is_linked())
 }
 
-/// The per-group state for requests that originate on this node, whether or not it hosts the group.
+/// The state shared by all requests that this node makes to one group. The node does not have to
+/// host the group.
 pub(crate) struct Origin {
     pub(crate) name: GroupName,
     pub(crate) id: GroupId,
@@ -79,7 +80,8 @@ impl Origin {
         Ok(())
     }
 
-    /// Waits until no request is in flight, and returns how many remain at `deadline`.
+    /// Waits until no request is in flight or `deadline` passes. Returns the number of requests
+    /// that are still in flight.
     pub(crate) async fn settle(&self, deadline: Instant) -> usize {
         let all = self.config.requests_max;
         let idle = self
@@ -105,7 +107,7 @@ impl Origin {
         Backoff::new(self.config.retry_min, self.config.retry_max)
     }
 
-    /// Returns the description of `node` that errors use.
+    /// Returns the ID and last known address of `node`, for use in an error.
     pub(crate) fn node_at(&self, node: u64) -> NodeAt {
         NodeAt::of(&self.handle, node)
     }
@@ -131,7 +133,8 @@ impl Origin {
         }
     }
 
-    /// Converts the `error` of an attempt on the node `asked` into the error for the application.
+    /// Converts the error from one attempt into the error that the application sees. `asked` is the
+    /// node that the attempt was sent to.
     pub(crate) fn error(&self, asked: u64, error: MemberError) -> RequestError {
         let (group, asked) = (self.name.clone(), self.node_at(asked));
         match error {

@@ -13,7 +13,7 @@ use super::{GroupClient, MemberError, ProposeHere, Proposed, RequestOptions, Wri
 use crate::RequestError;
 
 /// A typed handle to a group that this node does not need to host. If this node does host the
-/// group, it is treated like any other member.
+/// group, the local replica is treated like any other member.
 ///
 /// May be cloned to obtain another handle to the same group. Dropping a handle does not stop
 /// anything.
@@ -71,8 +71,8 @@ impl<C: RaftTypeConfig> RemoteGroup<C> {
         self.client.propose(command, options, nowhere).await
     }
 
-    /// Returns a read point: an entry of the leader, confirmed by a majority, that covers
-    /// everything committed so far.
+    /// Asks the leader for a read point, which is a log ID at or after every entry committed so
+    /// far. The leader confirms with a majority that it still leads before it responds.
     pub(crate) async fn read_point(&self, deadline: Instant) -> Result<ReadLogId<C>, RequestError> {
         let nowhere = None::<Nowhere>;
         let point = self

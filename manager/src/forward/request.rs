@@ -1,4 +1,5 @@
-//! Sends proposals and read point requests to the leader, for clients that know a group's types.
+//! Sends proposals and read-index requests to a group's leader, for clients that know the group's
+//! types.
 
 use bytes::Bytes;
 use openraft::raft::linearizable_read::ReadLogId;
@@ -59,11 +60,12 @@ pub struct Proposed<C: RaftTypeConfig> {
 /// A command's log ID and the state machine's response.
 pub(crate) type Written<C> = (LogIdOf<C>, <C as RaftTypeConfig>::R);
 
-/// The direct path for proposals to the local Raft.
+/// Passes proposals directly to the local Raft, without using the network.
 pub(crate) struct ProposeHere<F> {
     /// Whether to try the local Raft before looking for the leader.
     pub(crate) seems_to_lead: bool,
-    /// Proposes a command, given its encoded size in bytes. Completes by the deadline.
+    /// The function that proposes a command. It takes the command and the encoded size in bytes,
+    /// and completes by the request's deadline.
     pub(crate) propose: F,
 }
 
@@ -89,7 +91,8 @@ impl GroupClient {
         })
     }
 
-    /// Proposes a command, and returns the ID of the leader that applied it along with the result.
+    /// Proposes a command. Returns the ID of the leader that applied the command, and the command's
+    /// result.
     async fn written<C: RaftTypeConfig, A>(
         &self,
         command: &C::D,
@@ -127,8 +130,10 @@ impl GroupClient {
         Box::pin(self.answered(&question)).await
     }
 
-    /// Returns the responding node's ID and a read point: an entry of that node, confirmed by a
-    /// majority, that covers everything committed so far.
+    /// Asks the leader for a read point, and returns the leader's ID together with the read point.
+    ///
+    /// A read point is a log ID at or after every entry committed so far, from a leader that a
+    /// majority has confirmed.
     pub(crate) async fn read_point<C: RaftTypeConfig>(
         &self,
         policy: ReadPolicy,

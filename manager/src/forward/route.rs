@@ -1,6 +1,7 @@
-//! Decides whether a request goes to this node next, goes to another node, or waits.
+//! Decides which node a request is sent to next, or how long the request waits before a retry.
 //!
-//! This module is pure: it maps the known leader and earlier failures to the next step.
+//! This module does no I/O. It computes the next step from the known leader and the earlier
+//! failures.
 
 use std::time::Duration;
 
@@ -8,9 +9,11 @@ use quicraft_transport::connection_state::Backoff;
 
 use super::MemberError;
 
-/// The number of consecutive leader hints to follow without waiting. Without a limit, two nodes
-/// that name each other would bounce a request forever. Three covers the former leader, its
-/// successor, and the target of a recent leadership transfer.
+/// The maximum number of consecutive redirects that a request follows without waiting.
+///
+/// Without a limit, two nodes that each name the other as leader would bounce a request forever.
+/// Three redirects are enough to try the former leader, its successor, and the target of a recent
+/// leadership transfer.
 const HINTS_MAX: u32 = 3;
 
 /// The next step for a request.
@@ -25,13 +28,13 @@ pub(crate) enum Step {
 /// The routing state of one request.
 #[derive(Debug)]
 pub(crate) struct Route {
-    /// The round-robin position among the members that are tried while no leader is known. `others`
-    /// is their count.
+    /// The position of the next member to try. While no leader is known, members are tried in
+    /// round-robin order. The `others` field holds the number of those members.
     turn: usize,
     others: usize,
     hint: Option<u64>,
     hints: u32,
-    /// The number of consecutive nodes that did not host the group.
+    /// The number of consecutive attempts that went to a node that does not host the group.
     strangers: usize,
     wait: bool,
     /// Whether the next attempt may skip the wait if a leader is known.
@@ -53,8 +56,11 @@ impl Route {
         }
     }
 
-    /// Returns the next step. `leader` is the node believed to be the leader, `others` are tried in
-    /// turn while no leader is known, and `random` is uniform in 0..1.
+    /// Returns the next step for the request.
+    ///
+    /// `leader` is the node believed to be the leader. `others` returns the members to try in turn
+    /// while no leader is known. `random` is a uniformly distributed value in 0..1 that adds jitter
+    /// to the wait.
     pub(crate) fn next(
         &mut self,
         leader: Option<u64>,
@@ -219,8 +225,8 @@ mod tests {
     }
 
     proptest! {
-        /// No sequence of responses makes a request loop without pausing. Between two waits it
-        /// tries at most the initial node, each hint and each other member once.
+        /// No sequence of responses makes a request loop without pausing. Between two waits, a
+        /// request tries the initial node, each redirect and each other member at most once.
         #[test]
         fn no_request_loops_without_waiting(
             leader in proptest::option::of(1..5_u64),

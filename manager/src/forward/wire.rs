@@ -1,8 +1,9 @@
 //! The wire format of forwarded requests and their responses.
 //!
-//! A request body holds only the command, because the group, sender and deadline are in the frame.
-//! A response is one tag byte followed by the encoded payload of that variant. Commands and their
-//! results are application types, and are encoded in their own value form.
+//! A request body holds only the command, because the frame already carries the group, the sender
+//! and the deadline. A response is one tag byte that identifies the variant, followed by the
+//! encoded payload. Commands and their results are application types, and are encoded with or
+//! without field names, depending on the method.
 
 use bytes::{Bytes, BytesMut};
 use quicraft_transport::openraft_010::{
@@ -13,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::MemberError;
 
-/// The manager's method numbers for a group. Raft's own methods are below 256.
+/// The method numbers of the requests that the manager sends to a group. Numbers below 256 belong
+/// to the Raft RPCs.
 pub(crate) mod method {
     use quicraft_transport::openraft_010::ValueForm;
 
@@ -21,16 +23,19 @@ pub(crate) mod method {
     pub(crate) const PROPOSE: u16 = 0x100;
     /// Asks the leader which entry a state machine must have applied to serve a read now.
     pub(crate) const READ_POINT: u16 = 0x101;
-    /// Sends a goal for one node of the group. The response is the step taken, or a refusal.
+    /// Asks the leader to take one step towards the desired role of a node. The response is the
+    /// step taken, or a refusal.
     pub(crate) const CHANGE: u16 = 0x102;
     /// Asks the leader for the group's membership and replication progress.
     pub(crate) const PROGRESS: u16 = 0x103;
-    /// Names the desired leader. The response confirms the transfer, or is a refusal.
+    /// Asks the leader to transfer leadership to a given node. The response confirms the transfer,
+    /// or is a refusal.
     pub(crate) const TRANSFER: u16 = 0x104;
     /// Like [`PROPOSE`], but the command and the response are encoded with field names.
     pub(crate) const PROPOSE_NAMED: u16 = 0x105;
 
-    /// Returns the variant of `method` for a peer that reads application types in `form`.
+    /// Returns the method number to use instead of `method` when application types are encoded in
+    /// `form`.
     pub(crate) const fn in_form(method: u16, form: ValueForm) -> u16 {
         match (method, form) {
             (PROPOSE, ValueForm::Named) => PROPOSE_NAMED,
@@ -38,7 +43,7 @@ pub(crate) mod method {
         }
     }
 
-    /// Returns the form in which `method` encodes application types.
+    /// Returns the encoding that `method` uses for application types.
     pub(crate) const fn form(method: u16) -> ValueForm {
         match method {
             PROPOSE_NAMED => ValueForm::Named,
@@ -95,8 +100,8 @@ impl<T: Serialize + DeserializeOwned> Answer<T> {
         encoded(self)
     }
 
-    /// Encodes a response whose result is an application type, staying within `bytes_max` if
-    /// possible.
+    /// Encodes a response whose result is an application type. The result is encoded in `form`, and
+    /// kept within `bytes_max` bytes if possible.
     pub(crate) fn encode_in(&self, form: ValueForm, bytes_max: usize) -> Result<Bytes, CodecError> {
         let Self::Done(result) = self else {
             return self.encode();

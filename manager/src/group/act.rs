@@ -12,8 +12,8 @@ use super::action::{ActionOutcome, GroupAction};
 use super::goal::GroupRefusal;
 use crate::forward::MemberError;
 
-/// An action is never retried on another node, so even a graceful Raft shutdown counts as a
-/// failure.
+/// Converts every fatal Raft error to a failure, including a graceful shutdown, because an
+/// operator's action is never retried on another node.
 impl<C: RaftTypeConfig> From<Fatal<C>> for MemberError {
     fn from(error: Fatal<C>) -> Self {
         Self::Failed(error.to_string())
@@ -39,7 +39,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Waits until the Raft metrics satisfy `seen`, or the Raft stops.
+    /// Waits until the Raft metrics satisfy the predicate `seen`, and returns those metrics.
+    /// Returns an error if the Raft stops first.
     pub(super) async fn until(
         &self,
         seen: impl Fn(&RaftMetrics<C>) -> bool + Send + Sync,

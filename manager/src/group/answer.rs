@@ -1,4 +1,4 @@
-//! Maps the results of requests to the local Raft from openraft's error types to ours.
+//! Converts the errors that the local Raft returns from openraft's types to this crate's types.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use super::LocalRaft;
 use crate::forward::MemberError;
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Converts a write error, distinguishing writes that were rejected from those whose outcome is
-    /// unknown.
+    /// Converts an openraft write error to a `MemberError`, which distinguishes a rejected write
+    /// from a write whose outcome is unknown.
     pub(super) fn not_written(&self, error: RaftError<C, ClientWriteError<C>>) -> MemberError {
         let error = match error {
             RaftError::APIError(error) => error,
@@ -38,8 +38,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Asks the local Raft, as leader, which entry a state machine must have applied before it
-    /// serves a read.
+    /// Returns the log entry that a state machine must have applied before it serves a linearizable
+    /// read. Fails unless the local Raft is the leader.
     pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
         let option = linearizer_option(self.config(), policy);
         match self.get_read_linearizer(option).await {
@@ -54,8 +54,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Converts a rejection that had no effect. Its reason determines whether another node could
-    /// serve the request now.
+    /// Converts openraft's `ForwardToLeader` rejection, after which the request has had no effect.
+    /// The result says whether to try another node or to retry on this node later.
     fn elsewhere(&self, to: &ForwardToLeader<C>) -> MemberError {
         match to.reason {
             ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
@@ -67,10 +67,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 }
 
-/// Returns the conditions that openraft must check before it returns a read point.
+/// Returns the openraft options for a linearizable read with the given `policy`.
 ///
 /// openraft may timestamp the latest quorum acknowledgement up to one heartbeat interval too late
-/// (see [`quicraft_transport::openraft_010`]), so the lease is shortened by that interval.
+/// (see [`quicraft_transport::openraft_010`]), so the leader lease is shortened by that interval.
 fn linearizer_option(config: &Config, policy: ReadPolicy) -> LinearizerOption {
     match policy {
         ReadPolicy::ReadIndex => policy.into(),
@@ -86,7 +86,7 @@ fn linearizer_option(config: &Config, policy: ReadPolicy) -> LinearizerOption {
 /// Converts the error of a local Raft that stopped before it responded.
 ///
 /// A graceful stop is not a failure of the group, because the other members keep running. In that
-/// case `graceful` builds the error for the request.
+/// case, the result is built by calling the `graceful` function with the error message.
 pub(super) fn ended<C: RaftTypeConfig>(
     error: &Fatal<C>,
     graceful: fn(String) -> MemberError,

@@ -87,8 +87,9 @@ where
     }
 }
 
-/// Returns the openraft membership change for `step`, if any, and whether removed voters are
-/// retained as learners.
+/// Returns the openraft membership change that performs `step`, together with a flag that says
+/// whether removed voters stay as learners. Returns `None` if the step does not change the
+/// membership.
 fn change_of<I: openraft::NodeId, N: openraft::Node>(
     step: GroupStep,
     id: I,

@@ -50,13 +50,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         kept.map(drop).map_err(|error| self.origin.failed(error))
     }
 
-    /// Starts elections until the group has a leader, for at most one election timeout.
+    /// Starts elections repeatedly until the group has a leader. Gives up after one election
+    /// timeout.
     ///
     /// openraft starts one election at bootstrap, when the other voters may still be opening the
-    /// group, and retries only after an election timeout: 1.2 s on a LAN, and many seconds on some
-    /// other networks. Each election here begins with a pre-vote, so it does not disturb an
-    /// existing leader. The delay doubles each time, so that on any network the responses
-    /// eventually arrive before the next election.
+    /// group. It retries only after an election timeout, which is 1.2 s on a LAN and many seconds
+    /// on some other networks.
+    ///
+    /// Each election here begins with a pre-vote, so it does not disturb an existing leader. The
+    /// delay between elections doubles each time, so that on any network the responses eventually
+    /// arrive before the next election.
     pub(super) async fn elect_first(&self) {
         let silence = self.silence();
         let end = Instant::now() + silence;

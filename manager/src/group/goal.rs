@@ -1,5 +1,5 @@
 //! Requests and responses for membership changes and leadership transfers. They are exchanged
-//! between the node that wants a change and the leader that makes it.
+//! between the node that wants a change and the group's leader.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -45,20 +45,21 @@ impl GroupGoal {
 pub enum GroupStep {
     /// The goal has been reached.
     Done,
-    /// Completes a membership change that another leader started.
+    /// Completes a joint configuration that an earlier leader left unfinished.
     Settle,
     /// Adds the node as a learner, so that it receives the log.
     AddLearner,
     /// Nothing was changed, because the node lags too far behind to vote. Try again later.
     AwaitLag {
-        /// The number of entries that the node lacks, or `None` if it is not responding.
+        /// The number of entries that the node lacks, or `None` if the node is not responding.
         entries: Option<u64>,
     },
     /// Promotes the learner to a voter.
     Promote,
     /// Demotes the voter to a learner.
     Demote,
-    /// Transfers leadership to another voter first, because the node is the leader.
+    /// Transfers leadership to another voter, because the node that must be demoted or removed is
+    /// the leader.
     MoveLeader {
         /// The new leader's node ID.
         to: u64,
@@ -119,8 +120,8 @@ pub struct GroupProgress {
     pub last_log_index: Option<u64>,
     /// The number of entries that each member lacks, or `None` if its progress is not known yet.
     pub lag: BTreeMap<u64, Option<u64>>,
-    /// The age of the latest message that each member has acknowledged, or `None` if it has not
-    /// acknowledged any yet.
+    /// For each member, the age of the latest message that the member has acknowledged, or `None`
+    /// if the member has acknowledged nothing yet.
     pub since_acked: BTreeMap<u64, Option<Duration>>,
 }
 
@@ -157,7 +158,7 @@ pub enum GroupRefusal {
     Lagging {
         /// The ID of the lagging node.
         node: u64,
-        /// The number of entries that the node lacks, or `None` if it is not responding.
+        /// The number of entries that the node lacks, or `None` if the node is not responding.
         entries: Option<u64>,
     },
     /// The target of a leadership transfer did not become the leader in time.

@@ -16,7 +16,8 @@ use crate::FollowerSample;
 use crate::forward::{MemberError, reaches};
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Returns the Raft metrics if this node is the leader, or else an error with the known leader.
+    /// Returns the Raft metrics if this node is the leader. Otherwise returns an error that names
+    /// the leader, if known.
     pub(super) fn leading(&self) -> Result<RaftMetrics<C>, MemberError> {
         let metrics = self.metrics().borrow_watched().clone();
         match self.leader_in(metrics.current_leader.as_ref(), metrics.state) {
@@ -25,10 +26,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Builds the view that membership steps are planned on.
+    /// Returns the group's membership and each member's lag, in the form that the planner for
+    /// membership steps needs.
     ///
-    /// A member's lag is treated as unknown if this node has no link to it, or if it has
-    /// acknowledged nothing for the maximum election timeout, because the member may be dead.
+    /// A member's lag is treated as unknown if the member may be dead. That is the case if this
+    /// node has no link to the member, or if the member has acknowledged nothing for the maximum
+    /// election timeout.
     pub(super) fn view(&self, metrics: &RaftMetrics<C>) -> View {
         let effective = &metrics.membership_config;
         let configs = self
@@ -92,8 +95,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         (Vec::from_iter(voters), learners)
     }
 
-    /// Returns the replication state of every voter and learner, including this node. Only
-    /// meaningful on the leader.
+    /// Returns the replication state of every voter and learner, including this node. The result is
+    /// meaningful only on the leader.
     pub(crate) fn members(&self, metrics: &RaftMetrics<C>) -> BTreeMap<u64, FollowerSample> {
         let members = self
             .standard

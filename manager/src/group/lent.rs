@@ -1,12 +1,14 @@
 //! Wraps the log that is given to openraft, in order to detect when the state machine has stopped.
 //!
-//! openraft's shutdown waits only for its core. Entries that the core has already queued are
-//! applied afterwards, by a task that cannot be awaited. Two signals together show that it is done:
+//! openraft's shutdown waits only for its core task. Entries that the core has already queued are
+//! applied afterwards, by a state machine task that cannot be awaited. That task has finished once
+//! both of the following have happened:
 //!
-//! - The task owns a log reader. openraft 0.10.0-alpha.37 drops it after the state machine, but
-//!   0.10.2 drops it as soon as the last entries have been read.
-//! - The core drops the log just before it closes the state machine's queue. An empty request that
-//!   is queued at that moment runs after the last entries have been applied.
+//! - The task has dropped its log reader. openraft 0.10.0-alpha.37 drops the reader after the state
+//!   machine, but 0.10.2 drops it as soon as the last entries have been read.
+//! - An empty request to the state machine has run. The request is queued when the core drops the
+//!   log, just before the core closes the state machine's queue, so it runs after the last entries
+//!   have been applied.
 
 use std::fmt::Debug;
 use std::future::ready;
@@ -33,7 +35,7 @@ pub(super) struct MachineTracker {
 }
 
 impl MachineTracker {
-    /// Wraps the log for `Raft::build`.
+    /// Wraps `log` so that this tracker can observe it. Pass the result to `Raft::build`.
     pub(super) fn lend<L>(&self, log: L) -> LentLog<L> {
         let machine = self.clone();
         LentLog { log, machine }
@@ -60,13 +62,15 @@ impl MachineTracker {
         });
     }
 
-    /// Waits until the state machine has applied its last entry. The core must have stopped.
+    /// Waits until the state machine has applied its last entry. openraft's core task must already
+    /// have stopped.
     pub(super) async fn wait(&self) {
         self.users.wait().await;
     }
 }
 
-/// Queues a request that holds `token` until the state machine reaches it.
+/// Queues an empty request to the state machine. `token` is dropped when the request runs, which is
+/// after all previously queued entries have been applied.
 async fn queue_last<C, SM>(raft: Raft<C, SM>, token: TaskTrackerToken)
 where
     C: RaftTypeConfig,
@@ -80,7 +84,7 @@ where
     drop(queued.await);
 }
 
-/// A log that reports to a [`MachineTracker`].
+/// A log wrapper that notifies a [`MachineTracker`] when openraft drops the log or its readers.
 pub(super) struct LentLog<L> {
     log: L,
     machine: MachineTracker,

@@ -1,7 +1,8 @@
-//! This node's member of one group: its Raft, and the state that the manager keeps alongside it.
+//! This node's member of one group: the Raft instance, and the state that the manager keeps
+//! alongside it.
 //!
-//! openraft may use different node IDs than the certificates do. The rest of the manager always
-//! uses the certificate IDs.
+//! openraft may identify nodes by other IDs than the node IDs in the certificates. The rest of the
+//! manager always uses the IDs from the certificates.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -29,8 +30,8 @@ use crate::forward::{Guide, Origin};
 /// The local member of a group. The other files in this directory implement its operations.
 pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) raft: Raft<C, SM>,
-    /// The Raft metrics. The receiver is cached, because creating one writes to memory that all
-    /// proposals share.
+    /// A receiver for the Raft metrics. It is cached because creating a receiver writes to memory
+    /// that all proposals share.
     pub(super) now: WatchReceiverOf<C, RaftMetrics<C>>,
     pub(super) server_now: WatchReceiverOf<C, RaftServerMetrics<C>>,
     pub(super) ids: NodeIds<C::NodeId>,
@@ -38,7 +39,8 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) origin: Arc<Origin>,
     /// Whether membership changes keep the `Node` value that the group already stores for a member.
     pub(super) keep_nodes: bool,
-    /// Set if this node has rejoined the group. Stays set until the group is next started.
+    /// The rejoin state, if this node left the group earlier and has rejoined it. The field keeps
+    /// its value until the group is started again.
     pub(crate) returned: Option<Arc<Returned<C>>>,
     pub(super) writes: Writes<C>,
     /// Tracks proposals forwarded by peers that have not received a response yet.
@@ -46,7 +48,7 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Returns openraft's ID for `node`, or `None` if `node` is 0 or is not in the mapping.
+    /// Returns openraft's ID for `node`, or `None` if `node` is 0 or has no corresponding Raft ID.
     pub(super) fn id_of(&self, node: u64) -> Option<C::NodeId> {
         self.ids.try_raft(NodeId::new(node).ok()?)
     }
@@ -63,22 +65,24 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         self.leader_in(metrics.current_leader.as_ref(), metrics.state)
     }
 
-    /// Returns the leader, or `None` if this Raft has stopped and would not learn of a new one.
+    /// Returns the leader that openraft reports. Returns `None` if the local Raft has stopped and
+    /// so cannot learn of a new leader.
     pub(super) fn live_leader(&self) -> Option<u64> {
         (!self.is_left_to_others()).then(|| self.named_leader())?
     }
 
-    /// Returns the leader according to the given metric values.
+    /// Returns the leader's node ID, given the leader and the server state from openraft's metrics.
     ///
-    /// If a leader removes itself from the group and then restarts, openraft still reports it as
-    /// the leader. That case returns `None`.
+    /// If a leader removes itself from the group and then restarts, openraft still reports that
+    /// node as the leader. This function returns `None` in that case.
     pub(super) fn leader_in(&self, named: Option<&C::NodeId>, state: ServerState) -> Option<u64> {
         let leads = state == ServerState::Leader;
         let named = named.filter(|&node| leads || node != self.node_id());
         named.map(|node| self.ids.number(node))
     }
 
-    /// Waits until the reported leader differs from `leader`, which includes becoming unknown.
+    /// Waits until openraft reports a leader other than `leader`. A change to "no known leader"
+    /// also ends the wait.
     pub(crate) async fn led_by_another(&self, leader: Option<u64>) {
         let mut metrics = self.server_metrics();
         // Ignore the leader that a stopped Raft last reported.
@@ -90,9 +94,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Waits until all proposals forwarded by peers have a response, because no other node can
-    /// report their outcome. Waits only if another node is the leader: while this node leads, new
-    /// proposals would keep arriving.
+    /// Waits until every proposal that a peer forwarded to this node has a response, because no
+    /// other node can report the outcome of those proposals.
+    ///
+    /// Returns immediately unless another node is the leader. While this node leads, new proposals
+    /// would keep arriving.
     pub(super) async fn settle_forwarded(&self, deadline: Instant) {
         if self
             .named_leader()
@@ -104,15 +110,17 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 
     /// Returns whether the local Raft has stopped while the group has other voters that may
-    /// continue. Such a Raft processes no more requests and never learns of a new leader.
+    /// continue without it. A stopped Raft processes no more requests and never learns of a new
+    /// leader.
     pub(super) fn is_left_to_others(&self) -> bool {
         let metrics = self.now.borrow_watched();
         let voters = || metrics.membership_config.voter_ids();
         metrics.running_state.is_err() && voters().any(|node| node != metrics.id)
     }
 
-    /// Returns how long a member may go without acknowledging before it is presumed dead. This is
-    /// the maximum election timeout, which followers apply to a silent leader.
+    /// Returns how long a member may go without acknowledging a message before it is presumed dead.
+    /// This is the maximum election timeout, which is also how long followers wait for a silent
+    /// leader.
     pub(super) fn silence(&self) -> Duration {
         Duration::from_millis(self.config().election_timeout_max)
     }

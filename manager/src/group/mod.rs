@@ -1,5 +1,5 @@
-//! The typed handle to a group on this node: proposals and reads from any node, and access to the
-//! Raft itself.
+//! The typed handle to a group on this node. The handle proposes commands and makes reads, whether
+//! or not this node is the leader, and gives access to the underlying Raft.
 
 mod act;
 mod action;
@@ -99,9 +99,10 @@ pub struct Group<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
 pub(crate) struct GroupInner<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) client: GroupClient,
     pub(crate) raft: Arc<LocalRaft<C, SM>>,
-    /// The state machine stops later than the Raft does.
+    /// Tracks when the state machine has stopped, which happens after the Raft has stopped.
     machine: MachineTracker,
-    /// Keeps the group reachable by peers until it is dropped.
+    /// The group's registration with the transport. Peers can reach the group until the
+    /// registration is dropped.
     registration: Mutex<Option<Registration>>,
 }
 
@@ -135,9 +136,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
 
     /// Returns the underlying openraft handle, for features that the manager does not offer.
     ///
-    /// Unlike [`Group::propose`], its `client_write` does not check the size of a command. An entry
-    /// larger than [`frame_bytes_max`](quicraft_transport::TransportConfig::frame_bytes_max) stalls
-    /// the group.
+    /// Unlike [`Group::propose`], openraft's `client_write` does not check the size of a command.
+    /// An entry larger than
+    /// [`frame_bytes_max`](quicraft_transport::TransportConfig::frame_bytes_max) stalls the group.
     pub fn raft(&self) -> &Raft<C, SM> {
         &self.inner.raft
     }
@@ -149,9 +150,10 @@ where
     C::D: Clone,
     SM: RaftStateMachine<C>,
 {
-    /// Starts a group, making it reachable by peers before it can start an election. A node that
-    /// rejoins the group starts no elections until [they are
-    /// enabled](crate::cluster::Cluster::bring_back).
+    /// Starts a group on this node. Peers can reach the group before it can start an election.
+    ///
+    /// A node that is rejoining the group starts no elections until [it has caught
+    /// up](crate::cluster::Cluster::bring_back).
     pub(crate) async fn start<L, S>(
         handle: &TransportHandle,
         config: Arc<RaftManagerConfig>,
@@ -260,19 +262,19 @@ where
         client.propose(command, options, Some(here)).await
     }
 
-    /// Waits until the local state machine reflects every write acknowledged before the call, and
-    /// returns a log index that it has applied. Works on every node that hosts the group, whether
-    /// or not it is the leader.
+    /// Waits until the local state machine reflects every write that was acknowledged before this
+    /// call. Returns a log index that the state machine has applied. This works on every node that
+    /// hosts the group, whether or not the node is the leader.
     ///
-    /// [`ReadPolicy::LeaseRead`] saves the leader a round trip. With it, the guarantee holds only
-    /// if the nodes' clocks run at the same rate and no election is forced ([`GroupAction::Elect`])
-    /// while there is a leader.
+    /// [`ReadPolicy::LeaseRead`] saves the leader a round trip. With that policy, the guarantee
+    /// holds only if the nodes' clocks run at the same rate and no election is forced
+    /// ([`GroupAction::Elect`]) while there is a leader.
     ///
     /// # Errors
     ///
     /// Returns a [`RequestError`]. A read has no side effects, so it is always safe to retry. After
     /// [`RequestError::Stopped`] or [`RequestError::Failed`], retry on another node, because the
-    /// group no longer runs on this one.
+    /// group no longer runs on this node.
     ///
     /// # Cancel safety
     ///
@@ -301,10 +303,12 @@ where
         }
     }
 
-    /// Calls [`Group::read`], then runs `look` on the local state machine and returns its result.
+    /// Makes a linearizable read: runs the closure `look` on the local state machine and returns
+    /// the closure's result.
     ///
-    /// `look` sees every write acknowledged before the call. It runs between the application of two
-    /// entries, so it should return quickly, and it must not modify the state machine.
+    /// This first calls [`Group::read`], so the closure sees every write that was acknowledged
+    /// before the call. No entry is applied while the closure runs, so it should return quickly. It
+    /// must not modify the state machine.
     ///
     /// # Errors
     ///

@@ -59,13 +59,14 @@ pub trait GroupOperations: Any + Send + Sync {
     fn id(&self) -> GroupId;
     /// Returns the status of the group on this node.
     fn status(&self) -> GroupStatus;
-    /// Returns the status along with fast-changing values and, on the leader, the followers'
-    /// progress. Does not block.
+    /// Returns the group's status together with values that change frequently. On the leader, the
+    /// result also includes the replication progress of each follower. Does not block.
     fn sample(&self) -> GroupSample;
-    /// Returns a stream that yields whenever the group's term, leader or membership changes.
+    /// Returns a stream that yields an item whenever the group's term, leader or membership
+    /// changes.
     ///
-    /// The stream yields immediately if any of them has changed since the group started, and ends
-    /// when the Raft stops. Changes that happen between two polls are merged into one item.
+    /// The stream yields immediately if such a change has happened since the group started, and
+    /// ends when the Raft stops. Changes that happen between two polls are merged into one item.
     fn moves(&self) -> BoxStream<'static, ()>;
     /// Stops accepting proposals and reads from the local application. Requests from peers,
     /// membership changes and leadership transfers are still served.
@@ -98,18 +99,19 @@ pub trait GroupOperations: Any + Send + Sync {
         #[expect(deprecated, reason = "existing implementations define the old name")]
         self.shut_down()
     }
-    /// The former name of [`GroupOperations::shutdown`]. Implementations define this method.
+    /// The former name of [`GroupOperations::shutdown`]. Implementations of the trait must still
+    /// define this method.
     #[deprecated(note = "renamed to `shutdown`")]
     fn shut_down(&self) -> BoxFuture<'_, Result<(), OperationError>>;
-    /// Asks the group's leader, on whichever node it runs, to take one step towards `goal`, and
-    /// returns that step.
+    /// Asks the group's leader to take one step towards `goal`, and returns the step that was
+    /// taken. The leader may be on any node.
     ///
     /// Call this repeatedly until the step is [`GroupStep::Done`](crate::GroupStep::Done). Each
-    /// call continues from the group's current membership, regardless of which node calls and of
-    /// how earlier attempts ended.
+    /// call continues from the group's current membership, regardless of which node makes the call
+    /// and how earlier attempts ended.
     ///
     /// Concurrent changes to the same group do not undo each other, because a step is applied only
-    /// if the membership is still the one that it was planned on.
+    /// if the membership has not changed since the step was planned.
     ///
     /// # Errors
     ///
@@ -180,7 +182,8 @@ pub trait GroupOperations: Any + Send + Sync {
         #[expect(deprecated, reason = "existing implementations define the old name")]
         self.found(voters)
     }
-    /// The former name of [`GroupOperations::bootstrap`]. Implementations define this method.
+    /// The former name of [`GroupOperations::bootstrap`]. Implementations of the trait must still
+    /// define this method.
     #[deprecated(note = "renamed to `bootstrap`")]
     fn found(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>>;
     /// Starts elections in a group that this node has bootstrapped, until the group has its first

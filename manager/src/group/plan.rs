@@ -1,13 +1,15 @@
 //! Plans the next step of a membership change from the leader's view of the group.
 //!
-//! This module is pure: it maps the effective membership and the lag to a step. A step is applied
-//! only if the membership is still the one that it was planned on. Concurrent changes to a group
-//! therefore never undo each other, and at worst have to retry.
+//! This module does no I/O. It computes a step from the effective membership and each member's lag.
+//! A step is applied only if the membership has not changed since the step was planned. Concurrent
+//! changes to a group therefore never undo each other, and at worst have to retry.
 //!
-//! *Done* is confirmed by a read index, because a partitioned leader may see an outdated
-//! membership. A voter is removed only if the remaining voters can continue without it. The joint
-//! configuration needs a majority of them, so if too many are unresponsive, neither the change nor
-//! its rollback could ever commit.
+//! Before a leader reports that a change is done, it confirms its leadership with a read index,
+//! because a partitioned leader may see an outdated membership.
+//!
+//! A voter is removed only if the remaining voters can continue without it. The joint configuration
+//! needs a majority of the remaining voters. If too many of them were unresponsive, neither the
+//! change nor its rollback could ever commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +22,7 @@ use crate::meta::GroupRole;
 pub(crate) struct View {
     /// The leader's own node ID.
     pub(crate) me: u64,
-    /// The voter sets: one normally, or several in a joint configuration.
+    /// The sets of voters. There is normally one set, but a joint configuration has several.
     pub(crate) configs: Vec<BTreeSet<u64>>,
     /// All members, both voters and learners.
     pub(crate) members: BTreeSet<u64>,
@@ -37,7 +39,8 @@ pub(crate) struct View {
 pub(crate) struct Aim {
     pub(crate) node: u64,
     pub(crate) role: Option<GroupRole>,
-    /// Whether the membership's entry for the node already matches its record.
+    /// Whether the group's membership already stores the node's current record, such as its
+    /// addresses.
     pub(crate) same: bool,
 }
 
@@ -46,8 +49,10 @@ impl View {
         self.configs.iter().any(|voters| voters.contains(&node))
     }
 
-    /// Returns the node's lag: as `Ok` if it is small enough to vote or lead, and as `Err` if it is
-    /// too large or unknown.
+    /// Checks whether `node` has caught up enough to vote or lead.
+    ///
+    /// Returns `Ok` with the node's lag in entries if it has. Otherwise returns `Err` with the lag,
+    /// or `Err(None)` if the lag is unknown.
     pub(crate) fn close(&self, node: u64) -> Result<u64, Option<u64>> {
         match self.lag.get(&node) {
             Some(&lag) if lag <= self.lag_max => Ok(lag),
@@ -55,8 +60,8 @@ impl View {
         }
     }
 
-    /// Returns the voter with the least lag, other than the leader, if it is caught up enough to
-    /// lead.
+    /// Returns the voter with the least lag, other than the leader. Returns an error if there is no
+    /// other voter, or if that voter is too far behind to lead.
     pub(crate) fn successor(&self) -> Result<u64, GroupRefusal> {
         let voters = self.configs.last().into_iter().flatten().copied();
         let others = voters.filter(|&node| node != self.me);
@@ -112,10 +117,11 @@ pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError>
     }
 }
 
-/// Returns `step`, which removes the vote of `node`, or the step that must come before it.
+/// Returns the next step towards demoting or removing the voter `node`. This is `step` itself, or a
+/// leadership transfer if `node` is the leader.
 ///
-/// The remaining voters have to commit the change. If too many of them are unresponsive or lagging,
-/// the change would stall the group and could not be rolled back.
+/// Returns an error if too many of the remaining voters are unresponsive or lagging. Those voters
+/// have to commit the change, so it would stall the group and could not be rolled back.
 fn without(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberError> {
     let voters = view.configs.iter().flatten().copied();
     let left: BTreeSet<_> = voters.filter(|&voter| voter != node).collect();
@@ -263,8 +269,8 @@ mod tests {
         );
     }
 
-    /// One of three voters is unresponsive or far behind. That voter can be removed, but the other
-    /// two, including the leader, are needed.
+    /// When one of three voters is unresponsive or far behind, that voter can be removed. The other
+    /// two voters, including the leader, cannot be removed, because the quorum needs them.
     #[test]
     fn voter_needed_for_quorum_is_not_removed() {
         let mut view = view(&[1, 2, 3], &[]);
@@ -291,8 +297,9 @@ mod tests {
     }
 
     impl Model {
-        /// Applies a step if the membership is still at `version`. A change of voters takes two
-        /// entries, and stops after the first if `stops` is set.
+        /// Applies `step` if the membership is still at `version`. A change of voters takes two log
+        /// entries. If `stops` is `true`, only the first entry is applied, which leaves a joint
+        /// configuration.
         fn take(&mut self, version: u64, step: GroupStep, node: u64, stops: bool) {
             if version != self.version {
                 return;
@@ -364,8 +371,8 @@ mod tests {
     }
 
     proptest! {
-        /// A minority of the voters is unresponsive. For any goal, every voter set keeps a
-        /// responsive majority, even in the middle of the step, and an unresponsive voter can
+        /// Checks every goal while a minority of the voters is unresponsive. Each voter set must
+        /// keep a responsive majority, even in the middle of a step, and an unresponsive voter can
         /// always be removed.
         #[test]
         fn no_step_depends_on_an_unresponsive_voter(

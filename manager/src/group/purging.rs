@@ -1,9 +1,11 @@
-//! Decides how many log entries a node keeps that its latest snapshot already covers.
+//! Decides how many log entries a node keeps after its latest snapshot has covered them.
 //!
 //! openraft keeps a fixed number of such entries. A follower that receives a large snapshot needs
-//! the entries written during the transfer. If those have been purged, it is sent another snapshot,
-//! and may never catch up. openraft is therefore configured to keep more entries, and this module
-//! purges those that no follower needs, down to the number that the application configured.
+//! the entries that are written during the transfer. If those entries have been purged, the
+//! follower is sent another snapshot, and may never catch up.
+//!
+//! openraft is therefore configured to keep more entries than the application asked for. This
+//! module purges the extra entries once no follower needs them.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -18,16 +20,18 @@ use super::LocalRaft;
 /// How often to check whether entries retained for a follower can be purged.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Configures openraft to keep at least `most` entries, and returns the number that the application
-/// had configured.
+/// Configures openraft to keep at least `most` log entries that a snapshot already covers. Returns
+/// the number that the application had configured.
 pub(super) fn keep_more(config: &mut Config, most: u64) -> u64 {
     let wanted = config.max_in_snapshot_log_to_keep;
     config.max_in_snapshot_log_to_keep = wanted.max(most);
     wanted
 }
 
-/// Purges the log after each snapshot, keeping `wanted` of the entries that the snapshot covers.
-/// Runs until the Raft stops, and does not keep the Raft alive.
+/// Purges the log after each snapshot. `wanted` is the number of entries to keep among those that
+/// the snapshot covers.
+///
+/// This task runs until the Raft stops, and does not keep the Raft alive.
 pub(super) async fn purge_behind_snapshots<C, SM>(raft: Weak<LocalRaft<C, SM>>, wanted: u64)
 where
     C: RaftTypeConfig,
@@ -52,7 +56,11 @@ where
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Calls [`purgeable`] with the current metrics. Nothing is purgeable without a snapshot.
+    /// Returns the index of the last entry that can be purged now, if any, and whether a lagging
+    /// follower prevents purging more.
+    ///
+    /// `wanted` is the number of entries to keep among those that the latest snapshot covers.
+    /// Nothing can be purged without a snapshot.
     fn purgeable(&self, wanted: u64) -> (Option<u64>, bool) {
         let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
@@ -101,7 +109,8 @@ mod tests {
         assert_eq!(purgeable(0, 0, None), (None, false));
     }
 
-    /// Beyond this limit openraft purges entries itself, even if a follower needs them.
+    /// openraft purges entries beyond its configured limit even if a follower needs them, so that
+    /// limit must be the larger of the two settings.
     #[test]
     fn openraft_is_configured_with_the_larger_retention() {
         let mut config = Config {

@@ -1,9 +1,10 @@
-//! Serves the requests that peers send to a group. Raft RPCs go to the transport's Raft service,
-//! and the rest are handled here. A request is never forwarded again, so it cannot loop between
-//! nodes.
+//! Serves the requests that peers send to a group. Raft RPCs are passed to the transport's Raft
+//! service, and the manager's own requests are handled here. A request is never forwarded a second
+//! time, so it cannot loop between nodes.
 //!
-//! Both kinds share one service and are distinguished by method. A missing group therefore refuses
-//! both with the same code, and a group can be unregistered in one step.
+//! Both kinds of request share one service, and are distinguished by method number. A node without
+//! the group therefore refuses both kinds with the same code, and a group can be unregistered in
+//! one step.
 
 use std::sync::Arc;
 
@@ -33,8 +34,8 @@ use crate::forward::{Answer, MemberError, answer_bytes_max, fits_log, method};
 pub(super) struct GroupService<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     raft: Arc<LocalRaft<C, SM>>,
     protocol: Box<dyn Service>,
-    /// Permits for requests from peers. They are separate from the local application's permits, so
-    /// that neither side can starve the other.
+    /// Limits the number of in-flight requests from peers. The local application has a separate
+    /// limit, so that neither side can starve the other.
     requests: Arc<Semaphore>,
 }
 
@@ -65,8 +66,10 @@ where
     C::Node: ClusterNode,
     SM: RaftStateMachine<C>,
 {
-    /// Handles an encoded request for the group's leader and returns the encoded response. Futures
-    /// for rare requests are boxed, to keep the future of every proposal small.
+    /// Handles an encoded request for the group's leader, and returns the encoded response.
+    ///
+    /// The futures of rarely used methods are boxed. This keeps the returned future small, which
+    /// matters because every forwarded proposal creates one.
     pub(super) async fn serve(
         self: Arc<Self>,
         method: u16,
@@ -115,7 +118,7 @@ fn or_refusal<T>(result: Result<T, MemberError>) -> Answer<Result<T, GroupRefusa
     }
 }
 
-/// Encodes `policy` as the body of a read point request.
+/// Encodes `policy` as the one-byte body of a `READ_POINT` request.
 pub(crate) const fn policy_byte(policy: &ReadPolicy) -> u8 {
     match policy {
         ReadPolicy::ReadIndex => 0,

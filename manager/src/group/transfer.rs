@@ -29,9 +29,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         Ok(self.hand_over(to, deadline).await?)
     }
 
-    /// Retries `choose` until it finds an eligible new leader. A newly elected leader has not heard
-    /// from any follower yet, so a lagging voter is given up to the maximum election timeout to
-    /// catch up.
+    /// Calls `choose` repeatedly until it accepts a voter as the new leader, and returns its
+    /// result.
+    ///
+    /// A newly elected leader has not heard from any follower yet. A voter that appears to lag is
+    /// therefore given up to the maximum election timeout to catch up.
     pub(super) async fn once_fit<T>(
         &self,
         deadline: Instant,
@@ -94,9 +96,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 }
 
-/// Returns the time by which a leader must respond: after seven eighths of the remaining time. This
-/// lets the response reach the caller, for whom the reason for a failure is more useful than a
-/// slightly longer wait.
+/// Returns the time by which a leader must respond, which is seven eighths of the way from now to
+/// `deadline`.
+///
+/// The margin lets the response reach the caller in time. Learning the reason for a failure helps
+/// the caller more than a slightly longer wait would.
 fn answer_by(deadline: Instant) -> Instant {
     let now = Instant::now();
     now + deadline.saturating_duration_since(now) / 8 * 7

@@ -1,4 +1,5 @@
-//! Transfers all of a node's leaderships to other nodes, before the node stops.
+//! Transfers leadership of every group that a node leads to other nodes, typically before that node
+//! stops.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ use crate::forward::GroupClient;
 use crate::many::each_group;
 use crate::{GroupName, GroupResult, OperationError, RaftManager};
 
-/// The state of a drain: each group's known leader, and its result so far.
+/// The progress of moving all leaders off one node: the known leader of each group, and each
+/// group's result so far.
 struct Drain {
     node: u64,
     known: BTreeMap<GroupName, LedGroup>,
@@ -73,7 +75,8 @@ impl RaftManager {
             .collect()
     }
 
-    /// Transfers every group that can be transferred now.
+    /// Makes one attempt to transfer leadership of each of `groups` away from the node being
+    /// drained, and records the results in `drain`.
     async fn drain_round(&self, drain: &mut Drain, groups: &[GroupClient], deadline: Instant) {
         let me = self.transport().node_id().get();
         let mut asked = Vec::new();
@@ -121,7 +124,7 @@ impl RaftManager {
 }
 
 impl Drain {
-    /// Records that another node leads the group, so the group is not moved.
+    /// Records that `group` needs no transfer, because the node being drained is not its leader.
     fn keep(&mut self, group: &GroupName, leader: Option<u64>) {
         if let Some(leader) = leader {
             let pinned = LedGroup {

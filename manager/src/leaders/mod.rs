@@ -1,4 +1,5 @@
-//! Leadership placement: transferring one group, balancing all groups, and draining a node.
+//! Moves leaders between nodes: transfers leadership of one group, balances the leaders of all
+//! groups, or moves all leaders off one node.
 
 mod drain;
 mod plan;
@@ -17,11 +18,12 @@ use crate::{
 };
 use plan::{Handover, LedGroup};
 
-/// The number of groups that a balance transfers concurrently. A transfer leaves a group without a
-/// leader for about one round trip, so one at a time means that a balance never pauses two groups.
+/// The number of leadership transfers that run concurrently while leaders are balanced. A transfer
+/// leaves a group without a leader for about one round trip, so a value of one ensures that only
+/// one group is paused at a time.
 const BALANCE_CONCURRENCY: usize = 1;
 
-/// The outcome of a balance or drain for one group.
+/// The outcome for one group after balancing leaders or draining a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaderMove {
@@ -155,13 +157,14 @@ impl RaftManager {
         .await
     }
 
-    /// Returns the leader of a local group according to local state, without any request.
+    /// Returns the leader of `group` as known to the local replica, without contacting another
+    /// node.
     fn leader_here(&self, group: &GroupName) -> Option<u64> {
         self.operations(group).ok()?.status().leader
     }
 
-    /// Returns the leaving and removed nodes, which receive no leadership even where they still
-    /// vote.
+    /// Returns the nodes that are leaving the cluster or have been removed. Leadership is never
+    /// transferred to these nodes, even in groups where they are still voters.
     fn unfit_nodes(&self) -> BTreeSet<u64> {
         let Ok(cluster) = self.cluster() else {
             return BTreeSet::new();
@@ -183,7 +186,7 @@ impl RaftManager {
         .await
     }
 
-    /// Converts a group's progress into the planner's input.
+    /// Converts a group's replication progress into the input for planning leadership transfers.
     fn led(&self, (group, progress): &Seen) -> LedGroup {
         let voters = progress.voters.iter().copied();
         LedGroup {
@@ -195,8 +198,8 @@ impl RaftManager {
         }
     }
 
-    /// Returns whether `node` could be the leader now: it is the leader, or it responded recently
-    /// and has little lag.
+    /// Returns whether `node` is able to lead the group now. That is the case if the node is
+    /// already the leader, or if it responded recently and has little lag.
     fn could_lead(&self, progress: &GroupProgress, node: u64) -> bool {
         let silent = progress.since_acked.get(&node).copied().flatten();
         // Check the link too, because a node that has just stopped still responded recently.
@@ -208,8 +211,8 @@ impl RaftManager {
                 && silent.is_some_and(|silent| silent <= self.config().candidate_silence_max))
     }
 
-    /// Returns whether this node can reach a majority of a local group's voters, which an election
-    /// needs.
+    /// Returns whether this node can reach a majority of the voters of a local group. Without a
+    /// majority, the group cannot elect a leader.
     fn reaches_majority(&self, group: &GroupName) -> bool {
         let Ok(group) = self.operations(group) else {
             return false;
@@ -226,8 +229,8 @@ impl RaftManager {
         at_most(deadline, self.config().transfer_timeout)
     }
 
-    /// Builds the error for a group with no successor, because its other voters are lagging,
-    /// unresponsive or nonexistent.
+    /// Builds the error for a group in which no other voter can take over as leader. Either there
+    /// are no other voters, or they are all lagging or unresponsive.
     fn no_successor(&self, group: &GroupName, progress: &GroupProgress) -> OperationError {
         let leader = progress.leader;
         let closest = others(progress).min_by_key(|&node| {

@@ -1,8 +1,9 @@
-//! Encodes a group's values for the disk, in the same named form as on the wire. That form supports
-//! any type that serde_json can round-trip, and lets a later version of the application add fields.
+//! Encodes a group's values for the disk. Values are encoded with field names, as they are on the
+//! wire. That encoding supports any type that serde_json can round-trip, and lets a later version
+//! of the application add fields.
 //!
-//! An entry is laid out as in R19 of PROTOCOL.md. The disk format stays that way even if the wire
-//! format changes.
+//! An entry is laid out as described in R19 of PROTOCOL.md. The disk format will keep this layout
+//! even if the wire format changes.
 
 use std::any::Any;
 
@@ -16,12 +17,14 @@ use serde::de::DeserializeOwned;
 
 use super::limits::ENTRY_BYTES_MAX;
 
-/// The first byte of an entry that is stored as a log ID followed by a command. Other entries start
-/// with 0 or 1, like any value. The compact layout exists because the field names of a log ID would
-/// cost more than a small command.
+/// The tag byte of an entry in the compact layout, which is a log ID without field names followed
+/// by a command.
+///
+/// Other entries start with 0 or 1, like any encoded value. The compact layout exists because the
+/// field names of a log ID would take more space than a small command.
 const COMMAND: u8 = 2;
 
-/// Encodes `value`, or fails if it would not decode to the same value.
+/// Encodes `value`. Returns an error if the bytes would not decode to the same value.
 pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::new();
     encode_value(value, ValueForm::Named, ENTRY_BYTES_MAX, &mut bytes)?;
@@ -49,8 +52,9 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(entry: &C::Entry) -> Result<Bytes,
     Ok(Bytes::copy_from_slice(&bytes))
 }
 
-/// Writes the tag and log ID that start an entry. Returns `false` if a custom log ID is longer than
-/// 255 bytes or has no positional encoding.
+/// Writes the tag and log ID that start an entry in the compact layout. Returns `false` if the log
+/// ID is longer than 255 bytes or cannot be encoded without field names, which is possible with
+/// custom types.
 fn put_log_id<C: RaftTypeConfig>(log_id: &LogIdOf<C>, into: &mut BytesMut) -> bool {
     into.put_slice(&[COMMAND, 0]);
     let length = encode_value(log_id, ValueForm::Positional, ENTRY_BYTES_MAX, into);
@@ -71,8 +75,8 @@ pub(super) fn decode_entry<C: RaftTypeConfig>(bytes: &[u8]) -> Result<C::Entry, 
     Ok(C::Entry::new_normal(log_id, decode(command)?))
 }
 
-/// Returns the log ID and command of `entry`, if it has openraft's own entry type and holds a
-/// command.
+/// Returns the log ID and the command of `entry`. Returns `None` if the entry holds no command, or
+/// is not of openraft's own `Entry` type.
 fn parts<C: RaftTypeConfig>(entry: &C::Entry) -> Option<(&LogIdOf<C>, &C::D)> {
     let entry: &dyn Any = entry;
     let entry = entry.downcast_ref::<Entry<CommittedLeaderIdOf<C>, EntryPayloadOf<C>>>()?;

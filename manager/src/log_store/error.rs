@@ -12,8 +12,8 @@ use super::limits::{ENTRY_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 /// An error from opening, reading or writing a log.
 ///
-/// After a failed write or sync, the store accepts no more writes and returns the same error for
-/// every later one, because the state of the disk is unknown until the directory is reopened.
+/// After a failed write or sync, the store rejects every later write with the same error, because
+/// the state of the disk is unknown until the directory is reopened.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogStoreError {
@@ -48,7 +48,8 @@ pub enum LogStoreError {
         /// The segment's format version.
         found: u32,
     },
-    /// Acknowledged data is corrupt. The directory was not modified.
+    /// Data that had been acknowledged as durable is corrupt. The store did not modify the
+    /// directory.
     #[error(
         "{} is damaged at byte {offset}, {}, and not by a crash: replace this node with one that \
          has an empty directory; do not restore a backup, which would lack votes and entries that \
@@ -96,7 +97,7 @@ pub enum LogStoreError {
         #[source]
         source: Arc<CodecError>,
     },
-    /// A value was not written, because it would not decode to the same value.
+    /// A value was not written, because its encoding would not decode to the same value.
     #[error("the {what} of group {group} was not written, because it could not be read back")]
     Unwritable {
         /// The group ID.
@@ -127,7 +128,7 @@ pub enum LogStoreError {
         /// The expected index.
         next: u64,
     },
-    /// The group's log is still in use. Only one Raft may use it at a time.
+    /// The group's log is still in use. Only one Raft may use a group's log at a time.
     #[error("the log of group {group} is in use: shut its Raft down first")]
     GroupInUse {
         /// The group ID.
@@ -154,7 +155,8 @@ fn whose(group: Option<GroupId>) -> String {
 }
 
 impl LogStoreError {
-    /// Returns a function that wraps an encoding error with the value that was being written.
+    /// Returns a function that converts an encoding error to [`Self::Unwritable`]. `what` names the
+    /// kind of value that was being written.
     pub(super) fn unwritable(
         group: GroupId,
         what: &'static str,
@@ -166,7 +168,8 @@ impl LogStoreError {
         }
     }
 
-    /// Returns a function that wraps a decoding error with the value that was being read.
+    /// Returns a function that converts a decoding error to [`Self::Unreadable`]. `what` names the
+    /// kind of value that was being read.
     pub(super) fn unreadable(
         group: GroupId,
         what: &'static str,
@@ -192,7 +195,7 @@ impl LogStoreError {
     }
 }
 
-/// openraft's storage traits return `io::Error`. The typed error is kept inside it.
+/// Wraps a `LogStoreError` in an `io::Error`, which is the error type of openraft's storage traits.
 impl From<LogStoreError> for io::Error {
     fn from(error: LogStoreError) -> Self {
         Self::other(error)

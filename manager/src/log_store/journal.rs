@@ -1,8 +1,8 @@
 //! Appends records to the newest segment, and starts new segments.
 //!
-//! A segment gets its final name only after its header and the state of all groups are synced.
-//! Every named segment therefore has an intact start, and earlier segments can be deleted as soon
-//! as none of their entries is needed.
+//! A segment gets its final file name only after its header and the state of all groups are synced.
+//! Every segment with a final name therefore has an intact start, and an earlier segment can be
+//! deleted as soon as its entries are no longer needed.
 
 use std::io;
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use super::segment::{Segment, name};
 pub(super) struct Journal {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) current: Arc<Segment>,
-    /// The buffer that the next write appends.
+    /// The encoded records that the next write will append to the file.
     next: Vec<u8>,
     /// The offset just after the last record.
     end: usize,
     /// The offset up to which the file is synced.
     synced: usize,
-    /// The highest synced offset that a head in the file reports.
+    /// The highest synced offset that any record in the file reports.
     marked: usize,
     /// The file's length. The bytes after the last record are zeros.
     filled: usize,
@@ -57,12 +57,14 @@ impl Journal {
         }
     }
 
-    /// Returns the size of the records that follow the segment's opening state.
+    /// Returns the size in bytes of the records in the current segment, excluding the group state
+    /// that the segment starts with.
     pub(super) fn size(&self) -> usize {
         self.end - to_usize(self.current.header.opening_end)
     }
 
-    /// Adds a record to the next write, and returns its future location.
+    /// Adds a record to the buffer for the next write, and returns the location that the record
+    /// will have on disk.
     pub(super) fn put(&mut self, record: &Record) -> Place {
         let offset = to_u32(self.end + self.next.len());
         let Header { number, salt, .. } = self.current.header;
@@ -109,8 +111,11 @@ impl Journal {
         Ok(())
     }
 
-    /// Writes a mark with the synced offset, unless a record already reports it. Without the mark,
-    /// corruption of the last write could be mistaken for a torn write.
+    /// Writes a `Mark` record that reports how far the file is synced, unless an existing record
+    /// already reports that offset.
+    ///
+    /// Without this record, recovery could mistake corruption of the last write for a write that a
+    /// crash interrupted.
     pub(super) fn mark(&mut self) -> Result<(), LogStoreError> {
         if self.marked >= self.synced {
             return Ok(());
@@ -119,8 +124,8 @@ impl Journal {
         self.write()
     }
 
-    /// Starts the next segment with the records in `state`, and declares segments before `oldest`
-    /// obsolete.
+    /// Starts a new segment that begins with the records in `state`. The new header records that
+    /// segments numbered below `oldest` are no longer needed.
     pub(super) fn roll(&mut self, oldest: u32, state: &[Record]) -> Result<(), LogStoreError> {
         self.sync()?;
         let next = self.current.header.number.checked_add(1);

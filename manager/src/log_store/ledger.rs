@@ -1,9 +1,10 @@
 //! Writes the pending records of all groups in one batch, and keeps the in-memory index consistent
 //! with the disk.
 //!
-//! This code runs on the writer thread, or directly in tests. When too much of the directory is
-//! garbage, live entries of the oldest segment are copied forward along with other writes. They go
-//! first in the batch, because later records may remove them.
+//! This code runs on the writer thread, or is called directly by tests. It also compacts the
+//! directory: when too much of the stored data is obsolete, each write copies some live entries
+//! from the oldest segment to the newest. The copies come first in the batch, because later records
+//! in the batch may remove those entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,11 +24,14 @@ use super::recover;
 use super::segment::name;
 use super::shared::{Group, Shared, lock};
 
-/// The number of unneeded segments at which the newest segment is closed early so that they can be
-/// deleted. It exceeds one, because closing a segment creates a new one.
+/// Once this many segments are no longer needed, a new segment is started early so that they can be
+/// deleted.
+///
+/// The value must be more than one, because starting a new segment can leave the previous segment
+/// unneeded in turn.
 const IDLE_SEGMENTS: usize = 2;
 
-/// The state that only the writer uses.
+/// The part of the store's state that only the writer thread uses.
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub(super) shared: Arc<Shared>,
@@ -36,9 +40,11 @@ pub(super) struct Ledger {
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
     carry: Vec<(GroupId, u64)>,
-    /// Set if an entry could not be copied. Its segment and all later ones are then kept.
+    /// Whether compaction has stopped because an entry could not be read. The segment with that
+    /// entry, and all later segments, are then kept.
     is_stuck: bool,
-    /// The groups with evictable entries, keyed by the append number of their oldest one.
+    /// The groups that have cached entries that can be evicted. Each key is the sequence number of
+    /// the append that added the group's oldest cached entry.
     evictable: BTreeMap<u64, Arc<Group>>,
 }
 
@@ -63,7 +69,8 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Returns whether there are entries to copy forward, even if no work is queued.
+    /// Returns whether compaction still has entries to copy. If so, the writer should keep writing
+    /// even when its queue is empty.
     pub(super) const fn is_carrying(&self) -> bool {
         !self.carry.is_empty()
     }
@@ -98,7 +105,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Syncs and marks the last write before the store closes.
+    /// Makes all writes durable before the store closes, and records in the file that they are
+    /// durable.
     pub(super) fn finish(&mut self) -> Result<(), LogStoreError> {
         self.journal.sync()?;
         self.journal.mark()?;
@@ -174,7 +182,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Lists the live entries of the oldest segment, if that segment should be compacted.
+    /// Decides whether the oldest segment should be compacted, and if so, stores the list of its
+    /// live entries in `self.carry`.
     fn choose_carry(&mut self) {
         self.carry.clear();
         let segment_bytes = self.options.segment_bytes;
@@ -188,7 +197,8 @@ impl Ledger {
         }
     }
 
-    /// Reads entries that need to be copied forward, until their total size reaches `bytes`.
+    /// Reads the next entries that compaction has to copy, and returns them ready for writing.
+    /// Stops once their total size reaches `bytes`.
     fn carry(&mut self, bytes: usize) -> Vec<Queued> {
         let (mut carried, mut read) = (Vec::new(), 0);
         while read < bytes

@@ -1,4 +1,5 @@
-//! The limits of the log store, with their units, their reasons, and what happens at each.
+//! The limits of the log store. Each constant documents its unit, its rationale, and what happens
+//! when it is reached.
 
 use quicraft_transport::openraft_010::limits::CODEC_INPUT_BYTES_MAX;
 
@@ -10,12 +11,12 @@ pub const ENTRY_BYTES_MAX: usize = CODEC_INPUT_BYTES_MAX;
 /// hundred full appends, more than enough to keep a disk busy. At the limit, appends wait.
 pub const QUEUE_BYTES: usize = 32 << 20;
 
-/// The maximum number of queued operations, across all groups. It allows a few operations each for
-/// a thousand groups. At the limit, callers wait.
+/// The maximum number of queued operations, across all groups. This is enough for a thousand groups
+/// to queue a few operations each. At the limit, callers wait.
 pub const QUEUE_OPERATIONS: usize = 4_096;
 
-/// The size at which a write stops taking operations from the queue: 8 MiB. It bounds how long a
-/// vote waits for the preceding write.
+/// The size at which the writer stops adding queued operations to one write: 8 MiB. This limits how
+/// long a vote has to wait for the preceding write.
 pub const BATCH_BYTES: usize = 8 << 20;
 
 /// The maximum number of operations that one write takes from the queue.
@@ -24,13 +25,15 @@ pub const BATCH_OPERATIONS: usize = QUEUE_OPERATIONS;
 /// The size above which an append is split into parts, so that it fits in the queue: 4 MiB.
 pub const APPEND_BYTES: usize = 4 << 20;
 
-/// The maximum size of the entries returned by one read for replication: 1 MiB. At least one entry
-/// is always returned. openraft limits append requests only by entry count.
+/// The maximum total size of the entries that one read for replication returns: 1 MiB. At least one
+/// entry is always returned. The limit is needed because openraft limits append requests only by
+/// the number of entries.
 pub const READ_BYTES: usize = 1 << 20;
 
-/// The number of bytes that one write copies forward from old segments: 128 KiB. At 100 MB/s, that
-/// delays other operations by a millisecond. A larger write copies as much as it writes, so that
-/// compaction keeps pace with the directory's growth.
+/// The number of bytes that compaction copies from old segments during one write: 128 KiB.
+///
+/// At 100 MB/s, the copy delays other operations by a millisecond. A write of more than 128 KiB
+/// copies as many bytes as it writes, so that compaction keeps pace with the directory's growth.
 pub const CARRY_BYTES: usize = 128 << 10;
 
 /// The smallest segment size that the [options](super::LogStoreOptions) may set: 64 KiB. Smaller

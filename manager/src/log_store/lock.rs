@@ -1,4 +1,5 @@
-//! Locks a directory for one store at a time, and records the holder for use in error messages.
+//! Locks a directory so that only one store can open it, and records which process holds the lock
+//! for use in error messages.
 
 use std::fs;
 use std::path::Path;
@@ -9,8 +10,8 @@ use sysinfo::System;
 use super::error::LogStoreError;
 
 const LOCK: &str = "lock";
-/// The file that names the holder. It is separate because on some systems other processes cannot
-/// read a locked file.
+/// The name of the file that describes the process holding the lock. It is separate from the lock
+/// file, because on some systems other processes cannot read a locked file.
 const HOLDER: &str = "holder";
 
 /// Locks a directory, or fails if another store has it open.

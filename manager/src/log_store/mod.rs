@@ -72,13 +72,15 @@
 //! | 8 | index |
 //! | | body: an entry, a vote or a log ID, encoded as on the wire (PROTOCOL.md, R19) |
 //!
-//! A crash may tear the last write. Recovery truncates broken data at the end of the log, unless a
-//! later head shows that the data had been synced. When the queue is empty, the store writes a mark
-//! to show that for the last write.
+//! The fields before the body are called the record's head.
 //!
-//! Two kinds of damage cannot be distinguished from a torn write: corruption of the last write when
-//! the machine also crashed before its mark reached the disk, and external truncation of the newest
-//! segment.
+//! A crash may leave the last write incomplete, or torn. Recovery truncates broken data at the end
+//! of the log, unless the head of a later record shows that the data had been synced. When no more
+//! writes are queued, the store appends a mark record to show that the last write was synced.
+//!
+//! Two kinds of damage cannot be distinguished from a torn write. The first is corruption of the
+//! last write, if the machine also crashed before the mark record reached the disk. The second is
+//! truncation of the newest segment by another program.
 //!
 //! When the directory exceeds twice the size of all live entries, the entries of idle groups are
 //! copied to the newest segment so that old segments can be deleted.

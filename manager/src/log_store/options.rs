@@ -3,8 +3,8 @@
 use super::error::LogStoreError;
 use super::limits::{AHEAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
-/// The settings of a [`LogStore`](super::LogStore). They may differ from those that the directory
-/// was written with.
+/// The settings of a [`LogStore`](super::LogStore). An existing directory may be reopened with
+/// different settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogStoreOptions {

@@ -10,8 +10,8 @@ use super::shared::Group;
 
 type Callback = Box<dyn FnOnce(Result<(), LogStoreError>) + Send>;
 
-/// The completion callback of a write. If dropped without being called, it reports that the store
-/// is closed.
+/// The completion callback of a write. If this value is dropped before the write completes, the
+/// callback is called with `LogStoreError::Closed`.
 pub(super) struct Done(Option<Callback>);
 
 impl Done {
@@ -39,14 +39,15 @@ pub(super) struct Queued {
     /// The store-wide sequence number of the append, or 0 if this is not an append.
     pub(super) append: u64,
     pub(super) done: Done,
-    /// The records' share of the queue's byte budget.
+    /// The permit that counts these records against the queue's size limit.
     pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Queued {
-    /// Returns whether the records must be synced before the caller is notified. Other records can
-    /// be lost only together with everything after them, and openraft then repeats the purge or
-    /// commit.
+    /// Returns whether the records must be synced to disk before the caller is notified.
+    ///
+    /// Purge and commit records need no sync. A crash can lose such a record only together with all
+    /// later records, and openraft then repeats the purge or commit.
     pub(super) fn is_durable(&self) -> bool {
         let mut kinds = self.records.iter().map(|record| record.kind);
         kinds.any(|kind| !matches!(kind, Kind::Committed | Kind::Purge))
@@ -62,6 +63,6 @@ pub(super) fn entry_bytes(records: &[Record]) -> usize {
 /// A message for the writer thread.
 pub(super) enum Message {
     Work(Queued),
-    /// Finish all earlier work, then stop.
+    /// Tells the writer to finish all earlier work and then stop.
     Stop,
 }

@@ -57,7 +57,8 @@ impl<C> GroupLogReader<C> {
         lock(&self.group.state).tail.range.clone()
     }
 
-    /// Decodes the value in a record that is held in memory.
+    /// Decodes the body of `record`, if there is a record. `what` names the kind of value for use
+    /// in errors.
     pub(super) fn value<T: DeserializeOwned>(
         &self,
         what: &'static str,
@@ -69,8 +70,8 @@ impl<C> GroupLogReader<C> {
 }
 
 impl<C: RaftTypeConfig> GroupLogReader<C> {
-    /// Reads the entries of `range` that are in the log, up to `limit` bytes but at least one
-    /// entry.
+    /// Reads the entries of `range` that are in the log. Stops at a total size of `limit` bytes,
+    /// but always includes the first entry, even if that entry is larger.
     pub(super) async fn read(
         &self,
         range: Range<u64>,
@@ -133,7 +134,8 @@ impl<C: RaftTypeConfig> RaftLogReader<C> for GroupLogReader<C> {
         Ok(self.read(start..end, READ_BYTES).await?)
     }
 
-    /// Reads in chunks, so that a group that applies a long log does not hold all of it in memory.
+    /// Returns a stream of the entries in `range`. The entries are read in chunks, so that a group
+    /// that applies a long log does not hold the whole log in memory.
     async fn entries_stream<R>(
         &mut self,
         range: R,

@@ -87,7 +87,8 @@ fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
 }
 
 impl Recovered {
-    /// Replays the records of one segment. `sealed` is its end offset, if a later segment exists.
+    /// Replays the records of one segment. `sealed` is the offset at which the segment ends
+    /// according to the next segment's header, or `None` for the newest segment.
     fn replay(&mut self, segment: Arc<Segment>, sealed: Option<u32>) -> Result<(), LogStoreError> {
         let Header {
             number,

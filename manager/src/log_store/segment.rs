@@ -25,7 +25,8 @@ impl fmt::Debug for Segment {
     }
 }
 
-/// Returns the file name of a segment. A temporary name is used while the file is being created.
+/// Returns the final file name of the segment with the given number. The file has a temporary name
+/// while it is being created.
 pub(super) fn name(number: u32) -> String {
     format!("{number:010}.log")
 }

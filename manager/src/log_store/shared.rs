@@ -1,5 +1,5 @@
-//! The state shared by readers, callers and the writer: the groups, the segments and the first
-//! failure.
+//! The state that log readers, log storage handles and the writer thread share: the groups, the
+//! segments and the first write error.
 //!
 //! Locks are taken in this order: the map of groups, one group, the segments. No code panics while
 //! holding a lock, so the data in a poisoned lock is still consistent.
@@ -56,7 +56,8 @@ impl Shared {
         failure.unwrap_or(LogStoreError::Closed)
     }
 
-    /// Returns a group that has stored data or has been opened.
+    /// Returns the group with this ID, or `None` if the group has no stored data and has not been
+    /// opened.
     pub(super) fn group(&self, id: GroupId) -> Option<Arc<Group>> {
         lock(&self.groups).get(&id).cloned()
     }
@@ -133,8 +134,8 @@ impl Group {
         state.written.is_empty() && state.tail.next().is_none()
     }
 
-    /// Locates the entries of `range` that are in the log, up to `limit` bytes but at least one
-    /// entry.
+    /// Locates the entries of `range` that are in the log. Stops at a total size of `limit` bytes,
+    /// but always includes the first entry, even if that entry is larger.
     pub(super) fn find(
         &self,
         shared: &Shared,

@@ -1,7 +1,9 @@
-//! Implements openraft's log storage for one group by queueing operations for the writer, in order.
+//! Implements openraft's log storage for one group. Operations are queued in order for the writer
+//! thread.
 //!
-//! Votes and truncations wait until they are durable. Appended entries are readable immediately,
-//! and their callback runs once they are durable. A purge is visible immediately.
+//! Saving a vote or truncating the log returns only once the change is durable. Appended entries
+//! can be read immediately, and their callback runs once they are durable. A purge is visible to
+//! readers immediately.
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -22,11 +24,11 @@ use super::reader::GroupLogReader;
 use super::shared::{Lent, lock};
 use super::store::Inner;
 
-/// The storage for the log and the vote of one group, to be passed to one `Raft`. It keeps the
-/// store open, and has exclusive use of the group until it is dropped.
+/// The storage for the log and the vote of one group. Pass it to one `Raft`. Until it is dropped,
+/// it keeps the store open and has exclusive use of the group.
 ///
-/// An entry that is larger than 16 MiB, or that would not decode to the same value, is rejected,
-/// which stops the `Raft`. Do not propose such commands.
+/// An entry is rejected if it is larger than 16 MiB, or if it would not decode to the same value. A
+/// rejected entry stops the `Raft`, so do not propose such commands.
 pub struct GroupLog<C> {
     store: Arc<Inner>,
     reader: GroupLogReader<C>,
@@ -48,7 +50,8 @@ impl<C: RaftTypeConfig> GroupLog<C> {
         }
     }
 
-    /// Encodes `entry`, checking that it follows `last`, or the end of the log if `last` is `None`.
+    /// Encodes `entry` as a record. Returns an error unless the entry directly follows the record
+    /// `last`, or directly follows the end of the log if `last` is `None`.
     fn entry(&self, entry: &EntryOf<C>, last: Option<&Record>) -> Result<Record, LogStoreError> {
         let (group, index) = (self.lent.0.id, entry.index());
         let next = match last {

@@ -1,4 +1,5 @@
-//! The public handle to the log store, which opens and closes it and provides each group's storage.
+//! The public handle to the log store. It opens and closes the store, and provides the storage for
+//! each group.
 
 use std::fs;
 use std::path::Path;
@@ -39,7 +40,7 @@ pub struct LogStore {
 pub struct LogStoreStats {
     /// The number of appends, across all groups.
     pub appends: u64,
-    /// The number of syncs, which appends, votes and truncations share.
+    /// The number of syncs to disk. One sync can cover many appends, votes and truncations.
     pub syncs: u64,
 }
 
@@ -196,8 +197,8 @@ fn make(folder: &Path) -> Result<(), LogStoreError> {
 }
 
 impl Inner {
-    /// Waits for room in the queue, then queues a group's records and makes them visible to
-    /// openraft in one step.
+    /// Queues a group's records for writing, after waiting for room in the queue. The records
+    /// become visible to openraft at the moment that they are queued.
     pub(super) async fn queue(
         &self,
         group: &Arc<Group>,
@@ -231,8 +232,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Queues a record and waits until it is durable. `lent` is held until then, even if the future
-    /// is dropped.
+    /// Queues a record and waits until it is durable. If a `lent` guard is given, the group stays
+    /// locked until the write completes, even if the future is dropped.
     pub(super) async fn write(
         &self,
         group: &Arc<Group>,

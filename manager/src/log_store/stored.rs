@@ -11,8 +11,8 @@ use super::reader::GroupLogReader;
 use super::recover;
 use super::shared::Shared;
 
-/// A read-only view of the logs in a directory at the time it was read. The directory is never
-/// modified, not even to repair a torn write.
+/// A read-only view of the logs in a directory, as they were when the directory was read. The
+/// directory is never modified, not even to repair a write that a crash interrupted.
 #[derive(Clone, Debug)]
 pub struct StoredLogs {
     shared: Arc<Shared>,

@@ -28,7 +28,8 @@ use place::Place;
 /// May be cloned to obtain another handle to the same manager. Call [`RaftManager::shutdown`]
 /// before shutting down the transport, because dropping the handles is not a graceful shutdown.
 /// When the last handle is dropped, groups with no remaining [`Group`] handle stop in an
-/// unspecified order. A manager that has a cluster keeps running without any handles.
+/// unspecified order. If a cluster was started on the manager, the manager keeps running even after
+/// all handles are dropped.
 ///
 /// To collect metrics, install a recorder for the `metrics` facade before creating the manager,
 /// because metric handles are created only once.
@@ -51,7 +52,8 @@ struct Groups {
     stopping: bool,
 }
 
-/// The entry for a group name. A group reserves its name and ID while it is starting.
+/// The state of one group in the manager's map: starting or running. A starting group already
+/// reserves its name and ID.
 enum Slot {
     Starting(GroupId),
     /// A running group, and the client that reaches its leader.
@@ -111,8 +113,9 @@ impl RaftManager {
         Ok(Self { shared })
     }
 
-    /// Subscribes to future events of this node's groups, and of the cluster as this node sees it.
-    /// A receiver may lag by up to [`EVENTS_KEPT_MAX`](crate::EVENTS_KEPT_MAX) events.
+    /// Subscribes to future events about this node's groups and about the cluster as this node sees
+    /// it. A receiver that falls more than [`EVENTS_KEPT_MAX`](crate::EVENTS_KEPT_MAX) events
+    /// behind misses the oldest events.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.shared.watcher.events().subscribe()
     }
@@ -123,17 +126,17 @@ impl RaftManager {
     }
 
     /// Returns the lowest application release in the cluster. Every node ran this release or a
-    /// later one when it was last seen.
+    /// later release when it was last seen.
     ///
-    /// A new kind of command is safe to propose once this reaches the first release that can read
-    /// it. [`TransportHandle::lowest_release`] describes the guarantees, and why a downgrade is not
-    /// possible. Releases are set with
+    /// A new kind of command is safe to propose once the returned value reaches the first release
+    /// that can read the command. [`TransportHandle::lowest_release`] describes the guarantees, and
+    /// explains why a downgrade is not possible. Releases are set with
     /// [`TransportBuilder::release`](quicraft_transport::TransportBuilder::release).
     ///
     /// The set of nodes comes from the locally applied state of the `meta` group. The result is
-    /// `None` until that state has caught up to this node's entry into the cluster, and while any
-    /// node has not yet had a link to this process. Without a cluster, this returns the transport's
-    /// value.
+    /// `None` until that state includes this node's admission to the cluster. It is also `None`
+    /// until every node has been connected to this process at least once. If no cluster was
+    /// started, this returns the transport's value.
     pub fn lowest_release(&self) -> Option<u64> {
         Watched::lowest_release(&*self.shared)
     }
@@ -430,7 +433,8 @@ impl RaftManager {
         self.running()
     }
 
-    /// Stops the cluster's tasks on this node, so that no more control requests are sent or served.
+    /// Stops the cluster's tasks on this node, so that the node no longer sends or serves control
+    /// requests.
     pub(crate) async fn end_cluster(&self) {
         let cluster = self.shared.cluster().take();
         if let Some(cluster) = cluster {
@@ -438,7 +442,8 @@ impl RaftManager {
         }
     }
 
-    /// Removes the named groups from the manager, and stops the watcher.
+    /// Removes the named groups from the manager, and stops the task that watches groups for events
+    /// and metrics.
     pub(crate) fn forget<'a>(&self, names: impl Iterator<Item = &'a GroupName>) {
         for name in names {
             self.shared.groups().by_name.remove(name);

@@ -7,7 +7,8 @@ use crate::forward::GroupClient;
 use crate::group::GroupOperations;
 use crate::{GroupName, StartGroupError};
 
-/// The reservation of a starting group's name and ID. Dropping it releases them.
+/// A guard that reserves a group's name and ID while the group is starting. Dropping the guard
+/// releases the reservation.
 pub(super) struct Place<'a> {
     pub(super) manager: &'a RaftManager,
     pub(super) name: Option<GroupName>,

@@ -23,7 +23,7 @@ fn transport() -> Transport {
         .unwrap()
 }
 
-/// A group's own tasks do not keep it alive.
+/// The background tasks of a group do not keep the group alive after its last handle is dropped.
 #[tokio::test]
 async fn groups_end_with_the_last_handle() {
     let transport = transport();
@@ -43,8 +43,10 @@ async fn groups_end_with_the_last_handle() {
     timeout(Duration::from_secs(10), ended).await.unwrap();
 }
 
-/// The watcher task may first run on another thread while the manager is still being built. That
-/// window is too short for this test to hit reliably, but the drill that counts each node's tasks
+/// The watcher task keeps running for as long as the manager exists.
+///
+/// The task may first run on another thread while the manager is still being built. This test
+/// cannot trigger that race reliably, but the integration test that counts each node's tasks
 /// detects it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_is_watched_until_it_is_dropped() {

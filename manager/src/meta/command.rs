@@ -25,8 +25,10 @@ pub enum GroupRole {
 pub struct NewGroup {
     /// The group's name.
     pub name: GroupName,
-    /// The group ID used on the wire. `None` assigns the ID after the highest one used so far, or
-    /// the lowest unused ID if the highest possible one is taken.
+    /// The group ID used on the wire, or `None` to have an ID assigned.
+    ///
+    /// The assigned ID is one more than the highest ID used so far. If the highest possible ID is
+    /// already taken, the lowest unused ID is assigned.
     pub id: Option<u64>,
     /// The group's voters. There must be at least one.
     pub voters: BTreeSet<u64>,
@@ -68,8 +70,10 @@ impl NewGroup {
 pub enum GroupSelection {
     /// Every group.
     All,
-    /// The named groups. A joining node is always added to `meta` too. For all other operations,
-    /// `meta` must be named like any other group.
+    /// Only the named groups.
+    ///
+    /// A joining node is always added to the `meta` group too. All other operations apply to the
+    /// `meta` group only if it is named.
     Some(BTreeSet<GroupName>),
 }
 
@@ -88,7 +92,7 @@ impl GroupSelection {
 #[non_exhaustive]
 pub enum MetaCommand {
     /// Bootstraps the cluster with its ID, its first member, the nodes that will join, and its
-    /// groups. The first group is the `meta` group itself.
+    /// groups, starting with the `meta` group itself.
     Found {
         /// The cluster ID, chosen randomly by the bootstrap node. Never 0.
         uid: u128,
@@ -101,8 +105,8 @@ pub enum MetaCommand {
         /// All other groups.
         groups: Vec<NewGroup>,
     },
-    /// Registers a node: it has stored the cluster ID, so from now on an empty disk means that it
-    /// lost its data.
+    /// Registers a node, which records that the node has stored the cluster ID. From then on, if
+    /// the node has an empty disk, it is assumed to have lost its data.
     Seat {
         /// The node's ID.
         node: u64,
@@ -174,7 +178,8 @@ pub enum MetaCommand {
     },
 }
 
-/// Formats a short summary. openraft requires `Display` for a type config's command type.
+/// Formats a short summary of the command. openraft requires `Display` for the command type of a
+/// type config.
 impl fmt::Display for MetaCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -200,8 +205,10 @@ impl fmt::Display for MetaCommand {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MetaReply {
-    /// The change is in effect, either newly or from an earlier command. This is also the response
-    /// to openraft's own entries if the meta group stores nothing else.
+    /// The change is in effect, whether this command or an earlier one made it.
+    ///
+    /// If the meta group stores no other application data, this is also the response to openraft's
+    /// own log entries.
     #[default]
     Done,
     /// The command was refused, and nothing was changed.
@@ -284,8 +291,9 @@ pub enum MetaRefusal {
         /// The group's only voter.
         node: u64,
     },
-    /// The node is the group's registered bootstrap node, and may already have initialized the
-    /// group on its own disk.
+    /// The node cannot be removed or demoted yet, because it is responsible for bootstrapping the
+    /// group. It has registered with the cluster, so it may already have initialized the group on
+    /// its own disk.
     #[error("node {node} has yet to bootstrap group {group}; wait for it, or delete the group")]
     Unfounded {
         /// The group's name.
@@ -293,8 +301,8 @@ pub enum MetaRefusal {
         /// The bootstrap node's ID.
         node: u64,
     },
-    /// The group's bootstrap node does not need replacing, or the proposed replacement is not
-    /// eligible.
+    /// The group's bootstrap node cannot be replaced. Either the original node has registered with
+    /// the cluster, or the proposed replacement is not a registered voter.
     #[error(
         "node {node} cannot bootstrap group {group}: it is not a registered voter, or the original \
          bootstrap node has registered"
@@ -305,7 +313,8 @@ pub enum MetaRefusal {
         /// The proposed bootstrap node.
         node: u64,
     },
-    /// The `meta` group must include every node, and cannot be deleted.
+    /// The change would remove a node from the `meta` group or delete that group. The `meta` group
+    /// must always exist and include every node.
     #[error(
         "group {group} holds the cluster state: it must include every node and cannot be deleted"
     )]

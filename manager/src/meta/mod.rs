@@ -1,5 +1,5 @@
 //! The cluster state that the `meta` group replicates: the cluster ID, the nodes and the groups.
-//! The application embeds it in that group's state machine, alongside any data of its own.
+//! The application embeds this state in the group's state machine, alongside any data of its own.
 
 mod command;
 mod node_record;
@@ -16,12 +16,15 @@ pub use node_record::{ClusterNode, DATA_BYTES_MAX, InvalidNode, NodeRecord, Node
 pub(crate) use state::NUMBERS_END;
 pub use state::{GroupRecord, META_VOTERS_MAX, MetaState, NodeEntry};
 
-/// The applied state of the `meta` group on this node. The application's state machine updates it,
-/// and the manager watches it. May be cloned to obtain another handle to the same state.
+/// The applied state of the `meta` group on this node. The application's state machine updates this
+/// state, and the manager watches it. May be cloned to obtain another handle to the same state.
 ///
-/// The state machine must call [`Meta::apply`] for each [`MetaCommand`] in its log, include
-/// [`Meta::state`] in its snapshots, and call [`Meta::install`] with the state from a received
-/// snapshot, or from disk at startup.
+/// The state machine must:
+///
+/// - Call [`Meta::apply`] for each [`MetaCommand`] in its log.
+/// - Include [`Meta::state`] in its snapshots.
+/// - Call [`Meta::install`] with the state from a received snapshot, and with the state from disk
+///   at startup.
 #[derive(Clone, Debug)]
 pub struct Meta {
     state: watch::Sender<Arc<MetaState>>,

@@ -6,8 +6,10 @@ use quicraft_transport::limits::ADDRESSES_MAX;
 use quicraft_transport::{InvalidAddress, NodeId, PeerAddress};
 use serde::{Deserialize, Serialize};
 
-/// The maximum size of the application's data about a node: 4 KiB. That is enough for an address, a
-/// zone and a few labels. The record appears in every membership of every group.
+/// The maximum size of the application's data about a node: 4 KiB.
+///
+/// That is enough for an address, a zone and a few labels. The limit is small because a node's
+/// record appears in every membership of every group.
 pub const DATA_BYTES_MAX: usize = 4 << 10;
 
 /// The membership state of a node in the cluster.
@@ -47,8 +49,8 @@ pub struct NodeRecord {
     /// The addresses at which peers reach the node, as `host:port` or `[v6]:port`. There must be at
     /// least one, and at most [`ADDRESSES_MAX`].
     pub addresses: Vec<String>,
-    /// The SHA-256 hash of the certificate's subject public key info, if the node must use that
-    /// key.
+    /// The SHA-256 hash of the public key that the node must use, or `None` if the record pins no
+    /// key. The hash covers the certificate's subject public key info.
     pub pin: Option<[u8; 32]>,
     /// Application data about the node, such as the address at which it serves clients. At most
     /// [`DATA_BYTES_MAX`] bytes. The manager does not interpret it.
@@ -156,8 +158,8 @@ impl NodeRecord {
         Ok(())
     }
 
-    /// Returns the addresses parsed for the transport. Invalid ones are skipped, which never
-    /// happens for a validated record.
+    /// Returns the node's addresses, parsed for use with the transport. Invalid addresses are
+    /// skipped, but a validated record has none.
     pub fn peer_addresses(&self) -> Vec<PeerAddress> {
         let parsed = self.addresses.iter().map(|address| address.parse());
         parsed.filter_map(Result::ok).collect()
@@ -166,9 +168,9 @@ impl NodeRecord {
 
 /// An openraft `Node` type that can be built from the cluster's record of a node.
 ///
-/// Implement this for the `Node` of your type config if it is not one of openraft's own. The same
-/// record must always produce the same value on every node, because a group's membership is updated
-/// until it holds that value.
+/// Implement this trait if your type config uses a custom `Node` type. A given record must always
+/// produce the same value on every node, because the manager keeps updating a group's membership
+/// until the membership holds that value.
 pub trait ClusterNode: openraft::Node {
     /// Builds the `Node` value for `record`.
     fn of(record: &NodeRecord) -> Self;

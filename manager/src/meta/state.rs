@@ -1,5 +1,5 @@
-//! The cluster state that [`MetaCommand`]s build. It is deterministic, and so the same on every
-//! node.
+//! The cluster state that results from applying [`MetaCommand`]s. Applying a command is
+//! deterministic, so the state is the same on every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +9,13 @@ use super::command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, NewGro
 use super::node_record::{NodeRecord, NodeStanding};
 use crate::GroupName;
 
-/// The number of voters in the `meta` group beyond which joining nodes become learners.
+/// The number of voters at which the `meta` group is full. Any further node joins that group as a
+/// learner.
 ///
-/// Seven voters tolerate three failures, and more would only slow down every cluster change. A
-/// learner still has the full cluster state, and is promoted when a voter leaves. The limit applies
-/// only to joining nodes: all initial members vote, as does any node
-/// [promoted](crate::RaftManager::promote) in `meta`.
+/// Seven voters tolerate three failures, and more voters would only slow down every cluster change.
+/// A learner still has the full cluster state, and is promoted when a voter leaves. The limit
+/// applies only to joining nodes: all initial members vote, as does any node
+/// [promoted](crate::RaftManager::promote) in the `meta` group.
 pub const META_VOTERS_MAX: usize = 7;
 
 /// The lowest reserved group ID. Every node uses the two highest IDs internally (see
@@ -29,12 +30,13 @@ pub struct NodeEntry {
     pub record: NodeRecord,
     /// The node's membership state.
     pub standing: NodeStanding,
-    /// Whether the node has registered by storing the cluster ID. After that, an empty disk means
-    /// that it lost its data.
+    /// Whether the node has registered, which means that it has stored the cluster ID. If a
+    /// registered node has an empty disk, it is assumed to have lost its data.
     pub seated: bool,
 }
 
-/// The desired placement of a group. The actual placement is in the group's own Raft membership.
+/// The cluster's record of a group, including its desired members. The actual members are listed in
+/// the group's own Raft membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupRecord {
@@ -108,7 +110,8 @@ impl MetaState {
         self.nodes.get(&node).map(|entry| entry.standing)
     }
 
-    /// Returns the nodes that may connect, which is all that have not been removed.
+    /// Returns the nodes that are allowed to connect. These are all nodes that have not been
+    /// removed.
     pub fn admitted(&self) -> impl Iterator<Item = &NodeEntry> {
         let nodes = self.nodes.values();
         nodes.filter(|entry| entry.standing != NodeStanding::Removed)
@@ -380,8 +383,8 @@ impl MetaState {
         Ok(())
     }
 
-    /// Returns the ID after the highest one ever used, or the lowest unused ID if the highest
-    /// possible one is taken.
+    /// Returns the ID for a new group. This is one more than the highest ID ever used, or the
+    /// lowest unused ID if the highest possible ID is taken.
     fn next_number(&self) -> u64 {
         let given = self.groups.values().map(|group| group.id);
         let given = given.chain(self.retired.iter().copied());
@@ -405,8 +408,10 @@ impl MetaState {
         Ok(names.cloned().collect())
     }
 
-    /// Checks that `node` is not the last voter of any of `groups`, nor a registered bootstrap node
-    /// that has yet to finish.
+    /// Checks that `node` can stop being a voter of each of `groups`.
+    ///
+    /// Returns an error if the node is a group's last voter, or if the node has registered and
+    /// still has to bootstrap one of the groups.
     fn check_not_needed(&self, node: u64, groups: &[GroupName]) -> Result<(), MetaRefusal> {
         let first = |needs: &dyn Fn(&GroupRecord) -> bool| {
             let mut groups = groups.iter();
@@ -424,7 +429,7 @@ impl MetaState {
         }
     }
 
-    /// Returns the entry of a node that is neither leaving nor removed.
+    /// Returns the entry of `node`, or an error if the node is unknown, leaving or removed.
     fn staying(&mut self, node: u64) -> Result<&mut NodeEntry, MetaRefusal> {
         let entry = self.entry_mut(node)?;
         match entry.standing {

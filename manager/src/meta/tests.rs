@@ -70,7 +70,8 @@ fn second_bootstrap_is_refused_and_names_the_first() {
     assert_eq!(state, founded());
 }
 
-/// A bootstrap or join command with one invalid group changes nothing, and succeeds once corrected.
+/// A bootstrap or join command that names one invalid group changes nothing. The same command
+/// succeeds once the group is corrected.
 #[test]
 fn a_refused_command_leaves_nothing_behind() {
     let found = |voter| MetaCommand::Found {
@@ -214,7 +215,8 @@ fn group_id_is_never_reused() {
     assert!(matches!(meta, Err(MetaRefusal::Meta { .. })));
 }
 
-/// Commands are retried after lost responses, by which time the group's name has been reused.
+/// A command may be retried after a lost response. If the group's name has been reused by then, the
+/// command does not affect the new group.
 #[test]
 fn late_command_does_not_affect_a_new_group_with_the_same_name() {
     let mut state = founded();
@@ -244,7 +246,8 @@ fn late_command_does_not_affect_a_new_group_with_the_same_name() {
     assert!(!state.groups.contains_key(&name("orders/0")));
 }
 
-/// The application took the highest valid group ID. The reserved IDs are still not assigned.
+/// If the application has taken the highest valid group ID, new groups get the lowest free ID and
+/// never a reserved ID.
 #[test]
 fn lowest_free_id_is_assigned_after_the_highest_is_taken() {
     let mut state = founded();
@@ -277,8 +280,8 @@ fn node_joins_meta_as_learner_beyond_the_voter_limit() {
     assert_eq!(state.groups[&name("orders/0")].voters.len(), 8);
 }
 
-/// An unregistered node cannot have bootstrapped anything, but a registered one may have done so on
-/// its own disk.
+/// A group's bootstrap node can be replaced only if it has not registered. A registered node may
+/// already have initialized the group on its own disk.
 #[test]
 fn only_an_unregistered_bootstrap_node_is_replaced() {
     let mut state = founded();
@@ -339,8 +342,8 @@ fn commands() -> impl Strategy<Value = MetaCommand> {
 }
 
 proptest! {
-    /// For any commands: refused and repeated commands change nothing, every group has a voter,
-    /// group IDs are unique, and removed nodes are in no group.
+    /// After any sequence of commands, every group has a voter, group IDs are unique, and removed
+    /// nodes are in no group. A refused or repeated command changes nothing.
     #[test]
     fn invariants_hold_for_any_command_sequence(
         begun in any::<bool>(),

@@ -8,31 +8,36 @@ use serde::{Deserialize, Serialize};
 
 use super::{ELECTION_HEARTBEATS, ELECTION_SPREAD, HEARTBEAT_ROUND_TRIPS, millis};
 
-/// The minimum election timeout, in round trips. It is also the timeout of a vote request, which
-/// takes one round trip and a disk write on the peer. A lost packet costs about two more round
-/// trips.
+/// The shortest safe election timeout, as a multiple of the round-trip time.
+///
+/// The election timeout is also the timeout of a vote request, which takes one round trip and a
+/// disk write on the peer. A lost packet costs about two more round trips.
 const ELECTION_ROUND_TRIPS: u32 = 4;
 
-/// Advice allows for round trips a quarter longer than the measured one, so that it is still valid
-/// after it has been applied.
+/// The safety margin of the recommended settings, as a divisor of the measured round-trip time.
+///
+/// A value of 4 means that the settings tolerate round trips that are 25% longer than measured, so
+/// they are still safe by the time they are applied.
 const ADVICE_ROOM: u32 = 4;
 
-/// The result of [`judge`].
+/// Whether Raft's timeouts are long enough for a round-trip time. Returned by [`judge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TimingJudgement {
     /// The timeouts are long enough for the round-trip time.
     Safe,
-    /// A healthy peer can appear dead, which causes needless elections and abandoned appends.
+    /// The timeouts are too short for the round-trip time. A healthy peer can appear dead, which
+    /// causes needless elections and abandoned appends.
     Unsafe {
-        /// The timeout that is too short.
+        /// The reason why the settings are unsafe, including the setting that is too short and its
+        /// minimum safe value.
         why: UnsafeTiming,
         /// The recommended settings.
         advice: Advice,
     },
 }
 
-/// A timeout that is too short for a round-trip time.
+/// The reason why Raft's timing settings are unsafe for a round-trip time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum UnsafeTiming {
@@ -52,8 +57,8 @@ pub enum UnsafeTiming {
     },
 }
 
-/// Recommended values for openraft's `Config`, in whole milliseconds. No value is shorter than the
-/// configured one.
+/// Recommended values for openraft's `Config`, in whole milliseconds. A recommended value is never
+/// shorter than the currently configured value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Advice {
@@ -65,8 +70,8 @@ pub struct Advice {
     pub election_max: Duration,
 }
 
-/// A warning that the timeouts are too short for the round-trip time to a peer. Reported in the
-/// status and as an event.
+/// A warning that Raft's timeouts are too short for the round-trip time to a peer. The warning
+/// appears in the node's status, and is also emitted as an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TimingWarning {
@@ -76,7 +81,8 @@ pub struct TimingWarning {
     pub round_trip: Duration,
     /// The configured heartbeat interval.
     pub heartbeat: Duration,
-    /// The timeout that is too short.
+    /// The reason why the settings are unsafe, including the setting that is too short and its
+    /// minimum safe value.
     pub why: UnsafeTiming,
     /// The recommended settings.
     pub advice: Advice,

@@ -1,14 +1,14 @@
 //! openraft presets for local and wide-area networks, and a check of whether timeouts are safe.
 //!
-//! openraft's setting names can mislead: a follower starts an election after `election_timeout_max`
-//! (the leader's lease) **plus** a random time between `election_timeout_min` and
-//! `election_timeout_max`. With [`lan`], a dead leader is therefore replaced after 1.8 to 2.4 s,
-//! not after 0.6 to 1.2 s.
+//! openraft's setting names can be misleading. A follower starts an election after
+//! `election_timeout_max` (the leader's lease) **plus** a random time between
+//! `election_timeout_min` and `election_timeout_max`. With [`lan`], a dead leader is therefore
+//! replaced after 1.8 to 2.4 s, not after 0.6 to 1.2 s.
 //!
 //! The presets set `enable_leader_restore: Some(false)`, so a restarted leader does not resume its
-//! old term. openraft sends entries before they are on the leader's own disk. A leader that lost
-//! some in a crash would reuse their log IDs for different entries, and followers, which compare
-//! only log IDs, would keep the old ones.
+//! old term. This is necessary because openraft sends entries to followers before the entries are
+//! on the leader's own disk. A leader that lost such entries in a crash would reuse their log IDs
+//! for different entries. Followers compare only log IDs, so they would keep the old entries.
 
 mod judge;
 mod stagger;
@@ -22,14 +22,19 @@ use openraft::Config;
 pub use judge::{Advice, TimingJudgement, TimingWarning, UnsafeTiming, judge};
 pub use stagger::staggered;
 
-/// The heartbeat interval of [`lan`], safe for round trips of up to 75 ms. Each group costs a
-/// follower 7 small messages per second, which share frames. Halving the interval would double the
-/// cost of idle groups, to save half a second per failure.
+/// The heartbeat interval of [`lan`], which is safe for round trips of up to 75 ms.
+///
+/// At this interval, a follower receives 7 small messages per second for each group, and those
+/// messages share frames. Halving the interval would double the cost of idle groups, and would save
+/// only half a second per failover.
 const LAN_HEARTBEAT: Duration = Duration::from_millis(150);
 
-/// The heartbeat interval and the minimum and maximum election timeout of [`datacenter`].
-/// Heartbeats have their own frames and reserved capacity on every link, so other traffic does not
-/// delay them and the lease can be shorter than four intervals.
+/// The heartbeat interval, the minimum election timeout and the maximum election timeout of
+/// [`datacenter`].
+///
+/// The maximum election timeout, which is also the leader's lease, is less than four heartbeat
+/// intervals. That is safe because heartbeats have their own frames and reserved capacity on every
+/// link, so other traffic does not delay them.
 const DATACENTER: [Duration; 3] = [
     Duration::from_millis(75),
     Duration::from_millis(160),
@@ -40,24 +45,24 @@ const DATACENTER: [Duration; 3] = [
 /// path latency varies by tens of milliseconds.
 const WAN_HEARTBEAT_MIN: Duration = Duration::from_millis(250);
 
-/// The minimum heartbeat interval, in round trips. openraft abandons a heartbeat after one
-/// interval, so two round trips let a response take twice as long as usual.
+/// The shortest safe heartbeat interval, as a multiple of the round-trip time. openraft abandons a
+/// heartbeat after one interval, so a value of two lets a response take twice as long as usual.
 const HEARTBEAT_ROUND_TRIPS: u32 = 2;
 
-/// The minimum election timeout, in heartbeats. It tolerates three consecutive lost or late
-/// heartbeats.
+/// The minimum election timeout, as a multiple of the heartbeat interval. A value of four tolerates
+/// three consecutive lost or late heartbeats.
 const ELECTION_HEARTBEATS: u32 = 4;
 
-/// The ratio of the maximum to the minimum election timeout. The random range is then as wide as
-/// the minimum, so two voters rarely choose the same timeout.
+/// The ratio of the maximum to the minimum election timeout. A ratio of two makes the range of
+/// random timeouts wide enough that two voters rarely choose the same timeout.
 const ELECTION_SPREAD: u32 = 2;
 
 /// How long a snapshot transfer may stall on a local network. openraft's default of 200 ms is
 /// shorter than an fsync on a busy disk.
 const LAN_SNAPSHOT: Duration = Duration::from_secs(5);
 
-/// How long a snapshot transfer may stall between data centres. It is longer than a path takes to
-/// recover from a route change.
+/// How long a snapshot transfer may stall between data centres. This is longer than a network path
+/// takes to recover from a route change.
 const WAN_SNAPSHOT: Duration = Duration::from_secs(10);
 
 /// The maximum number of entries per append between data centres. The transport limits bytes itself

@@ -1,38 +1,48 @@
 //! Staggers election timeouts between groups and between the voters of a group.
 //!
-//! All nodes of a group share one maximum election timeout, because openraft uses it as the lease.
-//! The maximum differs between groups, and only the minimum differs between nodes.
+//! All nodes of a group must share one maximum election timeout, because openraft uses that value
+//! as the leader's lease. The maximum therefore varies only by group, while the minimum also varies
+//! by node.
 
 use openraft::Config;
 
-/// Groups are shifted by up to `1 / GROUPS_SHARE` of the election timeout range. The shift counts
-/// twice: in the lease and in the timeout that follows. With the presets, a quarter lengthens the
-/// slowest group's failover by a sixth, which is less than the random variation.
+/// Limits how much a group's election timeouts are increased. The increase is at most the width of
+/// the election timeout range divided by this value.
+///
+/// The increase delays a failover twice: once in the leader's lease, and once in the random timeout
+/// that follows. With the presets, a value of 4 makes the slowest group's failover one sixth
+/// longer, which is less than the random variation.
 const GROUPS_SHARE: u64 = 4;
 
-/// The number of slots over which the voters of a group are spread, cyclically by node ID.
+/// The number of different minimum election timeouts that the voters of a group can get. They are
+/// assigned in rotation by node ID.
 const PLACES: u64 = 4;
 
-/// Each slot starts `1 / PLACE_SHARE` of the range after the previous one, so the last starts at
-/// 3/8 of the range.
+/// Sets the step between the minimum election timeouts of a group's voters. The step is the width
+/// of the election timeout range divided by this value, so the last of four voters starts at 3/8 of
+/// the range.
 const PLACE_SHARE: u64 = 8;
 
-/// Returns `config` with election timeouts staggered for one of many groups. When a node that led
-/// many groups dies, their elections are then spread over time and over the remaining nodes.
+/// Returns a copy of `config` whose election timeouts are adjusted for one group on one node. When
+/// a node that led many groups dies, the resulting elections are then spread over time and over the
+/// remaining nodes.
 ///
 /// `position` identifies the group and must be **the same on every node**. The group ID is the best
-/// choice. Its golden-ratio fraction shifts the whole election timeout range by up to a quarter of
-/// the range's width, so that consecutive positions are spread evenly. Position 0 is not shifted.
+/// choice. It determines how far the whole election timeout range is shifted, which is by up to a
+/// quarter of the range's width. The shifts follow a golden-ratio sequence, so consecutive
+/// positions are spread evenly. Position 0 is not shifted.
 ///
 /// `node` is this node's ID. It raises the minimum timeout by up to 3/8 of the range, so that a
 /// different voter tends to start the election in each of four consecutive groups.
 ///
-/// All nodes of a group get the same `election_timeout_max`, because it is also the leader's lease.
-/// A follower with a shorter one could elect a new leader while the old one still serves lease
-/// reads. Use this function on all nodes or on none. To switch, proceed as for any change of
-/// election timeouts: restart all nodes, and use only read-index reads in the meantime.
+/// All nodes of a group get the same `election_timeout_max`, because that value is also the
+/// leader's lease. A follower with a shorter value could elect a new leader while the old leader
+/// still serves lease reads. Use this function on all nodes or on none. To start or stop using it,
+/// proceed as for any change of election timeouts: restart all nodes, and use only read-index reads
+/// in the meantime.
 ///
-/// A config that openraft would reject remains invalid. A range of less than 8 ms is not spread.
+/// A config that openraft would reject remains invalid. If the range is narrower than 8 ms, the
+/// timeouts are not staggered.
 pub fn staggered(config: &Config, position: u64, node: u64) -> Config {
     let min = config.election_timeout_min;
     let width = config.election_timeout_max.saturating_sub(min);
@@ -46,8 +56,11 @@ pub fn staggered(config: &Config, position: u64, node: u64) -> Config {
     staggered
 }
 
-/// Scales `whole` by the golden-ratio fraction of `position`. For any run of consecutive positions,
-/// the largest gap between neighbouring results is less than three times the mean gap.
+/// Returns a value between 0 and `whole` that depends on `position`, such that consecutive
+/// positions give evenly spread values.
+///
+/// The values follow a golden-ratio sequence. For any run of consecutive positions, the largest gap
+/// between neighbouring values is less than three times the mean gap.
 fn part(whole: u64, position: u64) -> u64 {
     const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
     let fraction = position.wrapping_mul(GOLDEN);

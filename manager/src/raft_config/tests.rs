@@ -1,4 +1,5 @@
-//! Tests the documented preset values, each timing limit, and that the advice is safe to follow.
+//! Tests the documented values of the presets and each timing limit, and checks that the
+//! recommended settings are safe.
 
 use std::time::Duration;
 
@@ -105,8 +106,8 @@ fn a_warning_says_what_to_set() {
     );
 }
 
-/// 64 consecutive group IDs are spread evenly over the range, within the tolerance of the
-/// golden-ratio sequence.
+/// The election timeouts of 64 groups with consecutive IDs are spread evenly, within the tolerance
+/// of the golden-ratio sequence.
 #[test]
 fn consecutive_groups_are_spread_evenly() {
     for first in [0, 1, 17, u64::MAX - 40] {
@@ -124,7 +125,8 @@ fn consecutive_groups_are_spread_evenly() {
     }
 }
 
-/// Each of four consecutive nodes has the shortest timeout in one of four consecutive groups.
+/// Among four nodes with consecutive IDs, each node has the shortest election timeout in one of
+/// four consecutive groups.
 #[test]
 fn each_node_is_the_first_to_campaign_in_its_share_of_groups() {
     for node in 1..5_u64 {

@@ -1,4 +1,5 @@
-//! The client side of exactly-once commands, which numbers and retries them.
+//! The client side of exactly-once commands. The client gives each command a sequence number, and
+//! retries commands whose outcome is unknown.
 
 use std::fmt;
 
@@ -16,8 +17,8 @@ use crate::{GroupName, Proposed, RemoteGroup, RequestError, RequestOptions};
 
 type Proposing<C> = BoxFuture<'static, Result<Proposed<C>, RequestError>>;
 
-/// A client of one group whose commands are applied once each, even if they are proposed several
-/// times.
+/// A client of one group that ensures each command is applied only once, even if the command is
+/// proposed several times.
 ///
 /// The session numbers its commands and proposes them as [`RequestOptions::idempotent`], so a
 /// command with an unknown outcome is retried until the deadline. The group's state machine must
@@ -31,7 +32,7 @@ pub struct ClientSession<C: RaftTypeConfig> {
     opened: u64,
     window: u32,
     numbers: Numbers,
-    /// Proposes to the group, which may be local or remote.
+    /// The function that proposes a command to the group, which may be local or remote.
     propose: Box<dyn Fn(C::D, RequestOptions) -> Proposing<C> + Send + Sync>,
 }
 
@@ -50,10 +51,10 @@ where
     C: RaftTypeConfig,
     C::D: Clone,
 {
-    /// Opens a session with a group that this node hosts. `limits` must match those of the group's
-    /// table.
+    /// Opens a session with a group that this node hosts. `limits` must match the limits of the
+    /// [`SessionTable`](super::SessionTable) in the group's state machine.
     ///
-    /// This reads the group's log index, and writes nothing to the log.
+    /// Opening a session reads the group's current log index, and writes nothing to the log.
     ///
     /// # Errors
     ///
@@ -75,8 +76,8 @@ where
         }))
     }
 
-    /// Opens a session with a group that only other nodes host. Otherwise like
-    /// [`ClientSession::open`].
+    /// Opens a session with a group that this node does not host. In all other respects, this is
+    /// the same as [`ClientSession::open`].
     ///
     /// # Errors
     ///
@@ -120,14 +121,17 @@ where
         &self.group
     }
 
-    /// Proposes the command that `command` builds from a new ID, and returns the result of applying
-    /// it, whether in the last attempt or an earlier one.
+    /// Proposes a command and returns the result of applying it.
+    ///
+    /// The closure `command` receives a new [`CommandId`], and must return a command that includes
+    /// that ID. If the proposal is retried, the result comes from whichever attempt was applied.
     ///
     /// # Errors
     ///
-    /// Returns [`RequestError::Overloaded`] if the oldest in-flight command is a full window
-    /// behind, and otherwise the errors of [`Group::propose`]. After [`RequestError::Unknown`], do
-    /// not propose the same operation again: it would get a new ID and could be applied twice.
+    /// Returns [`RequestError::Overloaded`] if the new command would be [`SessionLimits::window`]
+    /// or more sequence numbers ahead of the oldest command in flight. Otherwise returns the errors
+    /// of [`Group::propose`]. After [`RequestError::Unknown`], do not propose the same operation
+    /// again: it would get a new ID and could be applied twice.
     ///
     /// # Cancel safety
     ///

@@ -63,14 +63,14 @@ pub use table::{Delivery, SessionTable, StaleCommand};
 pub struct CommandId {
     /// The client's ID, which is chosen randomly and never reused.
     pub client: u128,
-    /// A log index that the group had applied before the client's first command. It lets a table
-    /// distinguish an evicted client from a new one.
+    /// A log index that the group had applied before the client's first command. A [`SessionTable`]
+    /// uses this index to distinguish a client that it has evicted from a new client.
     pub opened: u64,
     /// The command's sequence number, starting at 1. Each new command gets a new number.
     pub sequence: u64,
 }
 
-/// The size limits of a [`SessionTable`], which keeps at most `clients` times `window` responses.
+/// The size limits of a [`SessionTable`]. A table keeps at most `clients * window` responses.
 ///
 /// The limits are part of the replicated state. They must be the same on every node, are included
 /// in snapshots, and never change after the table is created.
@@ -97,8 +97,8 @@ impl Default for SessionLimits {
 }
 
 impl SessionLimits {
-    /// Creates limits of `clients` clients with `window` responses each. A value of 0 is treated as
-    /// 1.
+    /// Creates limits for a table that remembers up to `clients` clients, and up to `window`
+    /// responses for each client. A value of 0 is treated as 1.
     pub const fn new(clients: u32, window: u32) -> Self {
         Self {
             clients: at_least_one(clients),

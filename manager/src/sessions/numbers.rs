@@ -5,8 +5,10 @@ use std::sync::{Mutex, MutexGuard};
 
 use crate::lock::lock;
 
-/// Allocates sequence numbers from 1. The newest number is always less than `window` ahead of the
-/// oldest in-flight one, so a table never rejects an in-flight command as too old.
+/// Allocates the sequence numbers of a client's commands, starting at 1.
+///
+/// The difference between a new number and the oldest number still in flight is always less than
+/// `window`. A session table therefore never rejects an in-flight command as too old.
 #[derive(Debug)]
 pub(super) struct Numbers {
     window: u64,
@@ -19,7 +21,7 @@ struct State {
     in_flight: BTreeSet<u64>,
 }
 
-/// A sequence number that counts as in flight until it is dropped.
+/// The sequence number of one command. The command counts as in flight until this value is dropped.
 #[derive(Debug)]
 pub(super) struct Number<'a> {
     numbers: &'a Numbers,
@@ -37,7 +39,8 @@ impl Numbers {
         }
     }
 
-    /// Returns the next number, or `None` if it would be too far ahead of the oldest in-flight one.
+    /// Allocates the next sequence number. Returns `None` if that number would be too far ahead of
+    /// the oldest command that is still in flight.
     pub(super) fn take(&self) -> Option<Number<'_>> {
         let mut state = self.state();
         let sequence = state.next;

@@ -1,8 +1,8 @@
 //! The state machine's record of the commands that it has applied.
 //!
-//! An evicted client is never mistaken for a new one. Each command ID carries a log index from
-//! before the client's first command, and the table records the log index up to which it has
-//! evicted clients.
+//! A client that was evicted from the table is never mistaken for a new client. Each command ID
+//! carries a log index from before the client's first command, and the table records the log index
+//! up to which it has evicted clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +18,16 @@ pub enum Delivery<R> {
     Fresh,
     /// Do not apply the command. It was applied before, with this response.
     Repeated(R),
-    /// Do not apply the command. It is too old to check: see [`StaleCommand`].
+    /// Do not apply the command. The command is so old that the table cannot tell whether it was
+    /// applied before. See [`StaleCommand`].
     Stale,
 }
 
-/// An error for a command that is too old to check whether it was already applied, because its
-/// response has left the client's window or its client was evicted. The command is not applied now.
+/// The error for a command that is so old that the table cannot tell whether it was already
+/// applied. The command is not applied now.
+///
+/// This happens if the command is too far behind the client's newest command, or if the client was
+/// evicted from the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("command {} of client {:032x} is too old to tell whether it was run", id.sequence, id.client)]
 #[non_exhaustive]
@@ -32,18 +36,19 @@ pub struct StaleCommand {
     pub id: CommandId,
 }
 
-/// The recent responses of recent clients, which lets a state machine apply each command only once.
+/// A table of the latest responses to each recently active client. A state machine uses the table
+/// to apply each command only once.
 ///
-/// The table is part of the state machine. It must be stored in the same snapshots and, if the
-/// state machine is persistent, in the same disk transaction as the data that the commands change.
-/// Otherwise a command can be applied twice.
+/// The table is part of the state machine. It must be stored in the same snapshots as the data that
+/// the commands change. If the state machine is persistent, the table must also be written in the
+/// same disk transaction as that data. Otherwise a command can be applied twice.
 ///
 /// The table depends only on the log, so it is the same on every node. Its size is bounded by its
 /// [`SessionLimits`], and serializing it captures its whole state.
 ///
-/// An evicted client is never mistaken for a new one. Every ID carries a log index from before the
-/// client's first command ([`CommandId::opened`]), and the table records the log index up to which
-/// it has evicted clients.
+/// An evicted client is never mistaken for a new client. Every command ID carries a log index from
+/// before the client's first command ([`CommandId::opened`]), and the table records the log index
+/// up to which it has evicted clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored<R>")]
 pub struct SessionTable<R> {
@@ -104,15 +109,16 @@ impl<R> SessionTable<R> {
         self.clients.len()
     }
 
-    /// Calls `run` to apply a command unless it was applied before, and returns the new or stored
+    /// Applies a command at most once, and returns its response. For a new command, this calls the
+    /// closure `run` and stores the result. For a repeated command, this returns the stored
     /// response.
     ///
     /// `log_index` is the index of the command's entry, and must never decrease between calls.
     ///
     /// # Errors
     ///
-    /// Returns [`StaleCommand`] if the command is too old to check. It was not applied now, but may
-    /// have been applied earlier.
+    /// Returns [`StaleCommand`] if the command is so old that the table cannot tell whether it was
+    /// applied before. The command is not applied now, but may have been applied earlier.
     pub fn apply(
         &mut self,
         id: CommandId,
@@ -133,8 +139,11 @@ impl<R> SessionTable<R> {
         }
     }
 
-    /// Decides whether a command should be applied. The response to a [`Delivery::Fresh`] command
-    /// must be recorded before the next command is checked. [`SessionTable::apply`] does both.
+    /// Returns whether the command with this ID is new, repeated or too old.
+    ///
+    /// If the result is [`Delivery::Fresh`], apply the command and pass its response to
+    /// [`SessionTable::record`] before checking the next command. [`SessionTable::apply`] performs
+    /// all of these steps.
     pub fn judge(&mut self, id: CommandId, log_index: u64) -> Delivery<&R> {
         let window = u64::from(self.limits.window);
         let Some(client) = self.clients.get_mut(&id.client) else {

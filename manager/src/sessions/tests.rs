@@ -101,8 +101,10 @@ fn numbers_are_allocated_only_within_the_window() {
     assert_eq!(numbers.take().map(|number| number.sequence()), Some(4));
 }
 
-/// One delivery in a realistic workload: each client opens at the current log index and has a few
-/// commands in flight, any of which may reach the log repeatedly and out of order.
+/// One arrival of a command in the log, in a randomly generated workload.
+///
+/// In this workload, each client opens its session at the current log index and has a few commands
+/// in flight. Any command may reach the log repeatedly and out of order.
 #[derive(Clone, Debug)]
 struct Happening {
     client: u128,
@@ -154,7 +156,8 @@ proptest! {
         }
     }
 
-    /// A client that stays within its window and is not evicted never gets a stale error.
+    /// A client never gets a `StaleCommand` error if it respects the limit on in-flight commands
+    /// and is not evicted from the table.
     #[test]
     fn command_within_the_window_is_never_stale(happenings in happenings(), window in 1..9_u32) {
         let mut table = table(6, window);
@@ -167,7 +170,8 @@ proptest! {
         }
     }
 
-    /// A node that installs a snapshot at any point behaves like the others afterwards.
+    /// A table that is restored from a snapshot at any point behaves like the original table from
+    /// then on.
     #[test]
     fn snapshot_preserves_the_whole_table(
         happenings in happenings(), clients in 1..5_u32, window in 1..5_u32, cut in 0..200_usize,
@@ -189,7 +193,8 @@ proptest! {
         }
     }
 
-    /// Numbers are unique, and always less than a window ahead of the oldest in-flight one.
+    /// The allocator never returns the same sequence number twice. The difference between a new
+    /// number and the oldest number in flight is always less than `window`.
     #[test]
     fn numbers_stay_within_the_window(ends in proptest::collection::vec(any::<u8>(), 0..100), window in 1..9_u32) {
         let numbers = Numbers::new(window);

@@ -38,7 +38,8 @@ pub struct NodeView {
     pub addresses: Vec<String>,
     /// The application's data about the node.
     pub data: String,
-    /// The number of groups that the node leads, as confirmed by a majority.
+    /// The number of groups that the node leads. A group counts only if a majority recently
+    /// acknowledged the node as leader.
     pub leads: usize,
     /// The node's own report, or the reason why it did not respond.
     pub reach: Reach,
@@ -72,8 +73,11 @@ pub struct GroupView {
     pub name: GroupName,
     /// The group ID used on the wire.
     pub id: u64,
-    /// The newest leader that responded and was recently acknowledged by a majority. A leader that
-    /// only its followers report does not count.
+    /// The node ID of the group's leader, if it has one.
+    ///
+    /// A node counts as the leader only if it responded to the status request itself, and a
+    /// majority recently acknowledged it. If several nodes qualify, the node with the newest term
+    /// is chosen.
     pub leader: Option<u64>,
     /// The newest term that any node knows, as formatted by openraft.
     pub term: String,
@@ -93,13 +97,13 @@ pub struct GroupView {
 pub struct MemberView {
     /// The member's node ID.
     pub node: u64,
-    /// The member's current role, according to the leader or, if there is none, the node with the
-    /// newest term.
+    /// The member's current role, as reported by the leader. If the group has no leader, the role
+    /// comes from the node with the newest term.
     pub role: Option<GroupRole>,
     /// The member's desired role.
     pub goal: Option<GroupRole>,
-    /// The member's liveness according to the leader or, if there is none, whether the member
-    /// responded.
+    /// Whether the member is alive, as reported by the leader. If the group has no leader, the
+    /// member counts as alive if it responded to the status request.
     pub liveness: Liveness,
     /// The number of entries in the leader's log that the member is not known to have.
     pub lag_entries: Option<u64>,

@@ -1,5 +1,5 @@
-//! The events of groups, nodes and the cluster. Each one goes to the log, the metrics and all
-//! subscribers.
+//! The events of groups, nodes and the cluster. Each event is logged, counted in the metrics, and
+//! sent to all subscribers.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::cluster::ChangeStep;
 use crate::raft_config::TimingWarning;
 use crate::{GroupName, NodeStanding};
 
-/// The number of events that a subscriber may lag behind. Beyond that, it loses the oldest events
-/// and is told how many.
+/// The number of events that a subscriber may lag behind. A subscriber that lags further loses the
+/// oldest events, and is told how many it lost.
 ///
-/// 4,096 is enough for the death of a node that led a thousand groups, each of which loses its
-/// leader, holds an election and gets a new leader.
+/// 4,096 events are enough when a node that led a thousand groups dies. Each of those groups emits
+/// events for losing its leader, holding an election and getting a new leader.
 pub const EVENTS_KEPT_MAX: usize = 4_096;
 
 /// An event in this node's groups, or in the cluster as this node sees it.
@@ -46,7 +46,7 @@ pub enum Event {
         /// The cause of the failure.
         reason: String,
     },
-    /// This node has learned of a new leader of a group, or no longer knows one.
+    /// This node has learned of a new leader of a group, or no longer knows who the leader is.
     LeaderChanged {
         /// The group's name.
         group: GroupName,
@@ -75,22 +75,25 @@ pub enum Event {
     MembershipChanged {
         /// The group's name.
         group: GroupName,
-        /// The voters, sorted by node ID. In a joint configuration, the voters of both sets.
+        /// The voters, sorted by node ID. In a joint configuration, this lists the voters of both
+        /// the old and the new configuration.
         voters: Vec<u64>,
         /// The learners, sorted by node ID.
         learners: Vec<u64>,
     },
-    /// A follower in groups that this node leads has acknowledged nothing for longer than the
-    /// election timeout. One event covers all groups in which this was detected at the same time.
+    /// A follower has acknowledged nothing for longer than the election timeout, in one or more
+    /// groups that this node leads. One event covers all groups in which this was detected at the
+    /// same time.
     PeerDead {
         /// The follower's node ID.
         peer: u64,
         /// The affected groups, sorted by name.
         groups: Vec<GroupName>,
-        /// How long the follower has been silent in the first of those groups.
+        /// How long the follower has been silent in the first of the affected groups.
         silent: Duration,
     },
-    /// A follower that was considered dead is acknowledging again, in groups that this node leads.
+    /// A follower that was considered dead is responding again, in one or more groups that this
+    /// node leads.
     PeerAlive {
         /// The follower's node ID.
         peer: u64,
@@ -106,7 +109,7 @@ pub enum Event {
         /// The new state.
         to: NodeStanding,
     },
-    /// This node has finished adding a node to all of its groups.
+    /// This node has finished adding another node to all groups that the new node is assigned to.
     NodeAdded {
         /// The ID of the added node.
         node: u64,
@@ -130,13 +133,16 @@ pub enum Event {
         /// The completed step.
         step: ChangeStep,
     },
-    /// A group's Raft timeouts are too short for the measured round-trip time to a voter. Emitted
-    /// when that starts, and again if the round-trip time outgrows the advised settings.
+    /// A group's Raft timeouts are too short for the measured round-trip time to a voter.
+    ///
+    /// The event is emitted when the problem begins, and again if the round-trip time grows too
+    /// long for the previously recommended settings.
     TimingUnsafe {
         /// The peer, its round-trip time, and the recommended settings.
         warning: TimingWarning,
     },
-    /// The timeouts are long enough for the round-trip time again, with a margin.
+    /// The Raft timeouts are long enough again for the round-trip time to a peer, with a safety
+    /// margin.
     TimingSafe {
         /// The peer's node ID.
         peer: u64,
@@ -154,8 +160,9 @@ pub enum Event {
     },
     /// This node was removed from the cluster, and may never rejoin with the same ID.
     RemovedFromCluster,
-    /// The lowest release in the cluster has changed. See
-    /// [`lowest_release`](crate::RaftManager::lowest_release) for what a higher value allows.
+    /// The lowest application release that any node in the cluster runs has changed. See
+    /// [`lowest_release`](crate::RaftManager::lowest_release) for what the application may do once
+    /// the value rises.
     ClusterReleaseChanged {
         /// The previous value, or `None` if it was unknown.
         from: Option<u64>,
@@ -219,8 +226,8 @@ impl Event {
         }
     }
 
-    /// Returns the log level, and whether the event belongs to the Raft log target rather than the
-    /// cluster target.
+    /// Returns the level at which to log the event, and a flag that selects the log target: `true`
+    /// for `quicraft::raft`, and `false` for `quicraft::cluster`.
     const fn line(&self) -> (Level, bool) {
         match self {
             // These need an operator's immediate attention.

@@ -1,5 +1,5 @@
-//! Summarizes cluster formation as a single stage, and detects when it changes. Apart from its
-//! gauges, this module is pure.
+//! Summarizes the progress of cluster formation as a single stage, and detects when the progress
+//! changes. The only side effect of this module is setting gauges.
 
 use metrics::Gauge;
 use serde::{Deserialize, Serialize};

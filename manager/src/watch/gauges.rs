@@ -18,9 +18,11 @@ pub(crate) struct GroupGauges {
     followers: BTreeMap<u64, FollowerGauges>,
 }
 
-/// A leader's gauges for one follower: its lag in entries, its lag in seconds, and the age of its
-/// last acknowledgement. A series is created when this node first leads, and is NaN while it does
-/// not lead.
+/// A leader's gauges for one follower: the lag in entries, the lag in seconds, and the age of the
+/// last acknowledgement.
+///
+/// The gauges are created when this node first becomes the leader, and are NaN while this node is
+/// not the leader.
 #[derive(Debug)]
 struct FollowerGauges([Gauge; 3]);
 
@@ -123,7 +125,8 @@ pub(crate) struct LinkGauges {
     up: Gauge,
     round_trip: Gauge,
     timing_unsafe: Gauge,
-    /// Per lane, the transport's counts of bytes sent, bytes received, calls made and calls served.
+    /// The counters of each transport lane, in this order: bytes sent, bytes received, calls made
+    /// and calls served.
     lanes: Vec<[Counter; 4]>,
 }
 

@@ -9,10 +9,13 @@ use super::event::Event;
 use super::gauges::LinkGauges;
 use crate::raft_config::TimingWarning;
 
-/// The hysteresis of timing warnings: `1 / ROOM` of the round-trip time. A warning ends only when
-/// the timeouts would tolerate a round trip that much longer, so that a value at the limit does not
-/// emit an event every second. It is emitted again when the round trip grows by that much, which is
-/// the margin that the advice allows.
+/// The hysteresis of timing warnings, as a divisor of the round-trip time. A value of 4 gives a
+/// margin of 25%.
+///
+/// A warning ends only when the timeouts would also tolerate a round trip that is longer by this
+/// margin. A round-trip time close to the limit therefore does not emit an event every second. A
+/// warning is emitted again when the round-trip time grows by more than this margin, which is all
+/// that the recommended settings allow for.
 const ROOM: u32 = 4;
 
 /// The state kept between observations of the links.
@@ -32,13 +35,16 @@ struct PeerTrack {
 struct TimingTrack {
     /// The warning as it was last emitted.
     raised: Option<TimingWarning>,
-    /// The warning for the latest measurement.
+    /// The warning for the latest round-trip measurement.
     current: Option<TimingWarning>,
 }
 
 impl LinkWatch {
-    /// Processes the links' status and returns any timing events. `judge` returns a warning if a
-    /// round-trip time to a peer is unsafe.
+    /// Updates the gauges from the status of the links, and returns any events about unsafe
+    /// timeouts.
+    ///
+    /// The closure `judge` takes a peer ID and a round-trip time, and returns a warning if the Raft
+    /// timeouts are too short for that time.
     pub(crate) fn observe(
         &mut self,
         links: &[LinkStatus],
@@ -123,7 +129,7 @@ mod tests {
         event.map(|event| event.name())
     }
 
-    /// The `lan` preset is safe up to 75 ms.
+    /// Tests the warning with the `lan` preset, which is safe for round trips of up to 75 ms.
     #[test]
     fn warning_is_raised_once_and_ends_with_hysteresis() {
         let config = lan();

@@ -5,9 +5,11 @@ use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
-/// The maximum number of samples to keep. At the limit, every second sample in the older half is
-/// dropped, which makes old times less precise but keeps the oldest one exact. 64 samples use 1.5
-/// KiB per group, and only if a follower lags that far.
+/// The maximum number of samples to keep.
+///
+/// At the limit, every second sample in the older half is dropped. This makes old times less
+/// precise, but keeps the oldest time exact. 64 samples use 1.5 KiB per group, and accumulate only
+/// while a follower lags far behind.
 const ENDS_MAX: usize = 64;
 
 /// The history of a leader's last log index, as pairs of time and index, oldest first.
@@ -17,7 +19,7 @@ pub(crate) struct LogEnds {
 }
 
 impl LogEnds {
-    /// Records that the log ends at `last` at time `now`.
+    /// Records that the last log index is `last` at the time `now`.
     pub(crate) fn note(&mut self, now: Instant, last: Option<u64>) {
         let Some(last) = last else { return };
         if self.ends.back().is_some_and(|&(_, known)| known >= last) {
@@ -33,13 +35,15 @@ impl LogEnds {
         self.ends.push_back((now, last));
     }
 
-    /// Returns when the log first had an entry after `matched`, or `None` if it has none.
+    /// Returns the time at which the log first had an entry after the index `matched`, or `None` if
+    /// the log has no such entry.
     pub(crate) fn lacking_since(&self, matched: Option<u64>) -> Option<Instant> {
         let lacks = |&&(_, end): &&(Instant, u64)| matched.is_none_or(|matched| end > matched);
         self.ends.iter().find(lacks).map(|&(at, _)| at)
     }
 
-    /// Drops the samples up to `matched`, which every follower has reached.
+    /// Drops the samples up to the index `matched`. The caller passes an index that every follower
+    /// has reached.
     pub(crate) fn forget(&mut self, matched: u64) {
         while self.ends.len() > 1 && self.ends.front().is_some_and(|&(_, end)| end <= matched) {
             self.ends.pop_front();
@@ -74,8 +78,8 @@ mod tests {
         assert_eq!(ends.ends.len(), 1);
     }
 
-    /// Up to the limit every sample is kept. Beyond it, old samples are thinned and recent ones
-    /// kept.
+    /// Every sample is kept until the limit is reached. After that, some old samples are dropped,
+    /// and recent samples are kept.
     #[test]
     fn long_history_uses_bounded_memory() {
         let start = Instant::now();

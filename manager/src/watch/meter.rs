@@ -1,5 +1,5 @@
 //! Counts and times the requests of one group. The metric handles for successful requests are
-//! cached, so each costs two clock reads and two additions.
+//! cached, so measuring such a request costs only two clock reads and two additions.
 
 use std::sync::OnceLock;
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::forward::method;
 use crate::{GroupName, RequestError};
 
-/// The operation label for each wire method.
+/// The value of the `operation` metric label for each RPC method.
 const OPERATIONS: [(u16, &str); 5] = [
     (method::PROPOSE, "propose"),
     (method::READ_POINT, "read"),
@@ -18,10 +18,10 @@ const OPERATIONS: [(u16, &str); 5] = [
     (method::TRANSFER, "transfer"),
 ];
 
-/// The outcome label of a successful request.
+/// The value of the `outcome` metric label for a successful request.
 const DONE: &str = "done";
 
-/// Returns the outcome label of a failed request.
+/// Returns the value of the `outcome` metric label for a failed request.
 const fn outcome(error: &RequestError) -> &'static str {
     match error {
         RequestError::NoLeader { .. } => "no_leader",
@@ -51,8 +51,8 @@ impl CommandMeter {
         }
     }
 
-    /// Starts measuring a request. If the result is dropped before `end` is called, the outcome is
-    /// `dropped`.
+    /// Starts measuring a request. If the returned value is dropped before its `end` method is
+    /// called, the request is counted with the outcome `dropped`.
     pub(crate) fn begin(&self, method: u16) -> Measure<'_> {
         let known = OPERATIONS.iter().position(|&(known, _)| known == method);
         Measure {

@@ -19,8 +19,8 @@ pub enum Liveness {
     Alive,
     /// The node has acknowledged nothing for longer than the election timeout.
     Dead,
-    /// The liveness cannot be determined, because no leader reported on the node or the group sends
-    /// no heartbeats.
+    /// The node may be alive or dead. Either no leader reported on the node or the group sends no
+    /// heartbeats.
     Unknown,
 }
 
@@ -38,13 +38,15 @@ pub struct FollowerReport {
     /// The number of entries in the leader's log that the follower is not known to have, or `None`
     /// if it has not acknowledged anything to this leader.
     pub lag_entries: Option<u64>,
-    /// The age of the oldest entry that the follower is not known to have, or zero if there is
-    /// none. The precision is
+    /// The age of the oldest entry that the follower is not known to have, or zero if the follower
+    /// is up to date.
+    ///
+    /// The precision is
     /// [`RaftManagerConfig::watch_interval`](crate::RaftManagerConfig::watch_interval). For a dead
-    /// follower, this is at least the time since it last responded.
+    /// follower, the value is at least the time since the follower last responded.
     pub lag: Duration,
-    /// The time since the latest acknowledged message was sent, or `None` if the follower has not
-    /// acknowledged anything to this leader.
+    /// The time since the leader sent the latest message that the follower has acknowledged, or
+    /// `None` if the follower has not acknowledged anything to this leader.
     pub since_acked: Option<Duration>,
 }
 
@@ -56,8 +58,10 @@ pub struct GroupReport {
     pub status: GroupStatus,
     /// The term as a number, if the group's type config uses numeric terms.
     pub term: Option<u64>,
-    /// The maximum election timeout. After this much silence a follower counts as dead, and a
-    /// leader without a majority no longer counts as the leader.
+    /// The group's maximum election timeout.
+    ///
+    /// A follower that is silent for longer than this counts as dead. A leader that no majority has
+    /// acknowledged for this long no longer counts as the leader.
     pub dead_after: Duration,
     /// All other voters and learners, sorted by node ID. Only set on the leader.
     pub followers: Option<Vec<FollowerReport>>,
@@ -82,11 +86,12 @@ pub enum LinkStanding {
     Idle,
     /// The link is established.
     Up,
-    /// The first dial since the last link is in progress.
+    /// The node is making its first connection attempt since it last had a link to the peer.
     Dialling,
     /// There is no link, for the given reason.
     Down(String),
-    /// The node is backing off after a fatal refusal by the peer, for the given reason.
+    /// The peer refused the connection with a fatal error, so the node is waiting before it dials
+    /// again. The string gives the reason.
     Parked(String),
     /// A state that this version does not know.
     Other,
@@ -115,11 +120,11 @@ pub struct LinkReport {
     pub standing: LinkStanding,
     /// How long the link has been in that state.
     pub since: Duration,
-    /// The peer's address on the link, or in the last dial.
+    /// The peer's address on the current link, or the address that was last dialled.
     pub address: Option<String>,
     /// The smoothed round-trip time.
     pub round_trip: Option<Duration>,
-    /// The reason why the last connection closed, and how long ago it did.
+    /// The reason why the last connection closed, and the time since it closed.
     pub last_close: Option<(String, Duration)>,
 }
 
@@ -147,7 +152,7 @@ pub struct NodeReport {
     pub uid: u128,
     /// A random value that is chosen each time the node starts.
     pub boot: u128,
-    /// The node's membership state, according to its own meta state.
+    /// The node's membership state, according to the node's own copy of the cluster state.
     pub standing: Option<NodeStanding>,
     /// The stage of cluster formation, as seen by the node.
     pub formation: FormationStage,

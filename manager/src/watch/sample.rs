@@ -37,8 +37,8 @@ pub struct FollowerSample {
     pub node: u64,
     /// The index of the last entry of the leader's log that the follower is known to have.
     pub matched: Option<u64>,
-    /// The time since the latest acknowledged message was sent, or `None` if the follower has not
-    /// acknowledged anything to this leader.
+    /// The time since the leader sent the latest message that the follower has acknowledged, or
+    /// `None` if the follower has not acknowledged anything to this leader.
     pub since_acked: Option<Duration>,
 }
 

@@ -3,8 +3,10 @@
 use super::event::Event;
 use crate::{MetaState, NodeStanding};
 
-/// Returns an event for each node whose membership state differs between `before` and `now`, sorted
-/// by node ID, followed by one more if `me` was removed.
+/// Returns an event for each node whose membership state differs between the meta states `before`
+/// and `now`, sorted by node ID.
+///
+/// If the local node `me` was removed, a final `RemovedFromCluster` event follows.
 pub(crate) fn standing_changes(before: &MetaState, now: &MetaState, me: u64) -> Vec<Event> {
     let nodes = now.nodes.iter().filter_map(|(&node, entry)| {
         let from = before.standing(node);

@@ -36,7 +36,8 @@ pub(crate) trait Watched: Send + Sync {
     fn lowest_release(&self) -> Option<u64>;
 }
 
-/// The watcher of one manager. Dropping it stops its tasks.
+/// Runs the background tasks that produce a manager's events and metrics. Dropping the watcher
+/// stops those tasks.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     watch: Arc<Watch>,
@@ -72,8 +73,8 @@ struct KnownGroup {
     config: Arc<openraft::Config>,
     track: GroupTrack,
     gauges: GroupGauges,
-    /// Whether the task has subscribed to the group's changes. A report may have sampled the group
-    /// first.
+    /// Whether the watcher task has subscribed to the group's changes. This can be `false` if the
+    /// group was first sampled for a status report.
     followed: bool,
 }
 
@@ -101,9 +102,11 @@ impl Watcher {
         }
     }
 
-    /// Starts sampling the manager's groups at the interval `every`, and whenever one of them
-    /// changes. The task ends when the manager is gone, so the manager must already exist. Only the
-    /// first call has an effect.
+    /// Starts a task that samples the manager's groups periodically, and also whenever a group
+    /// changes. `every` is the sampling interval.
+    ///
+    /// The task ends as soon as `watched` cannot be upgraded, so the manager must be fully
+    /// constructed before this call. Only the first call has an effect.
     pub(crate) fn start(&self, every: Duration, watched: Weak<dyn Watched>) {
         if self.watch.watched.set(watched).is_ok() {
             self.spawn(look_at_groups(Arc::clone(&self.watch), every));
@@ -120,7 +123,7 @@ impl Watcher {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether the tasks have been started and none has ended.
+    /// Returns whether the watcher's tasks have been started and are all still running.
     #[cfg(test)]
     pub(crate) fn runs(&self) -> bool {
         let mut tasks = self.tasks();
@@ -148,7 +151,7 @@ impl Watcher {
         self.watch.report(watched)
     }
 
-    /// Stops the tasks, and resets the groups' metric series to unknown.
+    /// Stops the watcher's tasks, and resets the metrics of all groups to unknown values.
     pub(crate) fn stop(&self) {
         self.tasks().abort_all();
         self.watch.look_at_all(&[]);
@@ -208,8 +211,8 @@ impl Watch {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Samples newly added groups, and returns change streams for the groups that are not
-    /// subscribed to yet.
+    /// Samples the groups that the watcher has not seen before. Returns a stream of change
+    /// notifications for each group that the watcher has not subscribed to yet.
     fn look_at_new(
         &self,
         groups: &[Arc<dyn GroupOperations>],
@@ -307,8 +310,11 @@ impl Watch {
     }
 }
 
-/// Returns the timing warning, if any, for the group with the shortest heartbeat among the unsafe
-/// groups in which both this node and `peer` vote.
+/// Returns a warning if `round_trip` is too long for the timeouts of a group in which both this
+/// node and `peer` are voters.
+///
+/// If several groups are affected, the warning is for the group with the shortest heartbeat
+/// interval.
 fn judge(
     groups: &BTreeMap<GroupName, KnownGroup>,
     me: u64,
@@ -328,7 +334,8 @@ fn judge(
 }
 
 impl Known {
-    /// Returns whether this exact group is known, rather than an earlier group with the same name.
+    /// Returns whether the watcher already tracks this group. An earlier group with the same name
+    /// does not count.
     fn has(&self, group: &Arc<dyn GroupOperations>) -> bool {
         // The weak reference keeps the allocation alive, so no other group can have the same
         // address.
@@ -336,7 +343,8 @@ impl Known {
         self.groups.get(group.name()).is_some_and(is)
     }
 
-    /// Marks a group as subscribed to, and returns whether it was not before.
+    /// Records that the watcher has subscribed to a group's changes. Returns `true` if the watcher
+    /// had not subscribed before.
     fn follow(&mut self, name: &GroupName) -> bool {
         let known = self.groups.get_mut(name);
         known.is_some_and(|known| !std::mem::replace(&mut known.followed, true))

@@ -1,9 +1,9 @@
-//! Drives groups towards the membership recorded in the meta group, by asking each group's leader
-//! for one step at a time. The leader chooses the step.
+//! Changes the membership of each group until it matches the membership recorded in the meta group.
+//! Each group's leader is asked for one step at a time, and the leader chooses the step.
 //!
-//! Adding a learner to `meta` needs no response from that node. The node therefore stays in the
-//! joining state until it has received its first entry, because a member with an empty disk is
-//! assumed to have lost its data.
+//! A node can be added to the meta group as a learner without ever responding. The node therefore
+//! stays in the joining state until it has received its first log entry, because a full member with
+//! an empty disk is assumed to have lost its data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,17 +21,17 @@ use crate::group::GroupGoal;
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
 use crate::{Event, GroupName, OperationError};
 
-/// The role that a node is driven towards in its groups.
+/// The role that a membership change should give a node in each of its groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Towards {
     /// The role recorded in the meta group.
     Noted,
-    /// The recorded role, and the node has received part of the log. A joining node cannot become a
-    /// member before that.
+    /// The role recorded in the meta group. In addition, the node must have received part of the
+    /// log, because a joining node cannot become a full member before that.
     Begun,
-    /// Voter in every group that the node belongs to, regardless of the recorded role.
+    /// The voter role in every group that the node belongs to, regardless of the recorded role.
     Vote,
-    /// Not a voter, regardless of the recorded role.
+    /// The learner role in every group that the node belongs to, regardless of the recorded role.
     NoVote,
 }
 
@@ -130,7 +130,7 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// Removes a leaving node from all groups, ending with the meta group.
+    /// Removes a leaving node from all of its groups. The node is removed from the meta group last.
     pub(in crate::cluster) async fn take_out(&mut self) -> Result<(), ClusterError> {
         let (cluster, node) = (self.cluster, self.node);
         self.settle(|name, _| *name != cluster.meta_name).await?;
@@ -152,7 +152,8 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// Waits until the node has stored the cluster ID. It cannot join any group before that.
+    /// Waits until the joining node has registered, which means that it has stored the cluster ID.
+    /// The node cannot join any group before that.
     async fn await_registration(&self) -> Result<(), ClusterError> {
         let (node, started) = (self.node, Instant::now());
         self.at(None, ChangeStep::AwaitSeat, false).await;
@@ -166,7 +167,8 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// Drives the selected groups towards the node's recorded roles.
+    /// Gives the node the role that the meta group records for it, in each group that `chosen`
+    /// selects.
     pub(in crate::cluster) async fn settle(
         &mut self,
         chosen: impl Fn(&GroupName, &GroupRecord) -> bool,
@@ -174,7 +176,8 @@ impl<'a> Change<'a> {
         self.drive(Towards::Noted, chosen).await
     }
 
-    /// Drives the selected groups, several at a time.
+    /// Gives the node the role that `towards` describes, in each group that `chosen` selects.
+    /// Several groups are changed concurrently.
     pub(super) async fn drive(
         &mut self,
         towards: Towards,
@@ -298,10 +301,10 @@ impl<'a> Change<'a> {
         Ok(Some(ChangeStep::AwaitLag))
     }
 
-    /// Returns whether a joining node has received part of the log.
+    /// Returns whether a joining node has received part of the group's log.
     ///
-    /// Adding a learner needs no response from it. If it became a member and crashed before storing
-    /// any entry, it would appear to have lost its disk.
+    /// A node can be added as a learner without ever responding. If the node became a full member
+    /// and crashed before storing any entry, it would appear to have lost its disk.
     async fn has_log(&self, group: &GroupName) -> Result<bool, OperationError> {
         let cluster = self.cluster;
         if cluster.meta.state().standing(self.node) != Some(NodeStanding::Joining) {
@@ -313,7 +316,8 @@ impl<'a> Change<'a> {
         Ok(progress.lag.get(&self.node).is_some_and(Option::is_some))
     }
 
-    /// Waits until a group is bootstrapped. Before that it has no leader to change it.
+    /// Waits until `group` is bootstrapped, and returns the cluster state. Before the bootstrap,
+    /// the group has no leader that could change its membership.
     async fn founded(&self, group: &GroupName) -> Result<Arc<MetaState>, OperationError> {
         let started = Instant::now();
         let is_founded = |state: &MetaState| state.groups.get(group).is_none_or(|it| it.founded);
@@ -322,8 +326,10 @@ impl<'a> Change<'a> {
         state.ok_or_else(|| self.unfinished(group, started, last.to_owned()))
     }
 
-    /// Notifies a node that it has been removed from a group. The notification is not retried,
-    /// because the group no longer depends on the node, which finds out by itself when it is back.
+    /// Notifies a node that it has been removed from a group.
+    ///
+    /// The notification is not retried. The group no longer depends on the node, and a node that
+    /// was offline discovers the removal by itself.
     async fn notify_removed(
         &self,
         state: &MetaState,
@@ -365,7 +371,8 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Returns the node's goal in the group, or `None` if the group or the node no longer exists.
+/// Returns the role that `node` should have in `group`, as a goal to send to the group's leader.
+/// Returns `None` if the group or the node no longer exists.
 fn goal(state: &MetaState, node: u64, towards: Towards, group: &GroupName) -> Option<GroupGoal> {
     let record = state.nodes.get(&node)?.record.clone();
     let noted = state.groups.get(group)?.role(node);

@@ -1,11 +1,11 @@
-//! Membership changes of one node across its groups: their options, steps and reports.
+//! The options, steps and reports of a change to one node's membership in its groups.
 //!
-//! A change is first recorded in the meta group, and every group is then driven towards the
-//! recorded state. The node that drives a change may therefore crash at any point, and the same
-//! call on any node resumes it.
+//! A change is first recorded in the meta group, and every group is then updated to match that
+//! record. The node that runs a change may therefore crash at any point: repeating the same call on
+//! any node resumes the change.
 //!
-//! The meta group holds the desired membership, and each group holds its actual membership. Each
-//! step is planned by that group's leader from its own membership, so two nodes may drive
+//! The meta group holds the desired membership, and each group holds its actual membership. A
+//! group's leader plans each step from the actual membership, so two nodes may run a change
 //! concurrently.
 
 mod drive;
@@ -25,8 +25,8 @@ pub use step::{ChangePoint, ChangeStep};
 
 use crate::GroupName;
 
-/// A callback that runs before and after each step of a change. The change waits for it, so it can
-/// be used to report progress or to pause the change.
+/// A callback that runs before and after each step of a membership change. The change waits for the
+/// callback to finish, so an observer can report progress or pause the change.
 pub trait ChangeObserver: Send + Sync + 'static {
     /// Called when the change reaches `point`. The change continues when the returned future
     /// completes, even if that is after the deadline.
@@ -80,7 +80,7 @@ impl ChangeOptions {
     }
 }
 
-/// The part of a change that was made in one group.
+/// The steps that a membership change took in one group, and the time spent on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupChange {
@@ -95,7 +95,7 @@ pub struct GroupChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangeReport {
-    /// The ID of the changed node.
+    /// The ID of the node whose membership was changed.
     pub node: u64,
     /// The steps that this call took in each group.
     pub groups: BTreeMap<GroupName, GroupChange>,

@@ -13,12 +13,12 @@ pub enum ChangeStep {
     NoteJoining,
     /// The change waits until the node has stored the cluster ID on disk.
     AwaitSeat,
-    /// A joint configuration that another change left behind is completed.
+    /// The group completes a joint configuration that an earlier membership change left unfinished.
     Settle,
     /// The node becomes a learner of the group.
     AddLearner,
-    /// The change waits until the learner has nearly caught up. In `meta`, a node that joins
-    /// without a vote only has to receive part of the log.
+    /// The change waits until the learner has nearly caught up with the log. A node that joins the
+    /// meta group as a non-voter only has to receive part of that group's log.
     AwaitLag,
     /// The learner becomes a voter.
     Promote,
@@ -45,7 +45,8 @@ pub enum ChangeStep {
 }
 
 impl ChangeStep {
-    /// All steps. A change takes only some of them, and not always in this order.
+    /// Every possible step. A membership change takes only some of these steps, and not always in
+    /// this order.
     pub const ALL: [Self; 16] = [
         Self::NoteJoining,
         Self::AwaitSeat,
@@ -65,7 +66,8 @@ impl ChangeStep {
         Self::NoteRemoved,
     ];
 
-    /// Converts a group's step, returning `None` if the group has reached its goal.
+    /// Converts a [`GroupStep`] to the corresponding `ChangeStep`. Returns `None` if the group has
+    /// no step left to take.
     pub(super) const fn of(step: &GroupStep) -> Option<Self> {
         match step {
             GroupStep::Done => None,
@@ -81,7 +83,7 @@ impl ChangeStep {
     }
 }
 
-/// A point in a change: before or after a step.
+/// The moment just before or just after one step of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangePoint {

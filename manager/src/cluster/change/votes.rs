@@ -1,9 +1,9 @@
-//! Removes a node's votes before its departure from groups is recorded. In `meta`, where not all
-//! nodes vote, other nodes are promoted first.
+//! Demotes a node to learner before the meta group records that the node leaves its groups. Not all
+//! nodes vote in the meta group, so another node is first promoted there as a replacement.
 //!
-//! At startup, a node opens the groups that `meta` assigns to it. If the departure were recorded
-//! first and the node restarted, it would be absent from groups that still count its vote. A group
-//! that needs that vote could then never remove the node.
+//! At startup, a node opens the groups that the meta group assigns to it. If the departure were
+//! recorded first and the node then restarted, the node would not open groups that still count it
+//! as a voter. A group that needs that vote for a quorum could then never remove the node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +17,14 @@ use crate::meta::{
     GroupRecord, GroupRole, GroupSelection, META_VOTERS_MAX, MetaCommand, MetaRefusal, MetaState,
 };
 
-/// How long to wait for a leaving node to bootstrap the groups assigned to it. A dead node never
-/// does.
+/// How long to wait for a leaving node to bootstrap the groups that it is responsible for. The wait
+/// is limited because the node may be dead.
 const FOUNDING: Duration = Duration::from_secs(10);
 
-/// Returns the node to promote in `meta` before the voter `leaver` is removed: the first eligible
-/// learner that is not in `silent`, provided that a voter slot will be free.
+/// Returns the learner that should replace `leaver` as a voter of the meta group.
+///
+/// This is the first eligible learner that is not among the unresponsive nodes in `silent`. Returns
+/// `None` if there is no such learner, or if removing `leaver` does not free a voter slot.
 fn next_voter(state: &MetaState, leaver: u64, silent: &BTreeSet<u64>) -> Option<u64> {
     let meta = state.groups.get(state.meta.as_ref()?)?;
     if !meta.voters.contains(&leaver) || meta.voters.len() > META_VOTERS_MAX {
@@ -40,10 +42,11 @@ fn next_voter(state: &MetaState, leaver: u64, silent: &BTreeSet<u64>) -> Option<
 }
 
 impl Change<'_> {
-    /// Fills the free voter slots in `meta` before one of its voters leaves the cluster.
+    /// Promotes learners of the meta group to fill its free voter slots, before one of its voters
+    /// leaves the cluster.
     ///
-    /// Each node is promoted before its promotion is recorded. A call that resumes an interrupted
-    /// one therefore picks the same node, and never fills a slot twice.
+    /// Each node is promoted before the promotion is recorded. A call that resumes an interrupted
+    /// call therefore picks the same node, and never fills a slot twice.
     pub(in crate::cluster) async fn fill_meta(&self) -> Result<(), ClusterError> {
         let cluster = self.cluster;
         // Do not promote any node for a removal that would be refused.
@@ -70,8 +73,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Returns the current cluster state if it would accept `leaving`. In a new cluster, this first
-    /// waits for the leaving node to bootstrap its groups.
+    /// Returns the current cluster state, or an error if the meta group would refuse the command
+    /// `leaving`. In a new cluster, this first waits for the leaving node to bootstrap its groups.
     async fn allowed(&self, leaving: &MetaCommand) -> Result<Arc<MetaState>, ClusterError> {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
         cluster.current(deadline).await?;
@@ -86,9 +89,12 @@ impl Change<'_> {
         Ok(state)
     }
 
-    /// Promotes a learner of `meta` if it responds and catches up quickly, and returns whether it
-    /// did. The log is short, so the removal does not wait for a node that is down or whose meta
-    /// group has failed.
+    /// Tries to promote `node` from learner to voter in the meta group, and returns whether that
+    /// succeeded.
+    ///
+    /// The node must respond and catch up quickly, which a healthy node can do because the log is
+    /// short. A removal therefore does not wait for a node that is down or whose meta group has
+    /// failed.
     async fn gives_vote(&self, node: u64) -> bool {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
         let soon = at_most(deadline, cluster.config().ask_timeout);
@@ -103,12 +109,13 @@ impl Change<'_> {
         given.await.is_ok()
     }
 
-    /// Demotes the node in `groups`, before `leaving` records that it no longer belongs to them.
+    /// Demotes the node to learner in `groups`. This must happen before the command `leaving`
+    /// records that the node no longer belongs to those groups.
     ///
-    /// At startup, a node opens the groups in which it has a role. Without a role it would be
-    /// absent from groups that still count its vote, and a group that needs that vote could not
-    /// remove it. The recorded role therefore stays until the vote is gone. It is also the role
-    /// that a replacement node would get.
+    /// At startup, a node opens the groups in which it has a recorded role. Without that role, the
+    /// node would not open groups that still count it as a voter, and a group that needs the vote
+    /// could not remove the node. The recorded role therefore stays until the demotion is complete.
+    /// A replacement node would also inherit the recorded role.
     pub(in crate::cluster) async fn take_votes(
         &mut self,
         groups: &GroupSelection,

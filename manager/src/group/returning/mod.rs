@@ -1,5 +1,6 @@
-//! Applies the rejoin rule to the Raft of a node that returns to a group, restricting when it
-//! follows, votes and starts elections.
+//! Restricts a node that rejoins a group after deleting its log. The `rule` module defines when
+//! such a node may follow a leader, vote and start elections, and this module applies that rule to
+//! the node's Raft.
 
 mod rule;
 
@@ -21,16 +22,16 @@ use quicraft_transport::{Refusal, RefusalCode};
 use crate::lock::lock;
 use rule::{Floor, Standing};
 
-/// Whether this node was previously a member of a group.
+/// Whether this node left a group at an earlier time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Left {
     /// The node has never left the group.
     Never,
-    /// The node may have left the group before departures were recorded. If so, it has no log for
-    /// the group.
+    /// The node may have left the group while it ran a version that did not record departures. If
+    /// it did leave, it has no log for the group.
     Perhaps,
-    /// The node left the group. Holds its [encoded floor](Returned::note), or an empty string if
-    /// the floor is not known yet.
+    /// The node left the group. The string holds the [encoded](Returned::note) log entry that the
+    /// node must reach to rejoin, or is empty if that entry is not known yet.
     Noted(String),
 }
 
@@ -44,7 +45,8 @@ pub(crate) struct Returned<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Returned<C> {
-    /// Returns the rejoin state if `left` and the stored log indicate that the node is rejoining.
+    /// Returns the restrictions for a node that is rejoining a group. Returns `None` if the
+    /// departure record `left` and the stored log show that the node is not rejoining.
     pub(super) async fn of<L: RaftLogStorage<C>>(
         left: Left,
         log: &mut L,
@@ -79,7 +81,7 @@ impl<C: RaftTypeConfig> Returned<C> {
         })))
     }
 
-    /// Returns whether the floor still has to be requested from the leader.
+    /// Returns whether the node still has to ask the leader which log entry it must reach.
     pub(crate) fn is_unknown(&self) -> bool {
         *self.standing() == Standing::Unknown
     }
@@ -89,7 +91,8 @@ impl<C: RaftTypeConfig> Returned<C> {
         self.standing().campaigns()
     }
 
-    /// Encodes a read point as the hex string in which a floor is stored.
+    /// Encodes `point`, the log entry that the node must reach, as a hex string for storage on
+    /// disk.
     pub(crate) fn note(point: &ReadLogId<C>) -> Result<String, String> {
         let mut bytes = BytesMut::new();
         RaftCodec::encode(point, &mut bytes).map_err(|error| error.to_string())?;
@@ -97,7 +100,8 @@ impl<C: RaftTypeConfig> Returned<C> {
         Ok(digits.concat())
     }
 
-    /// Sets the floor that the group's leader provided. Call this after the floor has been stored.
+    /// Sets the log entry that the node must reach, as reported by the group's leader. Call this
+    /// only after `point` has been stored on disk.
     pub(crate) fn told(&self, point: &ReadLogId<C>) {
         *self.standing() = Standing::Below(floor(point));
     }
@@ -134,8 +138,10 @@ fn parsed<C: RaftTypeConfig>(text: &str) -> Option<ReadLogId<C>> {
     RaftCodec::decode(&bytes.collect::<Option<Vec<_>>>()?).ok()
 }
 
-/// Refuses with `UnknownGroup` unless `allowed`. Peers with an outdated membership then treat the
-/// node as having left the group, which is true of the member that they knew.
+/// Returns an `UnknownGroup` refusal with the message `text` if `allowed` is `false`.
+///
+/// A peer with an outdated membership then treats this node as having left the group. That is
+/// accurate, because the member that the peer knew did leave.
 fn refused(allowed: bool, text: &str) -> Result<(), Refusal> {
     let refusal = || Refusal::new(RefusalCode::UnknownGroup, text);
     allowed.then_some(()).ok_or_else(refusal)

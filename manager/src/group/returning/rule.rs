@@ -1,18 +1,19 @@
-//! The rejoin rule: a pure definition of what a node may do in a group that it rejoins.
+//! The rejoin rule, which defines what a node may do in a group that it left and has rejoined. This
+//! module does no I/O.
 //!
 //! A node that left a group has deleted its log and its vote, but older memberships still rely on
 //! both. Those memberships appear in the log that the node receives again, and are still in effect
-//! on members that have been partitioned since. The node is effectively a new member with an old
-//! ID, and must not be mistaken for the old member.
+//! on members that have been partitioned since then. The node is effectively a new member with an
+//! old ID, and must not be mistaken for the old member.
 //!
-//! The node's *floor* is an entry that the leader had, confirmed by a majority, when the node
-//! rejoined. The entry that removed the node precedes the floor, so any node that has the floor
-//! entry, or has become leader since, knows that the old member is gone. Until its log reaches the
-//! floor, the node follows no earlier leader, votes only for candidates that have the floor entry,
-//! and starts no elections.
+//! The node's *floor* is a log entry that the leader had, confirmed by a majority, when the node
+//! rejoined. The entry that removed the node comes before the floor. Any node that has the floor
+//! entry, or has become leader since then, therefore knows that the old member is gone. Until its
+//! log reaches the floor, the rejoined node follows no earlier leader, votes only for candidates
+//! that have the floor entry, and starts no elections.
 //!
-//! The refused votes are never needed. Any membership that includes the new member comes after the
-//! floor, and a majority of its voters have the floor entry.
+//! The group never needs the votes that the node refuses. Any membership that includes the new
+//! member comes after the floor, and a majority of that membership's voters have the floor entry.
 
 /// The entry that a rejoined node must have before it acts as an ordinary member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -26,17 +27,20 @@ pub(crate) struct Floor<T, L> {
 /// The rejoin state of a node in a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Standing<T, L> {
-    /// The node is an ordinary member: it never left, or its log has reached the floor.
+    /// The node is an ordinary member. Either it never left the group, or it has rejoined and
+    /// caught up.
     Whole,
-    /// The node has rejoined and does not know its floor yet.
+    /// The node has rejoined, and does not yet know which log entry it must reach.
     Unknown,
-    /// The node has rejoined and its log has not reached the floor yet.
+    /// The node has rejoined, and its log has not yet reached the given entry.
     Below(Floor<T, L>),
 }
 
 impl<T: Ord, L: Ord> Standing<T, L> {
-    /// Returns the state at startup, given the `last` log entry. `left` is `None` if the node never
-    /// left the group, and otherwise holds the stored floor, if there is one.
+    /// Returns the rejoin state at startup, for a log whose last entry is `last`.
+    ///
+    /// `left` is `None` if the node never left the group. Otherwise it holds the entry that the
+    /// node must reach, if that entry was stored.
     pub(crate) fn at_start(left: Option<Option<Floor<T, L>>>, last: Option<&L>) -> Self {
         match left {
             None => Self::Whole,
@@ -45,7 +49,8 @@ impl<T: Ord, L: Ord> Standing<T, L> {
         }
     }
 
-    /// Returns the updated state for a log that ends with `last`.
+    /// Returns the rejoin state once the log ends with `last`. The node becomes an ordinary member
+    /// if its log has reached the required entry.
     pub(crate) fn at(self, last: Option<&L>) -> Self {
         match self {
             Self::Below(floor) if last.is_some_and(|last| *last >= floor.entry) => Self::Whole,

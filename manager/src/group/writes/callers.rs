@@ -1,5 +1,5 @@
-//! Tracks the callers of one batch. Each receives the response to its command, or a timeout at its
-//! own deadline.
+//! Tracks the callers whose commands are in one batch. Each caller receives the response to its
+//! command, or a timeout error at its own deadline.
 
 use std::collections::VecDeque;
 
@@ -44,8 +44,10 @@ impl<R> Callers<R> {
         }
     }
 
-    /// Delivers the responses, which arrive in command order. Returns when no caller is waiting or
-    /// the stream ends or fails. Any remaining callers are then dropped.
+    /// Sends each response in `answers` to its caller. The responses arrive in command order.
+    ///
+    /// Returns when no caller is waiting, or when the stream ends or fails. The response channels
+    /// of any remaining callers are then dropped.
     pub(super) async fn answer<E>(
         mut self,
         mut answers: impl Stream<Item = Result<Answer<R>, E>> + Unpin,
@@ -58,7 +60,8 @@ impl<R> Callers<R> {
         }
     }
 
-    /// Delivers responses until the stream ends. Cancel safe: no response is lost.
+    /// Sends each response in `answers` to its caller, until the stream ends. No response is lost
+    /// if the future is dropped.
     async fn hand_out<E>(
         &mut self,
         answers: &mut (impl Stream<Item = Result<Answer<R>, E>> + Unpin),
@@ -91,8 +94,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Returns each caller's result and its arrival time in ms, given `deadlines` in ms and one
-    /// response every 10 ms.
+    /// Returns each caller's result and the time in ms at which it arrived. `deadlines` holds each
+    /// caller's deadline in ms, and one item of `answers` is delivered every 10 ms.
     async fn outcomes(
         deadlines: &[u32],
         answers: Vec<Result<Answer<u8>, ()>>,

@@ -2,8 +2,9 @@
 //! submitted together, so that they share one append and one round trip.
 //!
 //! Clients that receive their responses together tend to send their next requests together, and
-//! batching tries to keep them together. An append costs as much as dozens of entries, and a batch
-//! that is split once would stay split.
+//! batching tries to keep those requests in one batch. This matters because the fixed cost of an
+//! append equals that of dozens of entries, and clients that are split across two batches once tend
+//! to stay split.
 //!
 //! A batched proposal touches little memory that other threads write to. The batch checks
 //! leadership once for all of its proposals, and uses one timer for all of their deadlines.
@@ -30,17 +31,20 @@ use super::LocalRaft;
 use super::answer::ended;
 use crate::forward::{MemberError, Written};
 
-/// The maximum time that a proposal waits for a batch. It is short so that a distant follower does
-/// not cost the proposal a second round trip.
+/// The maximum time that a proposal waits for an earlier batch to finish. The limit is short so
+/// that, with distant followers, a proposal does not wait for a whole extra round trip.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// The maximum wait when all voters are nearby. Batches then spend their time on CPUs and disks,
-/// where a third batch would only queue. The limit keeps proposals from being stuck here when the
-/// group commits nothing.
+/// The maximum time that a proposal waits for an earlier batch to finish when all voters are
+/// nearby.
+///
+/// With nearby voters, batches spend their time on CPUs and disks, so submitting a third batch
+/// early would only make it wait elsewhere. The limit keeps proposals from waiting indefinitely
+/// when the group commits nothing.
 const NEAR_WAIT_MAX: Duration = Duration::from_millis(25);
 
-/// The largest minimum round trip at which a voter counts as nearby. A second round trip then costs
-/// no more than [`WAIT_MAX`].
+/// A voter counts as nearby if its minimum round-trip time is at most this value. Waiting for an
+/// extra round trip to such a voter costs no more than [`WAIT_MAX`].
 const NEAR: Duration = WAIT_MAX;
 
 /// An upper bound on the time until the next batch is submitted, allowing for late timers.
@@ -50,13 +54,14 @@ const NEXT_BATCH_WITHIN: Duration = NEAR_WAIT_MAX.saturating_mul(2);
 pub(super) type Writes<C> = WriteQueue<<C as RaftTypeConfig>::D, Written<C>>;
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Returns whether this node is the leader or, under load, was the leader for the previous
-    /// batch.
+    /// Returns whether this node is probably the leader. Under load, this only checks that the node
+    /// was the leader when the previous batch was submitted.
     pub(super) fn seems_to_lead(&self) -> bool {
         self.writes.is_busy() || self.named_leader() == Some(self.origin.me())
     }
 
-    /// Proposes a command of size `bytes` to the local Raft, and returns by `deadline`.
+    /// Proposes a command to the local Raft, and returns by `deadline` at the latest. `bytes` is
+    /// the command's encoded size.
     ///
     /// If the future is dropped, the command may have been applied already, or may be applied
     /// later.
@@ -148,8 +153,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         callers.answer(pin!(answers)).await;
     }
 
-    /// Returns whether all voters are nearby. Voters without a link are ignored, because they take
-    /// no part in commits.
+    /// Returns whether every voter has a short round-trip time to this node. Voters that are not
+    /// connected are ignored, because they take no part in commits.
     fn are_voters_near(&self) -> bool {
         let handle = &self.origin.handle;
         let voters = self.other_voters().flat_map(NodeId::new);
@@ -157,16 +162,17 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         peers.all(|peer| is_near(peer.min_rtt(), peer.rtt()))
     }
 
-    /// Returns the error for a proposal whose response channel was dropped, using the stop reason
-    /// in the Raft metrics.
+    /// Returns the error for a proposal that got no response because the Raft stopped. The error
+    /// includes the reason from the Raft metrics.
     fn stopped_error(&self) -> MemberError {
         let state = self.metrics().borrow_watched().running_state.clone();
         ended(&state.err().unwrap_or(Fatal::Stopped), MemberError::Unknown)
     }
 }
 
-/// Returns whether a voter is nearby. The current round trip is checked too, because the minimum
-/// does not grow when a route becomes longer.
+/// Returns whether a voter with the given minimum and current round-trip times counts as nearby.
+/// The current time is checked too, because the minimum does not grow when the network route
+/// becomes longer.
 fn is_near(min_rtt: Option<Duration>, rtt: Option<Duration>) -> bool {
     min_rtt.is_none_or(|min| min <= NEAR) && rtt.is_none_or(|now| now <= NEAR_WAIT_MAX)
 }

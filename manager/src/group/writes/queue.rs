@@ -12,15 +12,16 @@ use super::callers::{Answer, Caller, Callers};
 use crate::batch::that_fit;
 use crate::lock::lock;
 
-/// The number of batches that may be in flight before proposals have to wait. With only one, the
-/// leader would be idle while its followers write.
+/// The number of batches that may be in flight before proposals have to wait. With only one batch
+/// in flight, the leader would be idle while its followers write.
 const IN_FLIGHT_MAX: usize = 2;
 
-/// The maximum number of times to yield to other tasks while they keep adding to a batch.
+/// The maximum number of times that the batching task yields so that other tasks can add proposals
+/// to the batch.
 const YIELDS_MAX: usize = 4;
 
-/// The maximum total size in bytes of a batch with more than one command. It bounds how long an
-/// append can delay a vote.
+/// The maximum total size in bytes of a batch with more than one command. This limits how long
+/// appending a batch can delay a vote.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// A permit for one in-flight batch.
@@ -28,7 +29,8 @@ pub(super) type Turn = OwnedSemaphorePermit;
 
 /// The result of submitting a command to the queue.
 pub(super) enum Admitted<D, R> {
-    /// No other commands are waiting or expected, so the caller writes this one directly.
+    /// No other commands are waiting or expected. The caller gets the command back with a permit,
+    /// and writes it directly.
     Alone(D, Turn),
     Queued(Queued<R>),
 }
@@ -49,8 +51,8 @@ struct Waiting<D, R> {
 }
 
 struct State<D, R> {
-    /// Bounded by the request permits of the application and of peers
-    /// (`RaftManagerConfig::requests_max`).
+    /// The commands that are waiting for a batch. Their number is bounded, because
+    /// `RaftManagerConfig::requests_max` limits the requests from both the application and peers.
     waiting: Vec<Waiting<D, R>>,
     /// The total size of the waiting commands.
     bytes: usize,
@@ -62,8 +64,8 @@ struct State<D, R> {
 pub(in crate::group) struct WriteQueue<D, R> {
     turns: Arc<Semaphore>,
     state: Mutex<State<D, R>>,
-    /// Whether the last batch had several proposals, in which case the next proposal is unlikely to
-    /// be alone.
+    /// Whether the last batch had several proposals. If so, the next proposal will probably be
+    /// followed by others, and is queued instead of written directly.
     is_busy: AtomicBool,
 }
 
@@ -112,7 +114,8 @@ impl<D, R> WriteQueue<D, R> {
         })
     }
 
-    /// Acquires a permit for a batch, or returns `None` after `limit`.
+    /// Acquires a permit to submit a batch. Returns `None` if no permit becomes available within
+    /// `limit`.
     pub(super) async fn turn_within(&self, limit: Duration) -> Option<Turn> {
         let turn = Arc::clone(&self.turns).acquire_owned();
         timeout(limit, turn).await.ok()?.ok()
@@ -158,7 +161,8 @@ mod tests {
 
     type Queue = WriteQueue<usize, ()>;
 
-    /// Queues a command whose value is its own size.
+    /// Queues a test command of size `bytes`. The command's value is also `bytes`, so that tests
+    /// can identify it.
     fn queue(queue: &Queue, bytes: usize) -> Queued<()> {
         queue.set_busy(true);
         match queue.admit(bytes, bytes, Instant::now()) {

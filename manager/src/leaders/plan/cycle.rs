@@ -6,7 +6,7 @@ pub(super) struct Edge {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) cost: i64,
-    /// The index of the group that moves along this edge, if any.
+    /// The index of the group whose leadership is transferred along this edge, if any.
     pub(super) carried: Option<usize>,
 }
 

@@ -1,10 +1,13 @@
-//! Plans which node should lead each group. This module is pure.
+//! Plans which node should lead each group. This module does no I/O.
 //!
-//! The best assignment is a minimum-cost flow: first as even as the groups allow, then with as few
-//! moves as possible. An assignment is optimal if no exchange of groups around a cycle of nodes
-//! lowers its cost, so the planner cancels such cycles until none is left. An extra hub vertex
-//! turns changes in a node's load into cycles: an edge leads from the hub to a node that gives up a
-//! group, and from a node that gains one back to the hub.
+//! The best assignment spreads leaders as evenly as the groups allow, and among such assignments
+//! needs the fewest transfers. This is a minimum-cost flow problem. An assignment is optimal if no
+//! exchange of groups around a cycle of nodes lowers its cost, so the planner cancels such cycles
+//! until none is left.
+//!
+//! An extra hub vertex lets a cycle change how many groups a node leads. One edge runs from the hub
+//! to the node that gives up a group, and another runs from the node that gains a group back to the
+//! hub.
 
 mod cycle;
 #[cfg(test)]
@@ -37,19 +40,20 @@ pub(super) struct Handover {
     pub(super) to: u64,
 }
 
-/// Returns the transfers that balance `groups`, sorted by group name.
+/// Returns the leadership transfers that spread the leaders of `groups` evenly, sorted by group
+/// name.
 ///
-/// Afterwards, no node leads two more groups than another node to which it could pass one, directly
-/// or through other nodes. Nodes in `unfit` receive no group, and keep only groups that have no
-/// other candidate. As few groups as possible move, each at most once, and the same input gives the
-/// same plan on every node.
+/// After the transfers, no node could hand a group to a node that leads at least two fewer groups,
+/// either directly or through other nodes. Nodes in `unfit` receive no group, and keep only the
+/// groups that have no other candidate. As few groups as possible move, and each group moves at
+/// most once. The same input gives the same plan on every node.
 pub(super) fn balance(groups: &[LedGroup], unfit: &BTreeSet<u64>) -> Vec<Handover> {
     let assignments = groups.iter().map(|group| Assignment::new(group, unfit));
     solve(assignments.collect())
 }
 
-/// Returns the transfers after which `node` leads no group that has another candidate. Its groups
-/// are spread as evenly as possible, and no other group moves.
+/// Returns the leadership transfers that move every group led by `node` to another candidate, where
+/// one exists. Those groups are spread as evenly as possible, and no other group moves.
 pub(super) fn drain(groups: &[LedGroup], node: u64, unfit: &BTreeSet<u64>) -> Vec<Handover> {
     let mut unfit = unfit.clone();
     unfit.insert(node);
@@ -95,15 +99,18 @@ impl<'a> Assignment<'a> {
         }
     }
 
-    /// Returns the change in the number of moves if this group is assigned to `node` instead of its
-    /// current holder.
+    /// Returns how the total number of transfers changes (-1, 0 or 1) if the plan assigns this
+    /// group to `node` instead of the node chosen so far.
     fn moves(&self, node: u64) -> i64 {
         i64::from(node != self.group.leader) - i64::from(self.holder != self.group.leader)
     }
 }
 
-/// The cost, in moves, of one unit in the sum of squared loads. That sum is smallest when the load
-/// is most even, and this weight makes it outweigh any possible number of moves.
+/// The weight of imbalance in the cost of a plan, relative to one leadership transfer.
+///
+/// Imbalance is measured as the sum, over all nodes, of the squared number of groups that the node
+/// leads. That sum is smallest when leaders are spread evenly. The weight is large enough that
+/// imbalance outweighs any possible number of transfers.
 const UNEVEN: i64 = 1 << 32;
 
 fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
@@ -136,8 +143,11 @@ fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
     handovers.collect()
 }
 
-/// Builds the graph. The edge between two nodes carries the group that costs the fewest moves to
-/// pass between them. Nodes are indexed in ID order, and the hub comes last.
+/// Builds the edges of the graph that the planner searches for cycles.
+///
+/// An edge between two nodes stands for passing one group between them, namely the group that adds
+/// the fewest transfers to the plan. Vertices are numbered in node ID order, and the hub vertex
+/// comes last.
 fn edges(assignments: &[Assignment<'_>], nodes: &[u64]) -> Vec<Edge> {
     let hub = nodes.len();
     let mut load = vec![0_i64; hub];

@@ -44,7 +44,8 @@ fn unevenness(groups: &[LedGroup]) -> i64 {
     load(groups).values().map(|led| led * led).sum()
 }
 
-/// Finds the lowest possible unevenness, and the fewest moves that reach it, by exhaustive search.
+/// Returns the lowest possible imbalance of leaders, and the fewest transfers that achieve it. Uses
+/// an exhaustive search.
 fn least(groups: &[LedGroup], unfit: &BTreeSet<u64>) -> (i64, usize) {
     fn search(
         rest: &[LedGroup],
@@ -151,7 +152,8 @@ fn any_unfit() -> impl Strategy<Value = BTreeSet<u64>> {
 }
 
 proptest! {
-    /// No assignment is more even, and no equally even one needs fewer moves.
+    /// No other assignment spreads leaders more evenly than the plan, and no equally even
+    /// assignment needs fewer transfers.
     #[test]
     fn no_plan_is_fairer_or_shorter(groups in any_groups(8), unfit in any_unfit()) {
         let plan = balance(&groups, &unfit);
@@ -159,8 +161,8 @@ proptest! {
         prop_assert_eq!(found, least(&groups, &unfit));
     }
 
-    /// A plan names only fit voters and no group twice. Planning again afterwards finds nothing to
-    /// do, and the input order does not matter.
+    /// A plan transfers leadership only to eligible voters, and moves no group twice. Planning
+    /// again afterwards finds nothing to do, and the order of the input does not matter.
     #[test]
     fn plan_is_valid_and_stable(groups in any_groups(60), unfit in any_unfit()) {
         let plan = balance(&groups, &unfit);
@@ -176,7 +178,8 @@ proptest! {
         prop_assert_eq!(balance(&turned, &unfit), plan);
     }
 
-    /// If all groups have the same voters, the nodes' loads differ by at most one.
+    /// If all groups have the same voters, the number of groups that each node leads differs by at
+    /// most one.
     #[test]
     fn shares_differ_by_one_where_all_vote_everywhere(
         leaders in proptest::collection::vec(1..6_u64, 1..100),
@@ -190,7 +193,8 @@ proptest! {
         prop_assert!(most.unwrap() - fewest.unwrap() <= 1, "{:?}", all);
     }
 
-    /// A drained node keeps no group that has another fit voter, and only its groups move.
+    /// A drained node gives up every group that has another eligible voter, and no other node's
+    /// groups move.
     #[test]
     fn drained_node_keeps_no_transferable_group(groups in any_groups(60), node in 1..6_u64, unfit in any_unfit()) {
         let plan = drain(&groups, node, &unfit);

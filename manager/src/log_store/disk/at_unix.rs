@@ -1,4 +1,4 @@
-//! Positional file reads and writes on Unix, which supports them directly.
+//! Reads and writes a file at a given offset on Unix, which has system calls for this.
 
 use std::fs::File;
 use std::io;

@@ -1,5 +1,5 @@
-//! Positional file reads and writes on Windows. They move the file cursor, which is harmless
-//! because every call passes its own offset.
+//! Reads and writes a file at a given offset on Windows. These calls move the file cursor, which is
+//! harmless because every call passes its own offset.
 
 use std::fs::File;
 use std::io;

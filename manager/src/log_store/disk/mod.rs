@@ -31,7 +31,7 @@ pub(crate) trait Disk: Debug + Send + Sync {
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A file with several reader threads and one writer thread.
+/// An open file that several threads may read while one thread writes to it.
 pub(crate) trait DiskFile: Debug + Send + Sync {
     fn size(&self) -> io::Result<u64>;
     /// Fills `buffer` with the bytes that start at `offset`.

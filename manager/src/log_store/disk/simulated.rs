@@ -1,8 +1,8 @@
 //! An in-memory disk that fails on demand, and loses an arbitrary part of its unsynced data in a
 //! crash.
 //!
-//! As on Linux, a failed sync loses the data that it should have written, and later syncs do not
-//! report that. The data stays in the page cache, marked as clean.
+//! As on Linux, data that a failed sync should have written never reaches the disk, and later syncs
+//! do not report the loss. The data stays in the page cache, marked as clean.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ use super::{Disk, DiskFile};
 pub(crate) enum Crash {
     /// Only the process dies, so all data survives.
     Process,
-    /// The power fails, so an arbitrary part survives.
+    /// The power fails, so only an arbitrary part of the unsynced data survives.
     Power,
 }
 
@@ -163,7 +163,8 @@ impl Simulated {
         change(&mut listings.now)
     }
 
-    /// Makes the `change`th operation from now fail. 0 disables the failure.
+    /// Makes a future disk operation fail. `change` counts operations from now, so 1 means the next
+    /// operation. 0 disables the failure.
     pub(crate) fn fail_at(&self, change: u64) {
         self.health.left.store(change, Ordering::Relaxed);
     }
@@ -228,8 +229,8 @@ impl Simulated {
     }
 }
 
-/// Returns the synced contents plus a random subset of the unsynced changes, in pieces of random
-/// size.
+/// Returns the contents of a file after a power failure. The result has all synced data and a
+/// random subset of the unsynced writes, which are split into pieces of random size.
 fn torn(contents: &Contents, random: &mut StdRng) -> Contents {
     let mut bytes = contents.synced.clone();
     let (kept, piece) = (random.random_range(0..=4), random.random_range(1..200));

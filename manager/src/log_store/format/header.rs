@@ -15,7 +15,8 @@ const MAGIC: [u8; 8] = *b"QUICRLOG";
 pub(crate) struct Header {
     /// The segment number, which matches the file name. Numbers start at 1.
     pub(crate) number: u32,
-    /// The oldest segment that is still needed. Earlier segments may or may not exist.
+    /// The number of the oldest segment that is still needed. Earlier segments may or may not
+    /// exist.
     pub(crate) oldest: u32,
     /// The offset at which the previous segment's records end. Any bytes after it are ignored.
     pub(crate) previous_end: u32,
@@ -28,7 +29,7 @@ pub(crate) struct Header {
 /// The reason why a header could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoHeader {
-    /// The header has this newer format version.
+    /// The header has a newer format version than this release can read. Holds that version.
     Newer(u32),
     Damaged,
 }

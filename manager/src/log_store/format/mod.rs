@@ -12,15 +12,18 @@ pub(super) use self::{
 
 use crc32fast::Hasher;
 
-/// Returns the CRC-32 of `bytes`, starting from `seed`. It only has to detect corruption, not
-/// forgery, and is much faster than BLAKE3 for records of a few hundred bytes.
+/// Returns the CRC-32 of `bytes`, starting from `seed`.
+///
+/// A CRC is enough because the checksum only has to detect corruption, not forgery. It is also much
+/// faster than BLAKE3 for records of a few hundred bytes.
 fn sum(seed: u32, bytes: &[u8]) -> u32 {
     let mut hasher = Hasher::new_with_initial(seed);
     hasher.update(bytes);
     hasher.finalize()
 }
 
-/// Converts an offset or length to its stored form. The journal never writes beyond `u32::MAX`.
+/// Converts an offset or length to the `u32` that is stored on disk. The value always fits, because
+/// a segment never grows beyond `u32::MAX` bytes.
 pub(super) fn to_u32(place: usize) -> u32 {
     u32::try_from(place).unwrap_or(u32::MAX)
 }

@@ -1,8 +1,9 @@
-//! The record format: a fixed-size head with its own checksum, followed by a body.
+//! The record format. A record has a fixed-size header, called the head, followed by a body.
 //!
-//! The separate head checksum makes it possible to name the group of a corrupt body. It is seeded
-//! with the segment's salt and the record's offset, so that neither log data embedded in a command
-//! nor a stale record at the wrong offset is mistaken for a record.
+//! The head has its own checksum, so that an error about a corrupt body can still name the group.
+//! That checksum is seeded with the segment's salt and the record's offset. As a result, log data
+//! embedded in a command, or a stale record at the wrong offset, is never mistaken for a valid
+//! record.
 //!
 //! ```text
 //!  head checksum u32 | body checksum u32 | body length u32 | synced u32
@@ -20,9 +21,11 @@ pub(crate) const HEAD_BYTES: usize = 33;
 /// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Carries only the field that every head has: the offset up to which the segment is synced.
+    /// A record without a body. It only reports the offset up to which the segment is synced, which
+    /// every record header includes.
     Mark = 1,
-    /// The entry at `index`. An entry that was copied forward from an older segment appears twice.
+    /// The log entry at the record's `index`. An entry appears twice on disk if compaction copied
+    /// it from an older segment.
     Entry = 2,
     /// Removes the entries from `index` onwards.
     Truncate = 3,
@@ -56,22 +59,22 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) kind: Kind,
-    /// The group ID, or 0 for a mark.
+    /// The group ID, or 0 for a [`Kind::Mark`] record.
     pub(crate) group: GroupId,
     /// The log index, or 0 for kinds that have none.
     pub(crate) index: u64,
     pub(crate) body: Bytes,
 }
 
-/// The bytes at an offset are not an intact record.
+/// The error returned when the bytes at an offset are not an intact record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Damage {
     pub(crate) offset: u32,
-    /// The record's group, if its head is intact.
+    /// The group that the record belongs to, if the record's header is intact.
     pub(crate) group: Option<GroupId>,
 }
 
-/// The decoded head of a record.
+/// The decoded fixed-size header of a record.
 pub(super) struct Head {
     /// The record without its body.
     record: Record,
@@ -81,8 +84,8 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// Decodes the head at the start of `bytes`, if it was written at `offset`. Does not check the
-    /// body.
+    /// Decodes the record header at the start of `bytes`. Returns `None` unless the header is
+    /// intact and was written at the file offset `offset`. Does not check the record's body.
     pub(super) fn read(bytes: &[u8], salt: u32, offset: u32) -> Option<Self> {
         let mut fields = bytes.get(..HEAD_BYTES)?;
         // This check and the next reject most invalid bytes more cheaply than the checksum does.
@@ -120,8 +123,10 @@ impl Record {
         HEAD_BYTES + self.body.len()
     }
 
-    /// Appends the encoded record to `into`, for position `offset` in a file that is synced up to
-    /// `synced`.
+    /// Encodes the record and appends it to `into`.
+    ///
+    /// `offset` is the position in the file at which the record will be written, and `synced` is
+    /// the offset up to which the file is already synced.
     pub(crate) fn write(&self, salt: u32, offset: u32, synced: u32, into: &mut Vec<u8>) {
         let start = into.len();
         into.put_u32_le(0);
@@ -136,8 +141,10 @@ impl Record {
         into.put_slice(&self.body);
     }
 
-    /// Decodes the record at the start of `bytes`, if it was written at `offset`, and ignores
-    /// trailing bytes. Also returns the offset up to which the file was synced at the time.
+    /// Decodes the record at the start of `bytes`, and ignores any trailing bytes. Fails unless the
+    /// record is intact and was written at the file offset `offset`.
+    ///
+    /// Also returns the offset up to which the file was synced when the record was written.
     pub(crate) fn read(bytes: &Bytes, salt: u32, offset: u32) -> Result<(Self, u32), Damage> {
         let damage = |group| Damage { offset, group };
         let head = Head::read(bytes, salt, offset).ok_or_else(|| damage(None))?;

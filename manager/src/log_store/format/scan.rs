@@ -1,10 +1,10 @@
 //! Scans the records of a segment, and distinguishes a torn write from corruption. A crash can tear
 //! only the last write.
 //!
-//! The pages of a torn write may reach the disk in any order, so intact records after a broken one
-//! do not by themselves mean that data was lost. Each head stores the offset up to which the file
-//! had been synced. Data was lost if a later head reports a synced offset beyond the start of the
-//! broken record.
+//! The pages of a torn write may reach the disk in any order, so intact records after a broken
+//! record do not prove that data was lost. Each record header stores the offset up to which the
+//! file had been synced. Data was lost if a later header reports a synced offset beyond the start
+//! of the broken record.
 
 use bytes::Bytes;
 
@@ -18,13 +18,16 @@ pub(crate) struct Ended {
     pub(crate) end: usize,
     /// The offset up to which the records are known to have been synced.
     pub(crate) synced: usize,
-    /// The number of bytes after `end` if a crash left a torn write there, or 0 if they are all
-    /// zeros.
+    /// The number of bytes after `end`, if a crash left a torn write there. The value is 0 if all
+    /// bytes after `end` are zero.
     pub(crate) torn: usize,
 }
 
-/// Calls `visit` with each record of a segment and its offset. The bytes before `synced` are known
-/// to have been synced, so a broken record among them is an error.
+/// Calls `visit` with each record of a segment and the record's offset, and returns where the
+/// records end.
+///
+/// `synced` is the offset up to which the file is known to have been synced. A broken record before
+/// that offset is an error.
 pub(crate) fn scan(
     bytes: &Bytes,
     salt: u32,
@@ -55,8 +58,8 @@ pub(crate) fn scan(
     })
 }
 
-/// Returns whether `rest` contains, at any position, a head that reports a synced offset beyond
-/// `end`.
+/// Returns whether a record header anywhere in `rest` reports that the file was synced beyond the
+/// offset `end`. `rest` holds the bytes of the file from `end` onwards.
 fn was_synced_past(rest: &[u8], salt: u32, end: usize) -> bool {
     let mut heads = (end..).zip(rest.windows(HEAD_BYTES));
     heads.any(|(offset, head)| {
@@ -113,8 +116,8 @@ mod tests {
             prop_assert_eq!(records, sizes.iter().map(Vec::len).sum::<usize>());
         }
 
-        /// Any part of the last write may be missing, and is then truncated. Earlier damage is an
-        /// error, provided that one head of a later write is intact.
+        /// Damage in the last write is treated as a torn write and truncated. Damage in an earlier
+        /// write is an error, provided that one record header of a later write is intact.
         #[test]
         fn damage_is_an_error_unless_it_is_in_the_last_write(
             sizes in sizes(),

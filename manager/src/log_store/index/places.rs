@@ -1,4 +1,4 @@
-//! The disk locations of one group's entries, at 12 bytes per entry.
+//! Maps the log indexes of one group to locations on disk, using 12 bytes of memory per entry.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,7 +10,7 @@ pub(crate) struct Place {
     pub(crate) segment: u32,
     /// The record's offset in the segment.
     pub(crate) offset: u32,
-    /// The record's size in bytes, including its head. 0 marks an empty slot.
+    /// The record's size in bytes, including its header. A size of 0 means that there is no record.
     pub(crate) size: u32,
 }
 
@@ -22,9 +22,9 @@ impl Place {
 
 /// A map from log index to disk location.
 ///
-/// There may be gaps during recovery, because entries that were copied forward are stored after
-/// newer ones. The missing entries were once in the log together with the others, so the gaps never
-/// exceed the log's former length.
+/// The map may have gaps during recovery, because compaction stores copies of old entries after
+/// newer entries. The gaps are never longer than the log once was, because all of these entries
+/// used to be in the log at the same time.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     /// The log index of the first slot.
@@ -60,14 +60,15 @@ impl Places {
         self.places.get(at).copied().filter(Place::exists)
     }
 
-    /// Returns the first and the last index.
+    /// Returns the first and the last log index in the map, or `None` if the map is empty.
     pub(crate) fn ends(&self) -> Option<(u64, u64)> {
         let first = self.places.iter().position(Place::exists)?;
         let last = self.places.iter().rposition(Place::exists)?;
         Some((self.first + first as u64, self.first + last as u64))
     }
 
-    /// Removes entries at one end of the log, and returns their locations.
+    /// Removes the entries in `indexes`, and returns their locations. The range must be at the
+    /// start or the end of the log.
     pub(crate) fn remove(&mut self, indexes: Range<u64>) -> Vec<Place> {
         let (start, end) = (self.before(indexes.start), self.before(indexes.end));
         let gone = self

@@ -28,14 +28,15 @@ pub(crate) struct Tail {
     pub(crate) range: Range<u64>,
     pub(crate) purged: Option<Record>,
     pub(crate) committed: Option<Record>,
-    /// The cached entries, which are a suffix of `range`.
+    /// The cached entries. They are always the newest entries in `range`.
     held: VecDeque<Held>,
     /// The sequence number of the last append that has been written.
     written: u64,
 }
 
 impl Tail {
-    /// Creates the tail of a log that was just recovered from disk.
+    /// Creates the in-memory state of a log that was just recovered from disk. The cache starts
+    /// empty.
     pub(crate) fn of(written: &Written) -> Self {
         let behind_purged = written.purged.as_ref().map_or(0, |purged| purged.index + 1);
         let ends = written.places.ends();
@@ -55,8 +56,10 @@ impl Tail {
         (!self.range.is_empty() || self.purged.is_some()).then_some(self.range.end)
     }
 
-    /// Applies a record that is being queued as part of append number `append`. `held` counts the
-    /// cached bytes of all groups.
+    /// Updates the log's bounds and cache for a record that is being queued for writing.
+    ///
+    /// `append` is the sequence number of the append that the record belongs to. `held` is the
+    /// total size of the cached entries of all groups, and is updated too.
     pub(crate) fn apply(&mut self, record: &Record, append: u64, held: &AtomicUsize) {
         let index = record.index;
         let range = &mut self.range;
@@ -107,19 +110,21 @@ impl Tail {
         Some(&held.entry)
     }
 
-    /// Records that `append` and all earlier appends have been written.
+    /// Records that the append with the sequence number `append`, and all earlier appends, have
+    /// been written to disk.
     pub(crate) fn written(&mut self, append: u64) {
         self.written = self.written.max(append);
     }
 
-    /// Returns the append number of the oldest cached entry, if it has been written and can be
-    /// evicted.
+    /// Returns the sequence number of the append that added the oldest cached entry. Returns `None`
+    /// if the cache is empty, or if that entry is not written yet and so cannot be evicted.
     pub(crate) fn oldest(&self) -> Option<u64> {
         let append = self.held.front()?.append;
         (append <= self.written).then_some(append)
     }
 
-    /// Evicts the oldest written entries until all groups together cache at most `most` bytes.
+    /// Evicts this group's oldest cached entries until the cache size of all groups, `held`, is at
+    /// most `most` bytes. Entries that are not written yet are never evicted.
     pub(crate) fn evict(&mut self, held: &AtomicUsize, most: usize) {
         while held.load(Ordering::Relaxed) > most && self.oldest().is_some() {
             let gone = self.held.pop_front().map_or(0, |it| it.entry.len());

@@ -1,20 +1,23 @@
-//! Tracks the live bytes in each segment, to decide which segments can be deleted.
+//! Tracks how many bytes of each segment are still needed, to decide which segments can be deleted.
 //!
-//! Segments are deleted strictly oldest first, because a record that removes entries is needed for
-//! as long as those entries are on disk.
+//! Segments are deleted strictly oldest first. A record that removes entries must stay on disk for
+//! as long as those entries do, or recovery would bring the entries back.
 
 use std::collections::BTreeMap;
 
 use super::places::Place;
 
-/// The number of segments allowed beyond twice the size of all live entries. With fewer, an idle
-/// store would copy its entries for little gain. Each costs one segment of disk space.
+/// The extra disk space, in segments, that is tolerated before compaction starts. It is added to
+/// twice the size of all live entries.
+///
+/// With a smaller value, an idle store would copy its entries for little gain.
 const SPARE_SEGMENTS: u64 = 2;
 
 /// The byte counts of one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Bytes {
-    /// The size of all records, except the opening state that every segment repeats.
+    /// The size of all records in the segment, excluding the group state that every segment starts
+    /// with.
     written: u64,
     /// The size of the entries that are still live.
     live: u64,
@@ -44,7 +47,8 @@ impl Usage {
         }
     }
 
-    /// Returns the oldest segment that is still needed. `current` is always needed.
+    /// Returns the number of the oldest segment that is still needed. The segment `current`, which
+    /// is being written, is always needed.
     pub(crate) fn oldest(&self, current: u32) -> u32 {
         let needed = self.0.range(..current).find(|(_, bytes)| bytes.live > 0);
         needed.map_or(current, |(&segment, _)| segment)
@@ -60,9 +64,12 @@ impl Usage {
         self.0 = self.0.split_off(&oldest);
     }
 
-    /// Returns the oldest segment if its entries should be copied to `current`, so that it and
-    /// later unused segments can be deleted. That happens once the segments exceed twice their live
-    /// bytes plus the spare segments.
+    /// Returns the number of the oldest needed segment if it should be compacted. Compaction copies
+    /// the segment's live entries to the segment `current`, so that the old segment and any unused
+    /// segments after it can be deleted.
+    ///
+    /// Compaction is due once the total size of the segments exceeds twice the size of the live
+    /// entries plus [`SPARE_SEGMENTS`] segments.
     pub(crate) fn to_carry(&self, current: u32, segment_bytes: u64) -> Option<u32> {
         let oldest = self.oldest(current);
         let sum = |part: fn(&Bytes) -> u64| self.0.range(oldest..).map(|(_, it)| part(it)).sum();

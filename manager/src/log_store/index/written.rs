@@ -1,5 +1,5 @@
-//! The state that results from one group's records. Writing and recovery share this code, so they
-//! reach the same state.
+//! The state that results from applying one group's records in order. Writing and recovery share
+//! this code, so both arrive at the same state.
 
 use bytes::Bytes;
 
@@ -11,8 +11,8 @@ use crate::log_store::format::{Kind, Record};
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     pub(crate) places: Places,
-    /// The last purge record. Like `vote` and `committed`, it is repeated at the start of each
-    /// segment.
+    /// The last purge record. Like the `vote` and `committed` records, it is written again at the
+    /// start of each segment.
     pub(crate) purged: Option<Record>,
     pub(crate) vote: Option<Record>,
     pub(crate) committed: Option<Record>,
@@ -50,7 +50,7 @@ impl Written {
         }
     }
 
-    /// Returns the records that describe everything but the entries. Each segment starts with these
+    /// Returns the group's latest purge, vote and commit records. Each segment starts with these
     /// records for all groups.
     pub(crate) fn state(&self) -> impl Iterator<Item = &Record> {
         let state = [&self.purged, &self.vote, &self.committed];
@@ -62,7 +62,7 @@ impl Written {
         self.places.ends().is_none() && self.state().next().is_none()
     }
 
-    /// Returns the first index that is missing from the log.
+    /// Returns the first index of a gap in the log, or `None` if the log has no gap.
     pub(crate) fn hole(&self) -> Option<u64> {
         let (first, last) = self.places.ends()?;
         let start = self.purged.as_ref().map_or(first, |it| it.index + 1);

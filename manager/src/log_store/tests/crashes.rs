@@ -77,7 +77,8 @@ fn play(seed: u64) {
     }
 }
 
-/// Replay a failing seed with `play(seed)`. Set `LOG_STORE_SEEDS` to run more seeds.
+/// Crashes the store at random points and checks that no acknowledged write is lost. Call
+/// `play(seed)` to replay a failing seed, and set `LOG_STORE_SEEDS` to run more seeds.
 #[test]
 fn acknowledged_writes_survive_every_crash() {
     let seeds = std::env::var("LOG_STORE_SEEDS").map_or(300, |seeds| seeds.parse().unwrap());

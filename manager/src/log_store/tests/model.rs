@@ -82,8 +82,8 @@ pub(super) fn open(
     Ok((ledger, shared))
 }
 
-/// Builds the writer's work item for a group's records. `append` is the sequence number if they are
-/// entries.
+/// Builds the writer's work item for a group's records. If the records are log entries, `append` is
+/// the sequence number of their append.
 pub(super) fn queued(
     shared: &Shared,
     group: u64,
@@ -103,7 +103,7 @@ pub(super) fn queued(
     }
 }
 
-/// A record without its group.
+/// The kind, index and body of a record.
 pub(super) type RecordParts = (Kind, u64, Bytes);
 
 /// The history of a group. After a crash, the group must be in the last acknowledged state or a
@@ -150,8 +150,8 @@ impl Model {
         groups.filter(|(_, log)| *log != Log::default()).collect()
     }
 
-    /// Asserts that `found` contains every acknowledged step. `found` then counts as acknowledged,
-    /// because openraft relies on it.
+    /// Asserts that the recovered state `found` includes every acknowledged step. The whole
+    /// recovered state counts as acknowledged from then on, because openraft relies on it.
     #[track_caller]
     pub(super) fn check(&mut self, found: &BTreeMap<u64, Log>, seed: u64) {
         for (group, steps) in &mut self.groups {

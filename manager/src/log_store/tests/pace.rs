@@ -30,8 +30,8 @@ fn entry(index: u64) -> EntryOf<TypeConfig> {
     )
 }
 
-/// Has 16 groups repeatedly append 4 entries and wait until they are durable. Returns commits per
-/// second and entries per second.
+/// Measures throughput while 16 groups each repeatedly append 4 entries and wait until the entries
+/// are durable. Returns commits per second and entries per second.
 async fn measure(folder: TempDir) -> (f64, f64) {
     let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
     let start = Instant::now();

@@ -172,7 +172,7 @@ fn idle_group_is_copied_forward_and_old_segments_are_deleted() {
     assert!(disk.names().unwrap()[0].as_str() > "0000000010.log");
 }
 
-/// Caches and writes an append the way a group's storage does.
+/// Adds one entry to a group's cache and writes it to disk, in the same way as `GroupLog` does.
 fn hold(shared: &Shared, ledger: &mut Ledger, group: u64, first: u64, mark: u64) {
     let queued = append(shared, group, first, 1, mark);
     let state = &queued.group.state;

@@ -59,8 +59,8 @@ fn with_text(index: u64, text: String) -> EntryOf<Named> {
     EntryOf::<Named>::new(id, EntryPayload::Normal(transfer))
 }
 
-/// Returns the encoded size of an entry excluding its text, for a long text whose length prefix
-/// takes 5 bytes.
+/// Returns how many bytes an encoded entry needs in addition to its text. The result applies to
+/// long texts, whose length prefix takes 5 bytes.
 fn size_without_text() -> usize {
     let bytes = 1 << 16;
     let entry = with_text(1, "x".repeat(bytes));

@@ -1,4 +1,4 @@
-//! Combines the reports of all nodes into a cluster status. This module is pure.
+//! Combines the reports of all nodes into a cluster status. This module does no I/O.
 
 #[cfg(test)]
 mod tests;
@@ -11,11 +11,12 @@ use crate::watch::cluster_status::{
 use crate::watch::report::{FollowerReport, GroupReport, Liveness, NodeReport};
 use crate::{GroupName, GroupRecord, GroupRole, MetaState, NodeStanding};
 
-/// Builds the cluster status from each node's report, or the reason why it did not respond.
+/// Builds the cluster status from the nodes' reports. For a node that did not respond, `reports`
+/// holds the reason instead.
 ///
-/// A node is never considered alive based on stale information. A leader counts only if it
-/// responded itself and a majority acknowledged it within the election timeout. A follower's
-/// liveness is taken from that leader.
+/// A node is never considered alive based on stale information. A node counts as a group's leader
+/// only if it sent a report itself, and a majority acknowledged it within the election timeout. The
+/// liveness of each follower comes from that leader's report.
 pub fn assemble(
     reports: BTreeMap<u64, Result<NodeReport, String>>,
     meta: &MetaState,
@@ -113,8 +114,8 @@ fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView
     }
 }
 
-/// Returns a sort key for a term: its numeric value if it has one, then its text, with longer texts
-/// sorting higher.
+/// Returns a key for sorting reports by term. Terms are compared by numeric value if they have one,
+/// then by the length of their text, and then by the text itself.
 fn term(group: &GroupReport) -> (Option<u64>, usize, &str) {
     let text = group.status.term.as_str();
     (group.term, text.len(), text)
@@ -183,8 +184,8 @@ fn liveness(
     }
 }
 
-/// Determines a group's health. `founded` is whether the meta state records the group as
-/// bootstrapped.
+/// Determines a group's health from its members. `led` is whether the group has a leader, and
+/// `founded` is whether the meta state records the group as bootstrapped.
 fn health(led: bool, founded: bool, members: &[MemberView]) -> GroupHealth {
     let known = members.iter().any(|member| member.role.is_some());
     // If no responding node knows the membership, use the desired roles.

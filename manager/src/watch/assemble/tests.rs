@@ -185,7 +185,8 @@ fn without_a_majority_a_group_is_lost() {
     assert_eq!(one(&view).health, GroupHealth::Lost(BTreeSet::from([1, 2])));
 }
 
-/// A partitioned leader responds to the status request, unaware that it was replaced.
+/// A partitioned leader may respond to a status request without knowing that it was replaced. The
+/// status then names the leader that has a majority and the newer term.
 #[test]
 fn of_two_leaders_the_one_with_a_majority_and_the_newer_term_counts() {
     let mut stale = report_of(1, 9, Some(1));
@@ -274,7 +275,7 @@ fn group_that_no_node_hosts_is_not_bootstrapped() {
     assert_eq!(one(&status).members.len(), 3);
 }
 
-/// No responding node hosts the group, but the meta state records it as bootstrapped.
+/// A bootstrapped group is reported as lost if none of the responding nodes hosts it.
 #[test]
 fn bootstrapped_group_with_no_responding_node_is_lost() {
     let mut state = meta();
@@ -286,7 +287,8 @@ fn bootstrapped_group_with_no_responding_node_is_lost() {
     assert_eq!(*health, GroupHealth::Lost(BTreeSet::from([1, 2, 3])));
 }
 
-/// Reports are sent between nodes, so they must round-trip.
+/// A report decodes to the same value after encoding, which is necessary because reports are sent
+/// between nodes.
 #[test]
 fn a_report_survives_its_encoding() {
     use quicraft_transport::openraft_010::{Codec as _, RaftCodec};

@@ -1,5 +1,5 @@
-//! Detects changes between samples of a group. This module is pure: it maps samples and the time to
-//! events and a report.
+//! Detects changes between consecutive samples of a group. This module does no I/O: it takes
+//! samples and the current time, and returns events and a report.
 
 #[cfg(test)]
 mod tests;
@@ -19,18 +19,18 @@ use crate::watch::sample::{FollowerSample, GroupSample};
 pub(crate) struct GroupTrack {
     /// The report from the previous sample.
     last: Option<GroupReport>,
-    /// The newest term, if no leader has been seen in it.
+    /// The newest term, if this node has not seen a leader in that term yet.
     electing: Option<String>,
-    /// The history of the log's last index, while this node leads.
+    /// The times at which the log reached each index. Recorded only while this node is the leader.
     ends: LogEnds,
-    /// The followers, while this node leads.
+    /// The state of each follower. Recorded only while this node is the leader.
     followers: BTreeMap<u64, Follower>,
 }
 
 #[derive(Debug)]
 struct Follower {
-    /// When this leader first saw the follower. A newly added learner's silence is measured from
-    /// here, not from the start of the leadership.
+    /// The time at which this leader first saw the follower. If a newly added learner never
+    /// responds, its silence is measured from this time, not from when this node became the leader.
     since: Instant,
     /// Whether the follower was found dead and has not been seen alive since.
     dead: bool,
@@ -40,7 +40,7 @@ struct Follower {
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) events: Vec<Event>,
-    /// The followers that were newly found dead, each with the length of its silence.
+    /// The followers that were newly found dead, each with how long it has been silent.
     pub(crate) died: Vec<(u64, Duration)>,
     /// The followers that were dead and are alive again.
     pub(crate) back: Vec<u64>,
@@ -49,7 +49,7 @@ pub(crate) struct Seen {
 }
 
 impl GroupTrack {
-    /// Processes a sample and returns the changes since the previous one.
+    /// Processes a sample of the group, and returns the changes since the previous sample.
     pub(crate) fn observe(&mut self, sample: GroupSample, now: Instant) -> Seen {
         let mut seen = Seen::default();
         self.compare(&sample, &mut seen);

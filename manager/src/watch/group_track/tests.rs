@@ -122,7 +122,8 @@ fn membership_and_failure_events_fire_once_and_not_on_shutdown() {
     assert_eq!(names(&track.observe(closing, now)), [""; 0]);
 }
 
-/// An idle group has no lag, but a follower that acknowledges no heartbeat is still dead.
+/// A follower that acknowledges no heartbeat is reported as dead, even in an idle group where it
+/// has no lag.
 #[test]
 fn w23_silent_follower_is_dead_even_in_an_idle_group() {
     let (mut track, start) = (GroupTrack::default(), Instant::now());
@@ -173,7 +174,8 @@ fn silence_of_an_unheard_follower_counts_from_the_start_of_leadership() {
     assert_eq!(seen.died, []);
 }
 
-/// A follower that a long-standing leader just added is not dead, although it has never responded.
+/// A follower that was just added is not reported as dead, even though it has never responded and
+/// the leader was elected long ago.
 #[test]
 fn silence_of_a_new_follower_counts_from_its_addition() {
     let (mut track, start) = (GroupTrack::default(), Instant::now());

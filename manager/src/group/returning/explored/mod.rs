@@ -1,14 +1,15 @@
-//! Model-checks the rejoin rule over every ordering of events in a group of three nodes.
+//! Model-checks the rules for a node that rejoins a group, over every ordering of events in a group
+//! of three nodes.
 //!
-//! A world consists of three logs with their terms and votes, plus everything that was ever
-//! committed. A step is one of: an election with any subset of the other nodes, one entry reaching
-//! one follower, a write, a change of one member, a restart, or a removed node rejoining without
-//! its log. No message has to be delivered, so a partitioned leader keeps leading and a partitioned
-//! member keeps its old membership.
+//! A state of the model is called a world. It consists of three logs with their terms and votes,
+//! plus every entry that was ever committed. A step is one of: an election with any subset of the
+//! other nodes, one entry reaching one follower, a write, a change of one member, a restart, or a
+//! removed node rejoining without its log. No message has to be delivered, so a partitioned leader
+//! keeps leading and a partitioned member keeps its old membership.
 //!
 //! In every world, a leader must have all committed entries, and some node must be electable once
-//! all nodes can reach each other. The bounds are three terms, four membership changes, one write,
-//! one restart, and at most one rejoin per node. Messages arrive immediately or never, because a
+//! all nodes can reach each other. The search is limited to three terms, four membership changes,
+//! one write, one restart, and one rejoin per node. Messages arrive immediately or never, because a
 //! late message would belong to an earlier connection.
 
 mod world;
@@ -19,8 +20,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use world::Step::{Add, Append, Back, Elect, Remove, Restart, Tell, Write};
 use world::{ALL, Parts, Step, World};
 
-/// Explores every sequence of up to `depth` steps. Returns the number of distinct worlds, or the
-/// shortest trace that violates an invariant.
+/// Explores every sequence of up to `depth` steps. Returns the number of distinct model states, or
+/// the shortest trace that violates an invariant.
 fn explore(parts: Parts, memberships: &[u8], depth: usize) -> Result<usize, String> {
     let first = World::new(memberships);
     // Two 64-bit fingerprints collide in about one in a million explorations.
@@ -63,7 +64,8 @@ fn fingerprint(world: &World) -> u64 {
     hasher.finish()
 }
 
-/// Applies `steps` until one is not enabled, and returns whether all were applied.
+/// Applies `steps` in order, and stops at the first step that is not possible in the current state.
+/// Returns whether all steps were applied.
 fn walk(parts: Parts, memberships: &[u8], steps: &[Step]) -> Result<bool, &'static str> {
     let mut world = World::new(memberships);
     for step in steps {
@@ -75,7 +77,8 @@ fn walk(parts: Parts, memberships: &[u8], steps: &[Step]) -> Result<bool, &'stat
     Ok(true)
 }
 
-/// A group that started with one voter and grew to three.
+/// The membership history of a group that started with one voter and grew to three. Each element is
+/// a bit set of voters.
 const GREW: &[u8] = &[0b001, 0b111];
 const BEGAN: &[u8] = &[0b111];
 const LACKS: &str = "a leader lacks what was acknowledged";
@@ -116,8 +119,8 @@ fn each_part_of_the_rule_is_needed() {
     }
 }
 
-/// Asserts that `trace` violates the invariant `broken` when part of the rule is disabled, and that
-/// the complete rule blocks the trace before its end.
+/// Asserts that `trace` violates the invariant named by `broken` when part of the rejoin rule is
+/// disabled. Also asserts that the complete rule stops the trace before its end.
 fn assert_held_back(without: fn(&mut Parts), memberships: &[u8], trace: &[Step], broken: &str) {
     let mut parts = ALL;
     without(&mut parts);

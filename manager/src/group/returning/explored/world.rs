@@ -16,9 +16,10 @@ pub(super) struct Parts {
     pub(super) follows: bool,
     pub(super) votes: bool,
     pub(super) campaigns: bool,
-    /// The record of the rejoin survives a restart.
+    /// Whether a node still knows that it is rejoining after it restarts.
     pub(super) kept: bool,
-    /// A node below its floor votes for candidates that have the floor entry.
+    /// Whether a node that is still catching up may vote for a candidate that has the entry that
+    /// the node must reach.
     pub(super) for_others: bool,
 }
 
@@ -111,17 +112,18 @@ pub(super) struct World {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// A node is elected by its own vote and those of the nodes in the bit set.
+    /// A node is elected by its own vote and the votes of the nodes in the bit set.
     Elect(usize, u8),
     /// The leader's next entry reaches a follower, which acknowledges it.
     Append(usize, usize),
     Write(usize),
-    /// A leader removes a node. `Add` makes a node a learner, or promotes a learner to a voter.
+    /// A leader (the first index) removes a node (the second index) from the group.
     Remove(usize, usize),
     Add(usize, usize),
     /// A node rejoins without its log.
     Back(usize),
-    /// A leader, confirmed by another voter, sends a node its floor.
+    /// A leader (the first index) tells a rejoining node (the second index) which log entry it must
+    /// reach. A voter (the third index) confirms the leadership.
     Tell(usize, usize, usize),
     Restart(usize),
 }
@@ -136,7 +138,8 @@ const fn decide(members: Members, nodes: u8) -> bool {
 }
 
 impl World {
-    /// Creates a world in which node 0 has led through `memberships` and all logs are identical.
+    /// Creates the initial model state. Node 0 is the leader, and all nodes have the same log, with
+    /// one entry for each voter set in `memberships`.
     pub(super) fn new(memberships: &[u8]) -> Self {
         let mut log = Log::default();
         for &voters in memberships {
@@ -188,8 +191,8 @@ impl World {
         steps
     }
 
-    /// Returns the world after `step`, `None` if the step is not enabled, or an error if it
-    /// violates an invariant.
+    /// Returns the model state after `step`, or `None` if the step is not possible in this state.
+    /// Returns an error if the step violates an invariant.
     pub(super) fn after(&self, parts: Parts, step: Step) -> Result<Option<Self>, &'static str> {
         let mut next = self.clone();
         let taken = match step {
@@ -215,8 +218,8 @@ impl World {
         Ok(taken.then_some(next))
     }
 
-    /// Runs an election, and returns whether `node` wins with its own vote and exactly those in
-    /// `with`.
+    /// Runs an election with `node` as the candidate. Returns whether `node` wins with its own vote
+    /// and the votes of exactly the nodes in the bit set `with`.
     fn wins(&mut self, parts: Parts, node: usize, with: u8) -> bool {
         let candidate = &self.nodes[node];
         let (log, term) = (candidate.log, candidate.term + 1);
@@ -257,8 +260,8 @@ impl World {
         Ok(true)
     }
 
-    /// Commits the leader's first `len` entries if the nodes in `acked`, which have them, are a
-    /// quorum.
+    /// Commits the leader's first `len` entries if the nodes in the bit set `acked` form a quorum.
+    /// Those nodes have acknowledged the entries.
     fn commit(&mut self, leader: usize, acked: u8, len: usize) -> Result<(), &'static str> {
         let it = &mut self.nodes[leader];
         let own = len > 0 && it.log.entries[len - 1].term == it.term;
@@ -302,8 +305,8 @@ impl World {
         Ok(true)
     }
 
-    /// Changes one member. Requires that the previous change and an entry of the leader's own term
-    /// are committed.
+    /// Adds, promotes or removes one member, and returns whether that was possible. The previous
+    /// change and an entry of the leader's own term must already be committed.
     fn change(&mut self, leader: usize, node: usize, adds: bool) -> Result<bool, &'static str> {
         let it = &self.nodes[leader];
         let mut members = it.log.members(it.log.len);
