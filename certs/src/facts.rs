@@ -1,5 +1,7 @@
-//! The contents of certificates and CRLs, for display to operators. Do not use this module for
-//! validation, because that would create a second check that can disagree with the real one.
+//! Parses certificates and CRLs so that their contents can be shown to operators.
+//!
+//! Do not use this module to validate certificates. Such a check could disagree with the validation
+//! that nodes perform.
 
 use std::collections::BTreeSet;
 
@@ -26,13 +28,14 @@ pub struct CertificateFacts {
     pub self_issued: bool,
     /// The serial number.
     pub serial: Serial,
-    /// The first second of validity, as a Unix timestamp.
+    /// The time when the certificate becomes valid, as a Unix timestamp.
     pub not_before: u64,
-    /// The last second of validity, as a Unix timestamp.
+    /// The last second in which the certificate is valid, as a Unix timestamp.
     pub not_after: u64,
     /// The key type, such as `ECDSA, 256 bits`.
     pub key_kind: String,
-    /// The SHA-256 hash of the public key (DER `SubjectPublicKeyInfo`), which a roster can pin.
+    /// The SHA-256 hash of the public key (DER `SubjectPublicKeyInfo`). A roster entry can pin this
+    /// hash to accept only this key.
     pub key_hash: [u8; 32],
     /// The SHA-256 hash of the entire certificate.
     pub fingerprint: [u8; 32],
@@ -40,7 +43,7 @@ pub struct CertificateFacts {
     pub uris: Vec<String>,
     /// The DNS names among the subject alternative names.
     pub dns_names: Vec<String>,
-    /// The key usages and extended key usages, by their conventional names.
+    /// The names of the certificate's key usages and extended key usages, such as `serverAuth`.
     pub usages: Vec<String>,
     /// The CA constraints, or `None` if this is not a CA certificate.
     pub authority: Option<AuthorityFacts>,
@@ -52,9 +55,11 @@ pub struct CertificateFacts {
 pub struct AuthorityFacts {
     /// The maximum number of intermediate CAs below this one, or `None` if unlimited.
     pub path_length: Option<u32>,
-    /// The DNS names, including their subdomains, to which the CA is constrained. The names are
-    /// escaped but not truncated, and an empty list permits all names. CAs created by this crate
-    /// are constrained to their cluster name.
+    /// The DNS names for which the CA may issue certificates. Each name also permits its
+    /// subdomains, and an empty list permits all names.
+    ///
+    /// The names are escaped but not truncated. For a CA created by this crate, the list contains
+    /// only the cluster name.
     pub permitted_dns: Vec<String>,
 }
 
@@ -178,7 +183,7 @@ pub struct CrlFacts {
     pub number: Option<u64>,
     /// The time of issue, as a Unix timestamp.
     pub this_update: u64,
-    /// The time when the next CRL is due as a Unix timestamp, if specified.
+    /// The time when the next CRL is due, as a Unix timestamp, or `None` if the CRL does not say.
     pub next_update: Option<u64>,
     /// The serial numbers of the revoked certificates.
     pub revoked: BTreeSet<Serial>,

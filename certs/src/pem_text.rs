@@ -1,5 +1,7 @@
-//! PEM encoding. Parsed objects are re-encoded rather than copied from their source file, because
-//! that file may also contain a private key.
+//! Encodes certificates and other DER objects as PEM.
+//!
+//! Callers encode a parsed object again instead of copying its source file, because that file may
+//! also contain a private key.
 
 use pem::{EncodeConfig, LineEnding, Pem, encode_config};
 

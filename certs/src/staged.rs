@@ -12,13 +12,15 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Audience {
-    /// Only the owner. The file is created with mode 0600. Use this for keys and CA records.
+    /// Only the owner may read the file, which is created with mode 0600. Use this for private keys
+    /// and for a CA's record of issued certificates.
     Owner,
-    /// Everyone that the process's umask allows. Use this for certificates, requests and CRLs.
+    /// Everyone may read the file, subject to the umask of the process. Use this for certificates,
+    /// signing requests and CRLs.
     Everybody,
 }
 
-/// The policy for target files that already exist.
+/// What to do when a file that should be written already exists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Overwrite {
@@ -55,14 +57,14 @@ struct Staged {
 enum Progress {
     /// Only the temporary file exists.
     Temporary,
-    /// The target was newly created, so it is removed if the commit fails.
+    /// The target file did not exist before this commit. It is removed again if the commit fails.
     Created,
-    /// The target replaced an older file, which cannot be restored.
+    /// The new file has replaced an older file, which cannot be restored.
     Replaced,
 }
 
 impl StagedFiles {
-    /// The file name suffix of files that are not yet committed.
+    /// The suffix in the name of a temporary file that has not been committed yet.
     pub const SUFFIX: &'static str = ".new";
 
     /// Creates an empty set of files with the given overwrite policy.
@@ -122,9 +124,9 @@ impl StagedFiles {
     ///
     /// # Errors
     ///
-    /// Returns a [`WriteError`] that names the file. Targets that this call newly created are
-    /// removed. If it had already replaced some files, they keep their new content and the
-    /// remaining temporary files are left in place.
+    /// Returns a [`WriteError`] that names the file that failed. Any target files that did not
+    /// exist before this call are removed. If this call had already replaced existing files, those
+    /// files keep their new content, and the remaining temporary files are left in place.
     pub fn commit(mut self) -> Result<(), WriteError> {
         let overwrite = self.overwrite;
         for file in &mut self.files {
@@ -192,8 +194,8 @@ impl Drop for StagedFiles {
     }
 }
 
-/// Creates a directory and its parents and syncs their directory entries. Otherwise, a crash could
-/// lose the directory along with the synced files in it.
+/// Creates a directory and any missing parents, and syncs each new directory entry to disk. Without
+/// the sync, a crash could lose the directory and all files in it.
 fn create_directory(dir: &Path) -> io::Result<()> {
     let mut missing = Vec::new();
     for path in dir.ancestors() {

@@ -9,7 +9,7 @@ use super::{Authority, AuthorityError, date, dates};
 use crate::Serial;
 use crate::internal::after;
 
-/// The default time until a CRL's next update: one week.
+/// The default time between issuing a CRL and the date when its replacement is due: one week.
 const CRL_LIFE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// A revoked certificate, as listed in a CRL.
@@ -43,10 +43,11 @@ pub struct CrlOptions {
 }
 
 impl Authority {
-    /// Issues a CRL that revokes the given certificates and is due for an update in one week.
+    /// Issues a CRL that revokes the given certificates. The next CRL is due in one week.
     ///
     /// The CRL lists only the serial numbers in `revoked`, so pass all revoked certificates and not
-    /// just the new ones. An intermediate is revoked by the authority that issued it.
+    /// just the new ones. To revoke an intermediate CA, call this method on the authority that
+    /// issued the intermediate.
     ///
     /// # Errors
     ///

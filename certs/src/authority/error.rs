@@ -4,7 +4,7 @@ use thiserror::Error;
 
 use crate::{CertificateRefusal, ClusterName, CredentialError, InvalidClusterName};
 
-/// An error from creating, loading or using an authority.
+/// An error from creating, loading or using a certificate authority.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum AuthorityError {
@@ -17,7 +17,7 @@ pub enum AuthorityError {
         /// A description of the problem.
         detail: String,
     },
-    /// The key to be certified is invalid or of an unsupported type.
+    /// The key for which a certificate is requested is invalid or has an unsupported type.
     #[error("the key cannot be used ({detail}); use ECDSA P-256, P-384 or Ed25519 in PKCS#8")]
     BadRequestKey {
         /// A description of the problem.
@@ -44,7 +44,7 @@ pub enum AuthorityError {
     /// The authority's key does not match its certificate.
     #[error("the authority's key does not match its certificate")]
     KeyMismatch,
-    /// The authority's name constraint is not a valid cluster name.
+    /// The name constraint in the authority's certificate is not a valid cluster name.
     #[error("the authority's name constraint is not a valid cluster name")]
     Cluster(#[from] InvalidClusterName),
     /// An intermediate authority cannot issue further authorities.
@@ -72,7 +72,7 @@ pub enum AuthorityError {
     Name {
         /// The requested name.
         name: String,
-        /// The authority's cluster.
+        /// The cluster for which the authority issues certificates.
         cluster: ClusterName,
     },
     /// The cryptographic provider failed.

@@ -19,16 +19,17 @@ use super::{
 use crate::internal::{after, malformed, parse_der};
 use crate::{CertificateRefusal, ClusterName, NodeId, NodeIdentity, PeerCertificate};
 
-/// The default validity period of a node's certificate. It is 90 days, so that renewal is routine.
+/// The default validity period of a node's certificate: 90 days. The period is short so that
+/// renewal becomes a routine task.
 const NODE_LIFE: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 /// Options for issuing a node certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IssueOptions {
-    /// The first second of validity. Defaults to 5 minutes ago.
+    /// The time when the certificate becomes valid. Defaults to 5 minutes ago.
     pub not_before: Option<UnixTime>,
-    /// The last second of validity. Defaults to 90 days from now.
+    /// The last second in which the certificate is valid. Defaults to 90 days from now.
     pub not_after: Option<UnixTime>,
     /// Additional DNS names for use by other tools. They must be within the cluster's domain and
     /// must not be wildcards. Empty by default.
@@ -81,14 +82,15 @@ impl Authority {
     }
 
     /// Renews a certificate that this authority issued. The new certificate has the same node ID
-    /// and key, and takes its dates and additional names from `options`.
+    /// and key as the old certificate. Its dates and additional DNS names come from `options`.
     ///
-    /// The old certificate's validity period and revocation status are not checked.
+    /// This method does not check whether the old certificate has expired, is not valid yet or is
+    /// revoked.
     ///
     /// # Errors
     ///
-    /// Returns [`AuthorityError::BadRequest`] if the key is of a type that this authority does not
-    /// certify, such as RSA. See also [`Authority::issued`] and [`Authority::issue_with`].
+    /// Returns [`AuthorityError::BadRequest`] if this authority does not support the certificate's
+    /// key type, such as RSA. See also [`Authority::issued`] and [`Authority::issue_with`].
     pub fn reissue(
         &self,
         certificate: &CertificateDer<'_>,
@@ -123,7 +125,8 @@ impl Authority {
         Ok(identity)
     }
 
-    /// Issues a certificate for a public key. The authority chooses every other field.
+    /// Issues a certificate for `node` that contains the public key `key`. The authority fills in
+    /// all other fields itself.
     fn certify(
         &self,
         node: NodeId,
@@ -162,8 +165,8 @@ impl Authority {
     }
 }
 
-/// Returns parameters with the node's names, as used in both its signing request and its
-/// certificate.
+/// Returns certificate parameters that contain the node's common name, URI and DNS name. Both
+/// signing requests and certificates are built from these parameters.
 pub(super) fn node_params(identity: &NodeIdentity) -> Result<CertificateParams, AuthorityError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -176,8 +179,7 @@ pub(super) fn node_params(identity: &NodeIdentity) -> Result<CertificateParams, 
     Ok(params)
 }
 
-/// Refuses a DNS name outside the cluster's domain. Parsing it as a `DnsName` also refuses
-/// wildcards.
+/// Checks that `name` is a valid DNS name within the cluster's domain. Wildcard names are refused.
 fn expect_within(name: &str, cluster: &ClusterName) -> Result<(), AuthorityError> {
     let within = name
         .strip_suffix(cluster.as_str())

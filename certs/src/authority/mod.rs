@@ -27,18 +27,19 @@ pub use issue::IssueOptions;
 pub use node::{IssuedNode, NodeCertificate};
 pub use request::{CertificateRequest, NodeRequest};
 
-/// The amount by which certificates are backdated, to tolerate clock differences between nodes.
+/// How far in the past the validity period of a new certificate starts. This margin allows for
+/// clock differences between nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
 /// A certificate authority (CA) for the nodes of one cluster.
 ///
-/// Anyone with the authority's key can issue certificates that the cluster trusts, so keep the key
-/// off the nodes. The authority's certificate may sign certificates and CRLs, has a path length of
-/// 1, and is constrained to the cluster's DNS names. That constraint does not cover URIs, so use a
-/// separate authority for each cluster.
+/// Anyone with the authority's key can issue certificates that the cluster trusts, so do not store
+/// the key on the nodes. The authority may sign certificates and CRLs. Its certificate has a path
+/// length of 1, and a name constraint that permits only the cluster's DNS names. The name
+/// constraint does not apply to URIs, so use a separate authority for each cluster.
 ///
-/// Every authority has a unique name, even within one cluster. This is needed because CRLs are
-/// matched to CAs by name, and both the old and the new CA are trusted during a rotation.
+/// Every authority gets a unique name, even within one cluster. Nodes trust both the old and the
+/// new CA during a rotation, and they use the name to tell which CA a CRL belongs to.
 ///
 /// ```
 /// use quicraft_certs::{Authority, ClusterName, NodeId};
@@ -52,7 +53,8 @@ const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 pub struct Authority {
     cluster: ClusterName,
     issuer: Issuer<'static, KeyPair>,
-    /// This authority's certificate followed by those of its issuers, excluding the root.
+    /// The PEM certificates to append to each issued certificate: the certificate of this authority
+    /// if it is an intermediate, and nothing if it is the root.
     chain_pem: String,
     /// The root certificate, which nodes trust.
     root_pem: String,
@@ -65,9 +67,10 @@ pub struct Authority {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct AuthorityOptions {
-    /// The last second of validity. Defaults to 10 years from now.
+    /// The last second in which the authority's certificate is valid. Defaults to 10 years from
+    /// now.
     pub not_after: Option<UnixTime>,
-    /// The clock used to date certificates. Defaults to the system clock.
+    /// The clock that provides the dates for new certificates. Defaults to the system clock.
     pub clock: WallClock,
 }
 
@@ -111,11 +114,12 @@ impl Authority {
         Self::assemble(own.der(), None, key, clock)
     }
 
-    /// Creates an intermediate authority signed by this one, so that this authority's key can be
-    /// kept offline.
+    /// Creates an intermediate authority that is signed by this authority. The intermediate can
+    /// then issue the node certificates while this authority's key is kept offline.
     ///
-    /// Nodes continue to trust this authority's certificate. Certificates issued by the
-    /// intermediate include it in their chain. If CRLs are used, both authorities need one.
+    /// Nodes continue to trust this authority's certificate. The chain of each certificate that the
+    /// intermediate issues includes the intermediate's certificate. If you use CRLs, each of the
+    /// two authorities must issue a CRL.
     ///
     /// # Errors
     ///
@@ -161,8 +165,8 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Builds an authority from its parts. `above` is the root certificate if this authority is an
-    /// intermediate.
+    /// Builds an authority from its certificate and key. For an intermediate authority, pass the
+    /// root certificate as `above`.
     fn assemble(
         own: &CertificateDer<'_>,
         above: Option<String>,
@@ -220,13 +224,13 @@ impl Authority {
         self.facts.key_hash
     }
 
-    /// Returns the current time of the authority's clock.
+    /// Returns the current time according to the authority's clock.
     pub fn now(&self) -> UnixTime {
         self.clock.now()
     }
 
-    /// Returns the authority's certificate as PEM. For an intermediate, the root certificate
-    /// follows.
+    /// Returns the authority's certificate as PEM. If the authority is an intermediate, the root
+    /// certificate is appended.
     pub fn certificate_pem(&self) -> String {
         format!("{}{}", self.chain_pem, self.root_pem)
     }
@@ -252,8 +256,8 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// Generates a 128-bit serial number that is positive, nonzero and of fixed length. 126 bits are
-/// random, so the number is unpredictable.
+/// Generates a serial number that is positive, nonzero and always 16 bytes long. The number is
+/// unpredictable, because 126 of its bits are random.
 fn random_serial() -> [u8; 16] {
     let mut serial: [u8; 16] = rand::random();
     serial[0] = (serial[0] & 0x3f) | 0x40;

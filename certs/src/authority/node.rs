@@ -1,4 +1,5 @@
-//! The certificate and key issued to a node, and writing them to disk.
+//! The certificate and key that an authority issues to a node, and the code that writes them to
+//! disk.
 
 use std::fmt;
 use std::fs;
@@ -12,8 +13,8 @@ use crate::{
     NodeIdentity, Overwrite, PeerCertificate, Serial, StagedFiles, WallClock, WriteError,
 };
 
-/// A newly issued node certificate. It does not include the private key, which may never have left
-/// the node.
+/// A newly issued node certificate, without its private key. If the certificate was issued from a
+/// signing request, only the node has the key.
 #[derive(Clone, Debug)]
 pub struct NodeCertificate {
     pub(super) certificate: PeerCertificate,
@@ -27,8 +28,8 @@ impl NodeCertificate {
         self.certificate.identity()
     }
 
-    /// Returns the serial number. Keep a record of it, because it is needed to revoke the
-    /// certificate.
+    /// Returns the certificate's serial number. Keep a record of the number, because you need it to
+    /// revoke the certificate.
     pub const fn serial(&self) -> &Serial {
         self.certificate.serial()
     }
@@ -43,8 +44,8 @@ impl NodeCertificate {
         self.certificate.not_after()
     }
 
-    /// Returns the SHA-256 hash of the public key, which a roster can pin. See
-    /// [`PeerCertificate::key_hash`](crate::PeerCertificate::key_hash).
+    /// Returns the SHA-256 hash of the public key. A roster entry can pin this hash to accept only
+    /// this key. See [`PeerCertificate::key_hash`](crate::PeerCertificate::key_hash).
     pub const fn key_hash(&self) -> [u8; 32] {
         self.certificate.key_hash()
     }
@@ -75,8 +76,8 @@ impl IssuedNode {
         self.certificate.identity()
     }
 
-    /// Returns the serial number. Keep a record of it, because it is needed to revoke the
-    /// certificate.
+    /// Returns the certificate's serial number. Keep a record of the number, because you need it to
+    /// revoke the certificate.
     pub const fn serial(&self) -> &Serial {
         self.certificate.serial()
     }
@@ -96,8 +97,8 @@ impl IssuedNode {
         &self.key_pem
     }
 
-    /// Builds credentials for the node that trust only `authority` and use no CRL. This is useful
-    /// in tests and examples that write nothing to disk.
+    /// Builds in-memory credentials for the node. The credentials trust only `authority` and use no
+    /// CRL. This is useful in tests and examples that write nothing to disk.
     ///
     /// # Errors
     ///

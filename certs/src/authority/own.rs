@@ -14,9 +14,10 @@ use super::{AuthorityError, CLOCK_SKEW, before, dates, random_serial};
 use crate::internal::{after, is_encrypted, parse_der, sha256};
 use crate::{CertificateFacts, ClusterName, Serial, read_pem};
 
-/// The default validity period of an authority. It is 10 years because expiry affects all nodes at
-/// the same time and must not come as a surprise. A trusted CA can be replaced at any earlier time
-/// without a restart.
+/// The default validity period of an authority: 10 years.
+///
+/// The period is long because the expiry of a CA affects all nodes at the same time, and must not
+/// surprise the operator. The operator can replace the CA earlier without restarting any node.
 const AUTHORITY_LIFE: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 pub(super) fn authority_params(
@@ -59,10 +60,11 @@ pub(super) fn malformed(detail: impl Into<String>) -> AuthorityError {
     }
 }
 
-/// Parses an authority's certificate and reads the cluster name from its name constraint.
+/// Parses an authority's certificate, and returns the cluster name from its name constraint
+/// together with the parsed contents.
 ///
-/// Refuses a key that does not match the certificate. rcgen would sign with any key, but no node
-/// would accept the result.
+/// Fails if `key` does not match the certificate. rcgen would sign with any key, but no node would
+/// accept the resulting certificates.
 pub(super) fn read_own(
     der: &CertificateDer<'_>,
     key: &KeyPair,
@@ -81,8 +83,8 @@ pub(super) fn read_own(
     }
 }
 
-/// Checks that `root` issued `own`. Otherwise, a bundle of two trusted CAs could be mistaken for an
-/// intermediate followed by its issuer.
+/// Checks that the certificate `own` was signed by `root`. Without this check, a bundle of two
+/// unrelated CAs could be mistaken for an intermediate followed by its issuer.
 pub(super) fn expect_above(
     own: &CertificateDer<'_>,
     root: &CertificateDer<'_>,
@@ -94,8 +96,8 @@ pub(super) fn expect_above(
     })
 }
 
-/// Parses the private key of an authority or a signing request, or returns a description of the
-/// problem.
+/// Parses a PEM private key, for use by an authority or in a signing request. On failure, returns a
+/// description of the problem.
 pub(super) fn read_key_pair(pem: &[u8]) -> Result<KeyPair, String> {
     let mut keys: Vec<PrivateKeyDer<'static>> = read_pem(pem).map_err(|error| error.to_string())?;
     let pair = match keys.first() {

@@ -16,9 +16,10 @@ use super::own::read_key_pair;
 use crate::internal::sha256;
 use crate::{NodeIdentity, read_pem};
 
-/// A node's private key and the certificate signing request (CSR) to send to its authority.
+/// A node's private key, together with a certificate signing request (CSR) for that key.
 ///
-/// The key stays on the node. It is zeroed on drop and omitted from the `Debug` output.
+/// Send only the request to the certificate authority, and keep the key on the node. The key is
+/// zeroed on drop and omitted from the `Debug` output.
 pub struct NodeRequest {
     identity: NodeIdentity,
     request_pem: String,
@@ -79,7 +80,8 @@ impl NodeRequest {
         &self.key_pem
     }
 
-    /// Returns the SHA-256 hash of the public key, which a roster can pin.
+    /// Returns the SHA-256 hash of the public key. A roster entry can pin this hash to accept only
+    /// this key.
     pub const fn key_hash(&self) -> [u8; 32] {
         self.key_hash
     }
@@ -135,23 +137,27 @@ impl CertificateRequest {
         })
     }
 
-    /// Returns the identity that the sender claims, if the request contains exactly one node URI.
-    /// The claim is not authenticated, but helps to detect mixed-up files.
+    /// Returns the node identity that the request asks for, or `None` unless the request contains
+    /// exactly one node URI.
+    ///
+    /// The identity is not authenticated. It only helps to detect that the wrong file was
+    /// submitted.
     pub const fn claimed(&self) -> Option<&NodeIdentity> {
         self.claimed.as_ref()
     }
 
-    /// Returns the SHA-256 hash of the public key, which a roster can pin.
+    /// Returns the SHA-256 hash of the public key. A roster entry can pin this hash to accept only
+    /// this key.
     pub const fn key_hash(&self) -> [u8; 32] {
         self.key_hash
     }
 }
 
-/// Parses a public key (DER `SubjectPublicKeyInfo`) that is to be certified.
+/// Parses a public key (DER `SubjectPublicKeyInfo`) for which a certificate will be issued.
 ///
-/// The algorithm is taken from the key itself rather than from the sender's signature. Re-encoding
-/// the key must reproduce the input, so that the certificate contains exactly the key that was
-/// read.
+/// The algorithm is taken from the key itself, not from the signature on the request. The key is
+/// refused unless encoding it again reproduces the input. This ensures that the certificate
+/// contains exactly the submitted key.
 pub(super) fn read_key(spki: &[u8]) -> Result<SubjectPublicKeyInfo, AuthorityError> {
     let key = SubjectPublicKeyInfo::from_der(spki).map_err(|error| bad(error.to_string()))?;
     let known = [

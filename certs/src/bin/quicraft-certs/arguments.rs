@@ -91,8 +91,8 @@ pub(crate) fn name(matches: &ArgMatches) -> String {
     }
 }
 
-/// Handles a command line that did not parse as a command. Help and version output go to stdout,
-/// and errors are printed as a single line.
+/// Prints the output for a command line that clap did not parse into a command, and returns the
+/// exit code. Help and version text go to stdout. An error is printed as a single line.
 pub(crate) fn refuse(error: &clap::Error, words: &[OsString]) -> ExitCode {
     let text = error.render().to_string();
     if matches!(
@@ -110,7 +110,8 @@ pub(crate) fn refuse(error: &clap::Error, words: &[OsString]) -> ExitCode {
     Failure::usage(line).print("", json)
 }
 
-/// Builds a one-line error for a missing subcommand, for which clap would print the whole help.
+/// Returns a one-line error message for a missing subcommand. By default, clap would print the
+/// whole help text instead.
 fn no_command(help: &str) -> String {
     let usage = help
         .lines()
@@ -165,7 +166,8 @@ mod tests {
     }
 
     proptest! {
-        /// Arbitrary arguments either parse or produce a one-line error, and never panic.
+        /// Parsing arbitrary arguments either succeeds or produces a one-line error. It never
+        /// panics.
         #[test]
         fn arbitrary_arguments_parse_or_fail_in_one_line(words in prop::collection::vec(
             prop_oneof![

@@ -1,5 +1,4 @@
-//! Locating, loading and checking the CA that a command uses, and issuing node certificates with
-//! it.
+//! Loads and checks the CA that a command uses, and issues node certificates from that CA.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -35,12 +34,13 @@ pub(crate) struct AuthorityArgs {
     /// The CA's private key
     #[arg(long, value_name = "FILE")]
     ca_key: PathBuf,
-    /// The CA's record of issued certificates [default: KEY.record.json next to the key]
+    /// The file in which the CA records its certificates [default: KEY.record.json next to the key]
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
 }
 
-/// The validity period and additional names of a node's certificate.
+/// The command-line options that set the validity period and the additional DNS names of a node's
+/// certificate.
 #[derive(Debug, Args)]
 pub(crate) struct LifeArgs {
     /// Validity period in days [default: 90, or until the CA expires]
@@ -51,17 +51,18 @@ pub(crate) struct LifeArgs {
     pub(crate) dns: Vec<String>,
 }
 
-/// A currently valid CA together with its locked record.
+/// A loaded CA that is within its validity period, together with its record of issued certificates.
+/// The record is locked for as long as this value exists.
 pub(crate) struct OpenAuthority {
     pub(crate) authority: Authority,
     pub(crate) folder: PathBuf,
     pub(crate) record: Record,
     record_path: PathBuf,
-    /// The lock file, which keeps the record locked until it is dropped.
+    /// The open lock file. Dropping it lets other commands use the CA's record again.
     _lock: File,
 }
 
-/// The source of the key to certify.
+/// The source of the key for a new certificate.
 pub(crate) enum Key<'a> {
     /// Generate a new key and write it along with the certificate.
     New,
@@ -72,7 +73,7 @@ pub(crate) enum Key<'a> {
 }
 
 impl AuthorityArgs {
-    /// Loads the CA, then locks and reads its record.
+    /// Loads the CA, then locks and reads its record of issued certificates.
     pub(crate) fn open(&self) -> Result<OpenAuthority, Failure> {
         let authority = self.load()?;
         let record_path = self.record_path();
@@ -171,8 +172,10 @@ impl OpenAuthority {
         ))
     }
 
-    /// Returns the identity in a certificate that this CA issued. If another CA issued it, `or` is
-    /// appended to the error message as an alternative fix.
+    /// Verifies that this CA issued `certificate`, and returns the node identity in it.
+    ///
+    /// If another CA issued the certificate, the error message ends with the text in `or`, which
+    /// suggests an alternative fix.
     pub(crate) fn issued(
         &self,
         certificate: &CertificateDer<'_>,
@@ -191,7 +194,8 @@ impl OpenAuthority {
             })
     }
 
-    /// Fails if the key belongs to a revoked certificate, because it may be compromised.
+    /// Fails if the key with the hash `key_hash` belongs to a revoked certificate. Such a key may
+    /// be compromised.
     pub(crate) fn refuse_revoked_key(&self, key_hash: &[u8; 32]) -> Result<(), Failure> {
         let key_hash = hex(key_hash);
         let mut revoked = self.record.certificates.iter();
@@ -207,8 +211,8 @@ impl OpenAuthority {
         }
     }
 
-    /// Issues a node certificate, adds it to the record, and then writes the files that the node
-    /// needs to `folder`.
+    /// Issues a node certificate and adds it to the CA's record. Then writes the files that the
+    /// node needs to the directory `folder`.
     pub(crate) fn certify(
         &mut self,
         node: NodeId,
@@ -253,7 +257,8 @@ impl OpenAuthority {
         Ok(certificate)
     }
 
-    /// Returns the dates and names for a new certificate, which never expires later than its CA.
+    /// Returns the expiry date and the additional DNS names for a new certificate. The expiry date
+    /// is never later than the expiry of the CA.
     fn options(&self, life: &LifeArgs, report: &mut Report) -> Result<IssueOptions, Failure> {
         let now = self.authority.now().as_secs();
         let end = self.authority.not_after();
@@ -282,8 +287,9 @@ impl OpenAuthority {
         Ok(options)
     }
 
-    /// Validates a new certificate as a node would, using the CRLs in its destination directory,
-    /// and adds it to the record. This happens before the certificate is written anywhere.
+    /// Checks that a node would accept a new certificate, and adds the certificate to the CA's
+    /// record. The check uses the CRL file `crl` in the output directory, if that file exists. Call
+    /// this before writing the certificate anywhere.
     fn validate_and_record(
         &mut self,
         certificate: &NodeCertificate,
@@ -326,12 +332,12 @@ impl OpenAuthority {
         self.save()
     }
 
-    /// Durably writes the record to disk.
+    /// Writes the CA's record of issued certificates to disk, and syncs it.
     pub(crate) fn save(&self) -> Result<(), Failure> {
         self.record.save(&self.record_path)
     }
 
-    /// Warns if the node has another certificate that is still valid.
+    /// Adds a warning to `report` for each other certificate of the same node that is still valid.
     pub(crate) fn warn_of_others(&self, certificate: &NodeCertificate, report: &mut Report) {
         let node = certificate.identity().node();
         let now = self.authority.now().as_secs();

@@ -24,7 +24,8 @@ pub(crate) fn date(seconds: u64) -> String {
         .unwrap_or_else(|| format!("@{seconds}"))
 }
 
-/// Formats `to` relative to `from`, such as `in 12 days`, `3 hours ago` or `now`.
+/// Describes the Unix time `to` as seen from the Unix time `from`, for example `in 12 days`,
+/// `3 hours ago` or `now`.
 pub(crate) fn distance(from: u64, to: u64) -> String {
     let seconds = from.abs_diff(to);
     if seconds == 0 {

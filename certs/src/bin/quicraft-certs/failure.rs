@@ -15,7 +15,7 @@ use crate::report::write_both;
 /// The reason a command failed.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// A stable identifier for scripts.
+    /// A short, stable name for the kind of failure, which scripts can match on.
     reason: &'static str,
     text: String,
     exit: u8,
@@ -69,7 +69,8 @@ impl Failure {
     }
 }
 
-/// Formats an error and its chain of sources, omitting any that the message already includes.
+/// Formats an error and its chain of sources. A source is skipped if the message already contains
+/// its text.
 pub(crate) fn explain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

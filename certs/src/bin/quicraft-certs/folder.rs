@@ -12,10 +12,11 @@ use crate::report::Report;
 /// The file name of the CA bundle.
 pub(crate) const CA_FILE: &str = "ca.crt";
 
-/// The file name of the CRLs.
+/// The name of the file that holds the CRLs.
 pub(crate) const CRL_FILE: &str = "crl.pem";
 
-/// Advice for combining the CRLs of several CAs. Copying a single CA's file would replace them all.
+/// Text for messages that tells the operator how to combine the CRLs of several CAs. Simply copying
+/// the CRL file of one CA would overwrite the CRLs of the others.
 pub(crate) const BUNDLE_ALL: &str = "`quicraft-certs bundle` with one --crl for each CA";
 
 /// Returns the directory that contains `file`, which is `.` for a bare file name.
@@ -42,8 +43,8 @@ pub(crate) const fn overwrite(is_asked: bool) -> Overwrite {
     }
 }
 
-/// Fails if `path` exists and may not be replaced. Call this before issuing, so that the record
-/// does not list a certificate that was never written.
+/// Fails if `path` exists and `overwrite` is `false`. Call this before issuing a certificate, so
+/// that the CA's record does not list a certificate that was never written.
 pub(crate) fn expect_free(path: &Path, overwrite: bool) -> Result<(), Failure> {
     if !overwrite && path.symlink_metadata().is_ok() {
         let file = path.to_path_buf();
@@ -52,8 +53,11 @@ pub(crate) fn expect_free(path: &Path, overwrite: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether `ca.crt` needs to be written to the directory. An existing bundle that contains
-/// the CA is kept, because issuing a certificate must not remove other CAs from it.
+/// Returns `true` if the directory has no `ca.crt` yet, and `false` if its `ca.crt` already
+/// contains the CA `root_pem`. Fails if the file contains only other CAs.
+///
+/// An existing file is never replaced, because issuing a certificate must not remove other CAs from
+/// a bundle.
 pub(crate) fn lacks_ca(folder: &Path, root_pem: &str) -> Result<bool, Failure> {
     let path = folder.join(CA_FILE);
     if !path.exists() {
@@ -72,7 +76,7 @@ pub(crate) fn lacks_ca(folder: &Path, root_pem: &str) -> Result<bool, Failure> {
     ))
 }
 
-/// Commits the staged files and lists them in the report.
+/// Moves the staged files to their final paths, and lists them in the report.
 pub(crate) fn commit(files: StagedFiles, report: &mut Report) -> Result<(), Failure> {
     report_files(files.targets(), report);
     Ok(files.commit()?)

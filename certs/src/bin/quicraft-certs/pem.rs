@@ -14,8 +14,8 @@ use crate::failure::Failure;
 /// The type and DER content of a PEM section.
 pub(crate) type Section = (SectionKind, Vec<u8>);
 
-/// Reads all sections of a file, and fails if there are none. Private key sections are returned
-/// without their content.
+/// Reads all PEM sections from a file, and fails if there are none. The content of any private key
+/// section is erased before it is returned.
 pub(crate) fn sections(path: &Path) -> Result<Vec<Section>, Failure> {
     let mut sections: Vec<Section> = read_pem(&read_public(path)?)
         .map_err(|error| Failure::at("bad_pem", path, format!("is not valid PEM: {error}")))?;
@@ -43,7 +43,7 @@ pub(crate) const fn is_private_key(kind: SectionKind) -> bool {
     )
 }
 
-/// Reads all sections of the `wanted` type from a file.
+/// Reads the PEM sections of one kind from a file, and ignores the other sections.
 fn all<T: From<Vec<u8>>>(path: &Path, wanted: SectionKind) -> Result<Vec<T>, Failure> {
     let found = sections(path)?.into_iter();
     Ok(found
@@ -69,8 +69,10 @@ pub(crate) fn crls(path: &Path) -> Result<Vec<CertificateRevocationListDer<'stat
     all(path, SectionKind::Crl)
 }
 
-/// Reads a CRL file, and fails if it is empty. The library treats empty input as "no CRLs", but an
-/// empty file indicates an incomplete write, and a node refuses it too.
+/// Reads a CRL file, and fails if the file is empty.
+///
+/// The library would treat empty input as "no CRLs". However, an empty file indicates an incomplete
+/// write, and a node refuses such a file too.
 pub(crate) fn list_text(path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let text = read_public(path)?;
     if text.is_empty() {
@@ -101,8 +103,10 @@ pub(crate) fn facts(der: &CertificateDer<'_>, path: &Path) -> Result<Certificate
     })
 }
 
-/// Returns the public key hash of the private key in a file, if it contains one. File permissions
-/// are not checked, because the key is only identified and never used.
+/// Reads a private key from a file, and returns the hash of the matching public key. Returns `None`
+/// if the file contains no usable key.
+///
+/// File permissions are not checked, because nothing is signed with the key.
 pub(crate) fn key_hash(path: &Path) -> Option<[u8; 32]> {
     let pem = read_public(path).ok()?;
     private_key_hash(&pem, &path.display().to_string()).ok()

@@ -1,5 +1,8 @@
-//! The record of certificates that a CA has issued and revoked, stored next to its key. Without it,
-//! certificates could not be revoked by node ID, and a new CRL would lose earlier revocations.
+//! The record of the certificates that a CA has issued and revoked. It is stored next to the CA's
+//! key.
+//!
+//! Without the record, certificates could not be revoked by node ID, and a new CRL would omit
+//! earlier revocations.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -15,7 +18,8 @@ use serde::{Deserialize, Serialize};
 use crate::failure::Failure;
 use crate::pem::hex;
 
-/// The format version that this command writes, and the newest one that it can read.
+/// The version of the record format that this program writes. Records with a higher version are
+/// refused.
 const VERSION: u32 = 1;
 
 /// The certificates that a CA has issued and revoked.
@@ -23,7 +27,8 @@ const VERSION: u32 = 1;
 pub(crate) struct Record {
     version: u32,
     cluster: String,
-    /// The SHA-256 hash of the CA's public key, which prevents another CA from using this record.
+    /// The SHA-256 hash of the CA's public key. It is checked so that no other CA can use this
+    /// record.
     authority: String,
     /// The number of the newest CRL, or 0 if none has been issued.
     pub(crate) crl_number: u64,
@@ -34,7 +39,8 @@ pub(crate) struct Record {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) serial: String,
-    /// The node ID, or 0 if only the serial number is known.
+    /// The ID of the node that owns the certificate, or 0 if the entry was imported from a CRL and
+    /// only the serial number is known.
     pub(crate) node: u64,
     /// The start of the validity period. All times in the record are Unix timestamps.
     pub(crate) not_before: u64,
@@ -57,9 +63,11 @@ impl From<&PeerCertificate> for Entry {
 }
 
 impl Record {
-    /// Returns the default record path, which is next to the key so that both are stored and backed
-    /// up together. Only a `.key` or `.pem` extension is replaced, because any other suffix, such
-    /// as a year, may distinguish two CAs.
+    /// Returns the default path of the record for the CA key at `key`.
+    ///
+    /// The record is placed next to the key, so that the two files are stored and backed up
+    /// together. A `.key` or `.pem` extension is replaced with `.record.json`. Any other extension
+    /// is kept, because a suffix such as a year may be all that distinguishes two CAs.
     pub(crate) fn beside(key: &Path) -> PathBuf {
         if key
             .extension()
@@ -83,7 +91,8 @@ impl Record {
         }
     }
 
-    /// Reads a CA's record and locks it against other commands until the returned file is dropped.
+    /// Reads a CA's record, and returns it together with a lock file. Other commands cannot use the
+    /// record until the lock file is dropped.
     pub(crate) fn open(path: &Path, authority: &Authority) -> Result<(Self, File), Failure> {
         if !path.exists() {
             return Err(Failure::at(
@@ -123,8 +132,8 @@ impl Record {
             .find(|entry| entry.serial == serial)
     }
 
-    /// Imports a CRL's number and any revocations that the record lacks. Returns the number of
-    /// imported revocations.
+    /// Adds the revocations in the CRL `list` that are missing from this record, and returns how
+    /// many were added. Also raises the record's CRL number to the number of that CRL.
     pub(crate) fn take_over(&mut self, list: &CrlFacts) -> usize {
         self.crl_number = self.crl_number.max(list.number.unwrap_or(0));
         let mut unknown: BTreeSet<String> = list.revoked.iter().map(Serial::to_string).collect();
@@ -156,8 +165,8 @@ impl Record {
             })
     }
 
-    /// Writes a new record atomically. An incomplete record would cause the next CRL to lose
-    /// revocations.
+    /// Writes this record to a new file at `path`. The write is atomic, because an incomplete
+    /// record would cause the next CRL to omit revocations.
     pub(crate) fn start(&self, path: &Path) -> Result<(), Failure> {
         let mut files = StagedFiles::new(Overwrite::Never);
         files.add(path, &self.to_text()?, Audience::Owner)?;
@@ -166,7 +175,7 @@ impl Record {
         Ok(files.commit()?)
     }
 
-    /// Durably writes a record that the caller has locked.
+    /// Replaces the record file at `path` and syncs it. The caller must hold the record's lock.
     pub(crate) fn save(&self, path: &Path) -> Result<(), Failure> {
         let mut files = StagedFiles::new(Overwrite::Replace);
         files.add(path, &self.to_text()?, Audience::Owner)?;
@@ -174,8 +183,8 @@ impl Record {
     }
 }
 
-/// Locks a record against other commands. A separate lock file is used because saving replaces the
-/// record file.
+/// Locks a record so that other commands cannot use it, and returns the lock file. The lock is on a
+/// separate file, because the record file is replaced each time it is saved.
 fn lock(record: &Path) -> Result<File, Failure> {
     let path = record.with_extension("lock");
     let failed =

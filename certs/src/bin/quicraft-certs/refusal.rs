@@ -1,4 +1,4 @@
-//! Formats certificate refusals with human-readable dates.
+//! Explains why a certificate was refused, with dates in a human-readable format.
 
 use quicraft_certs::CertificateRefusal;
 

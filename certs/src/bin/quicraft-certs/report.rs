@@ -31,14 +31,15 @@ impl Report {
         }
     }
 
-    /// Marks the result as negative, with exit code 1.
+    /// Sets exit code 1 and marks the report as not OK. Use this when the command ran but its check
+    /// found a problem.
     pub(crate) fn mark_failed(&mut self) {
         self.ok = false;
         self.exit = 1;
     }
 
-    /// Sets the exit code. `write_error_exit` is used if the output cannot be written, and must
-    /// differ from every code that represents a result.
+    /// Sets the exit code to `code`. If the output cannot be written, the command exits with
+    /// `write_error_exit` instead. Choose a value for it that scripts cannot mistake for a result.
     pub(crate) const fn exit_with(&mut self, code: u8, write_error_exit: u8) {
         self.exit = code;
         self.write_error_exit = write_error_exit;
@@ -59,7 +60,7 @@ impl Report {
         self.warnings.push(warning.into());
     }
 
-    /// Adds a field to the JSON object.
+    /// Adds a field to the object that is printed with `--json`.
     pub(crate) fn field(&mut self, name: &str, value: impl Into<Value>) {
         self.fields.insert(name.to_owned(), value.into());
     }
@@ -82,8 +83,9 @@ impl Report {
     }
 }
 
-/// Writes to stdout and stderr. If a write fails, returns `write_error_exit` instead of `exit`, so
-/// that a script does not continue without the output.
+/// Writes `out` to stdout and `err` to stderr, and returns `exit` as the exit code. If a write
+/// fails, returns `write_error_exit` instead, so that a script does not continue without the
+/// output.
 pub(crate) fn write_both(out: &str, err: &str, exit: u8, write_error_exit: u8) -> ExitCode {
     let written = io::stdout()
         .write_all(out.as_bytes())

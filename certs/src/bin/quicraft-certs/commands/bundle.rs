@@ -16,13 +16,14 @@ use crate::pem::{certificates, crls, facts};
 use crate::report::Report;
 use crate::values::cluster_name;
 
-/// Combine several CAs and their CRLs into one directory for nodes, for a CA rotation
+/// Combine several CAs and their CRLs into one directory, so that nodes trust all of them during a
+/// CA rotation
 #[derive(Debug, Args)]
 pub(crate) struct Bundle {
     /// A CA certificate or bundle (repeatable)
     #[arg(long, value_name = "FILE", required = true)]
     ca: Vec<PathBuf>,
-    /// A CRL file (repeatable). If any CRL is given, every CA needs one
+    /// A CRL file (repeatable). If you pass any CRL, you must pass a CRL for every CA
     #[arg(long, value_name = "FILE")]
     crl: Vec<PathBuf>,
     /// Output directory for ca.crt and crl.pem, created if needed
@@ -91,7 +92,7 @@ impl Bundle {
         Ok(report)
     }
 
-    /// Reads all CAs, skipping duplicates.
+    /// Reads the CA certificates from all `--ca` files, skipping duplicates.
     fn members(&self) -> Result<Vec<Member<'_>>, Failure> {
         let mut members: Vec<Member<'_>> = Vec::new();
         for path in &self.ca {
@@ -114,7 +115,7 @@ impl Bundle {
         Ok(members)
     }
 
-    /// Returns the cluster that the CAs belong to, and fails if they disagree.
+    /// Returns the cluster that the CAs belong to. Fails if they belong to different clusters.
     fn cluster_of(&self, members: &[Member<'_>]) -> Result<ClusterName, Failure> {
         let mut cluster = self.cluster.clone();
         for Member { facts, path, .. } in members {
@@ -138,8 +139,8 @@ impl Bundle {
         cluster.ok_or_else(|| Failure::usage("none of the CAs names a cluster; add --cluster NAME"))
     }
 
-    /// Reads all CRLs. Each must be signed by one of the CAs, and if there are any, every CA must
-    /// have one.
+    /// Reads the CRLs from all `--crl` files. Fails if a CRL is not signed by any of the CAs in
+    /// `members`, or if only some of the CAs have a CRL.
     fn lists(
         &self,
         members: &[Member<'_>],
@@ -196,8 +197,8 @@ impl Bundle {
     }
 }
 
-/// Fails on an expired CA, which can only have been included by mistake, and warns about a CA that
-/// is not valid yet.
+/// Checks the validity period of each CA. An expired CA is an error, because it can only have been
+/// included by mistake. A CA that is not valid yet causes a warning.
 fn expect_dates(members: &[Member<'_>], report: &mut Report) -> Result<(), Failure> {
     let now = WallClock::system().now().as_secs();
     for Member { facts, path, .. } in members {
@@ -220,7 +221,8 @@ fn expect_dates(members: &[Member<'_>], report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-/// Fails on a CRL that is past its grace period, and warns about one that is merely overdue.
+/// Checks that no CRL is overdue for an update. An overdue CRL causes a warning during its grace
+/// period, and an error afterwards.
 fn expect_fresh(trust: &Trust, report: &mut Report) -> Result<(), Failure> {
     let now = WallClock::system().now();
     let Some(stale) = trust.crl_staleness(now) else {

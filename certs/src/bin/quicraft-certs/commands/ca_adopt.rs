@@ -1,5 +1,5 @@
-//! The `ca adopt` command, which creates a record for a CA that was created with the library or
-//! whose record was lost.
+//! The `ca adopt` command, which creates the record of issued certificates for an existing CA. A CA
+//! needs this if it was created with the library, or if its record was lost.
 
 use std::iter;
 
@@ -12,7 +12,8 @@ use crate::folder::{CRL_FILE, report_files};
 use crate::record::Record;
 use crate::report::Report;
 
-/// Create a record for a CA that has none, importing the revocations in its crl.pem
+/// Create the missing certificate record for an existing CA, and import the revocations from its
+/// crl.pem
 #[derive(Debug, Args)]
 pub(crate) struct Adopt {
     #[command(flatten)]

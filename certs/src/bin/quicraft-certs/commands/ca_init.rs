@@ -13,7 +13,8 @@ use crate::record::Record;
 use crate::report::Report;
 use crate::values::cluster_name;
 
-/// Create a CA for one cluster: ca.crt, a private key, and a record next to the key
+/// Create a CA for one cluster. Writes ca.crt, a private key, and a record of issued certificates
+/// next to the key
 #[derive(Debug, Args)]
 pub(crate) struct Init {
     /// The cluster name, such as prod.example. The CA only issues certificates for this cluster
@@ -22,15 +23,16 @@ pub(crate) struct Init {
     /// Output directory for the CA's certificate, created if needed
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Output file for the CA's key, in a different directory. Anyone with this key can issue node
-    /// certificates
+    /// Output file for the CA's private key, which must not be in the --out directory. Anyone with
+    /// this key can issue node certificates
     #[arg(long, value_name = "FILE")]
     ca_key: PathBuf,
     /// Validity period of the CA in days
     #[arg(long, value_name = "N", default_value_t = 3650)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=36_500))]
     days: u64,
-    /// Replace an existing CA, after which its certificates can no longer be revoked
+    /// Replace an existing CA. The certificates that the old CA issued can then no longer be
+    /// revoked
     #[arg(long)]
     overwrite: bool,
 }
@@ -80,8 +82,10 @@ impl Init {
         Ok(report)
     }
 
-    /// Fails if a CA already exists at these paths. Its key and record are needed for as long as
-    /// any node uses one of its certificates, so the error does not recommend `--overwrite`.
+    /// Fails if a CA already exists at the output paths, unless `--overwrite` was given.
+    ///
+    /// The error message does not recommend `--overwrite`, because the existing key and record are
+    /// needed for as long as any node uses a certificate from that CA.
     fn expect_no_ca(&self, record: &Path, certificate: &Path) -> Result<(), Failure> {
         let places = [
             (record, "--ca-key"),
@@ -100,7 +104,7 @@ impl Init {
     }
 }
 
-/// Returns whether two paths refer to the same directory, however they are spelled.
+/// Returns whether two paths refer to the same directory, even if they are written differently.
 fn same_folder(one: &Path, other: &Path) -> bool {
     match (one.canonicalize(), other.canonicalize()) {
         (Ok(one), Ok(other)) => one == other,

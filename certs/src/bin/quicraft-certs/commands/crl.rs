@@ -16,7 +16,7 @@ use crate::folder::{BUNDLE_ALL, CRL_FILE, commit, overwrite};
 use crate::pem::crls;
 use crate::report::Report;
 
-/// Regenerate crl.pem. Nodes refuse all peers once it is a day past its next update
+/// Regenerate crl.pem. Nodes refuse all peers once their CRL is a day overdue for an update
 #[derive(Debug, Args)]
 pub(crate) struct Crl {
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub(crate) struct ListArgs {
     /// Output file [default: crl.pem in the CA's directory]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Replace the file even if it is not an older CRL of this CA
+    /// Replace the output file even if it contains something other than an older CRL from this CA
     #[arg(long)]
     overwrite: bool,
 }
@@ -50,14 +50,16 @@ impl Crl {
     }
 }
 
-/// The output path of a CRL and the policy for an existing file at that path.
+/// The path to write a CRL to, and whether an existing file at that path may be replaced.
 type Target = (PathBuf, Overwrite);
 
 impl ListArgs {
-    /// Checks that the CRL may be written, before anything is revoked.
+    /// Returns the output path for the new CRL, after checking that the file may be written. Call
+    /// this before revoking anything.
     ///
-    /// Also imports the revocations in the existing CRL into the record. A record restored from a
-    /// backup may lack them, and the new CRL would then make those certificates valid again.
+    /// This also copies the revocations from the existing CRL into the CA's record. A record that
+    /// was restored from a backup may lack some revocations, and the new CRL would then make those
+    /// certificates valid again.
     pub(crate) fn expect_target(
         &self,
         open: &mut OpenAuthority,
@@ -84,7 +86,7 @@ impl ListArgs {
         Ok((path, overwrite(self.overwrite || former.is_some())))
     }
 
-    /// Writes a CRL that lists every revoked certificate in the record.
+    /// Writes a CRL that lists every certificate that the CA's record marks as revoked.
     pub(crate) fn write(
         &self,
         open: &mut OpenAuthority,
@@ -135,8 +137,10 @@ impl ListArgs {
     }
 }
 
-/// Returns the newest CRL in the file, or `None` if the file does not exist. Fails unless the file
-/// contains CRLs of this CA and of no other, because replacing it would lose data.
+/// Returns the newest CRL in the file at `path`, or `None` if the file does not exist.
+///
+/// Fails if the file contains no CRL, or contains a CRL from a CA other than `authority`. Replacing
+/// such a file would lose data.
 pub(crate) fn former_list(path: &Path, authority: &Authority) -> Result<Option<CrlFacts>, Failure> {
     if !path.exists() {
         return Ok(None);

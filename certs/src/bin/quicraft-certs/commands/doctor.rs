@@ -20,11 +20,13 @@ use crate::refusal::in_words;
 use crate::report::Report;
 use crate::values::{cluster_name, node_id};
 
-/// How long before a trusted CA expires to start warning: half a year, in seconds. Every node must
-/// trust the new CA before any node presents a certificate from it.
+/// `doctor` warns about a trusted CA that expires within this many seconds (half a year).
+///
+/// The warning comes early because every node must trust the new CA before any node can use a
+/// certificate from it.
 const CA_NOTICE: u64 = 180 * DAY;
 
-/// Check a node's directory and suggest fixes. Exits with 1 if the node would not start
+/// Check a node's certificate directory and suggest fixes. Exits with 1 if the node would not start
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
     /// The directory with ca.crt, node-N.crt, node-N.key and optionally crl.pem
@@ -36,13 +38,14 @@ pub(crate) struct Doctor {
     /// The cluster that the certificates must belong to
     #[arg(long, value_name = "NAME", value_parser = cluster_name)]
     cluster: Option<ClusterName>,
-    /// Accept a key that other users can read, like the node setting of the same name. Needed for a
-    /// Kubernetes Secret with fsGroup
+    /// Accept a key file that other users can read, as the node setting of the same name does. This
+    /// is needed for a Kubernetes Secret with fsGroup
     #[arg(long)]
     allow_insecure_key_permissions: bool,
 }
 
-/// The clock difference to tolerate, in seconds. Certificates are backdated by the same amount.
+/// How far the local clock may be behind without causing an error, in seconds. New certificates are
+/// backdated by the same amount.
 const CLOCK_SKEW: u64 = 5 * 60;
 
 impl Doctor {
@@ -135,8 +138,8 @@ impl Findings {
     }
 }
 
-/// The directory being checked and its contents. Unreadable files are omitted here, because loading
-/// the node's credentials reports them.
+/// The directory that `doctor` is checking, with the CAs and CRLs found in it. Unreadable files are
+/// skipped, because they are reported later when the node's credentials are loaded.
 struct Inspection<'a> {
     doctor: &'a Doctor,
     now: u64,
@@ -147,8 +150,8 @@ struct Inspection<'a> {
 }
 
 impl Inspection<'_> {
-    /// Checks for files that should not be present, and whether other users can write to the
-    /// directory.
+    /// Reports files that do not belong in the directory, such as the CA's private key. Also
+    /// reports an error if other users can write to the directory.
     fn check_directory(&self, names: &BTreeSet<String>, findings: &mut Findings) {
         let folder = &self.doctor.folder;
         #[cfg(unix)]
@@ -222,8 +225,11 @@ impl Inspection<'_> {
         }
     }
 
-    /// Warns about CAs without a CRL, whose certificates a node that uses CRLs refuses. With only
-    /// one CA, the node refuses its own certificate too, which loading the credentials reports.
+    /// Warns about each CA that has no CRL although the directory uses CRLs. The node would refuse
+    /// all certificates from such a CA.
+    ///
+    /// The check is skipped if there is only one CA. In that case the node refuses its own
+    /// certificate too, and the problem is reported when its credentials are loaded.
     fn check_crls(&self, findings: &mut Findings) {
         if self.authorities.len() == 1 || self.lists.is_empty() {
             return;
@@ -244,8 +250,10 @@ impl Inspection<'_> {
         }
     }
 
-    /// Detects a slow local clock from a CRL that was issued in the future. Certificates are
-    /// backdated, and their dates are checked when the credentials are loaded.
+    /// Reports that the local clock is behind if a CRL appears to have been issued in the future.
+    ///
+    /// Certificate dates are not used here, because certificates are backdated. Their dates are
+    /// checked when the credentials are loaded.
     fn check_clock(&self, findings: &mut Findings) {
         let lists = self
             .lists
@@ -265,7 +273,8 @@ impl Inspection<'_> {
         }
     }
 
-    /// Loads the node's credentials, and reports any error and upcoming expiries.
+    /// Loads the node's credentials and reports any error. Also warns if the certificate or a CRL
+    /// is due to be replaced.
     fn check_node(&self, node: NodeId, findings: &mut Findings, report: &mut Report) {
         let Doctor {
             folder, cluster, ..
@@ -360,8 +369,8 @@ impl Inspection<'_> {
         self.authorities.len().max(1)
     }
 
-    /// Returns the command that writes a bundle of `authorities` CAs, with a CRL for each if the
-    /// directory uses CRLs.
+    /// Returns a suggested command line that rewrites the CA bundle. `authorities` is the number of
+    /// CAs to include. If the directory uses CRLs, the command also takes one CRL for each CA.
     fn new_bundle(&self, authorities: usize) -> String {
         let each = if self.crl.exists() {
             " --ca FILE --crl FILE"
@@ -375,8 +384,9 @@ impl Inspection<'_> {
         )
     }
 
-    /// Returns the command that refreshes the directory's CRLs. With several CAs, the CRLs must be
-    /// bundled so that one CRL does not replace them all.
+    /// Returns a suggested command line that regenerates the CRLs in the directory. If there are
+    /// several CAs, the suggestion also bundles their CRLs, so that the CRL of one CA does not
+    /// overwrite the others.
     fn new_lists(&self) -> String {
         let make = "quicraft-certs crl --ca DIR --ca-key FILE";
         match self.trusted() {

@@ -1,4 +1,5 @@
-//! The `fingerprint` command, which prints the public key hash that a roster can pin.
+//! The `fingerprint` command, which prints the hash of a public key. A roster entry can pin this
+//! hash to accept only that key.
 
 use std::path::PathBuf;
 

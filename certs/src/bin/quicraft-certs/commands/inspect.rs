@@ -17,7 +17,8 @@ use crate::failure::Failure;
 use crate::pem::{facts, hex, is_private_key, sections};
 use crate::report::Report;
 
-/// Print the certificates, signing requests and CRLs in a file. To validate, use verify
+/// Print the certificates, signing requests and CRLs in a file. Use `verify` to check whether a
+/// certificate is valid
 #[derive(Debug, Args)]
 pub(crate) struct Inspect {
     /// The PEM file to inspect

@@ -1,4 +1,4 @@
-//! The `needs-renewal` command, which reports through its exit code for use in scripts.
+//! The `needs-renewal` command, whose exit code tells a script whether to renew a certificate.
 
 use std::path::PathBuf;
 
@@ -10,23 +10,27 @@ use crate::failure::Failure;
 use crate::pem::first_certificate;
 use crate::report::Report;
 
-/// Check whether a certificate is due for renewal: exit 0 renew now, 1 not yet, 2 error
+/// Check whether a certificate is due for renewal, and report the answer as the exit code
 ///
-/// Renewal is due after two thirds of the validity period, or --within DAYS of expiry. An expired
-/// certificate is also due. If the result cannot be written, the exit code is always 2. In a
-/// script: if quicraft-certs needs-renewal --cert FILE; then ...; fi
+/// The exit codes are: exit 0 renew now, 1 not yet, 2 error. Renewal is due after two thirds of the
+/// validity period, or, with --within, the given number of days before expiry. An expired
+/// certificate is also due. If the output cannot be written, the exit code is always 2.
+///
+/// In a script, use: if quicraft-certs needs-renewal --cert FILE; then ...; fi
 #[derive(Debug, Args)]
 pub(crate) struct NeedsRenewal {
     /// The certificate to check
     #[arg(long, value_name = "FILE")]
     cert: PathBuf,
-    /// Renew this many days before expiry [default: after two thirds of the validity period]
+    /// Report that renewal is due this many days before expiry [default: after two thirds of the
+    /// validity period]
     #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u64).range(0..=36_500))]
     within: Option<u64>,
 }
 
 impl NeedsRenewal {
-    /// The exit code for all errors, because 1 means "not yet" for this command.
+    /// The exit code for all errors. The usual code 1 is not available, because this command uses
+    /// it to report that renewal is not due yet.
     const ERROR: u8 = 2;
 
     pub(crate) fn run(self) -> Result<Report, Failure> {
@@ -59,8 +63,10 @@ impl NeedsRenewal {
     }
 }
 
-/// Returns the time at which renewal is due: `within` days before expiry if given, and otherwise
-/// the same time as `Credentials::renewal_due`.
+/// Returns the Unix time at which a certificate is due for renewal.
+///
+/// If `within` is set, renewal is due that many days before expiry. Otherwise it is due after two
+/// thirds of the validity period, as in `Credentials::renewal_due`.
 pub(crate) const fn due(not_before: u64, not_after: u64, within: Option<u64>) -> u64 {
     match within {
         Some(days) => not_after.saturating_sub(days * DAY),

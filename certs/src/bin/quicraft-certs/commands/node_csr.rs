@@ -11,7 +11,7 @@ use crate::pem::{first_certificate, hex, key_hash};
 use crate::report::Report;
 use crate::values::NodeArgs;
 
-/// Run on the node: generate a private key and a signing request to send to the CA
+/// Generate a private key and a signing request to send to the CA. Run this command on the node
 #[derive(Debug, Args)]
 pub(crate) struct Csr {
     #[command(flatten)]
@@ -22,7 +22,8 @@ pub(crate) struct Csr {
     /// Use this key instead of generating one
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Replace existing node-N.key and node-N.csr files, but never a key that matches node-N.crt
+    /// Replace existing node-N.key and node-N.csr files. A key that matches node-N.crt is never
+    /// replaced
     #[arg(long)]
     overwrite: bool,
 }
@@ -67,8 +68,10 @@ impl Csr {
         Ok(report)
     }
 
-    /// Refuses to replace a key that matches the certificate next to it, even with `--overwrite`.
-    /// There is no other copy of that key, and the node cannot restart without it.
+    /// Fails if the output directory already holds a key and a matching certificate for this node.
+    ///
+    /// Such a key is not replaced even with `--overwrite`, because there is no other copy of it and
+    /// the node cannot restart without it.
     fn expect_no_key_in_use(&self) -> Result<(), Failure> {
         let key = key_file(&self.out, self.node.id);
         let certificate = certificate_file(&self.out, self.node.id);

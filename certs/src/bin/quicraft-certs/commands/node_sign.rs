@@ -10,8 +10,8 @@ use crate::failure::Failure;
 use crate::report::Report;
 use crate::values::NodeArgs;
 
-/// Run at the CA: issue a certificate for a signing request. The identity comes only from --cluster
-/// and --id
+/// Issue a certificate for a signing request. Run this command on the machine that has the CA's
+/// key. The node's identity is taken from --cluster and --id, not from the request
 #[derive(Debug, Args)]
 pub(crate) struct Sign {
     /// The signing request created by `node csr`

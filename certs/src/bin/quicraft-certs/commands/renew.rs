@@ -1,4 +1,4 @@
-//! The `renew` command, which issues a new certificate for a node's existing key or a new one.
+//! The `renew` command, which issues a new certificate for a node and optionally replaces its key.
 
 use std::path::PathBuf;
 
@@ -19,8 +19,8 @@ pub(crate) struct Renew {
     cert: PathBuf,
     #[command(flatten)]
     authority: AuthorityArgs,
-    /// Output directory [default: the directory of --cert, which requires the name node-N.crt and
-    /// --overwrite]
+    /// Output directory. Without this option, the certificate is renewed in place, which requires
+    /// --overwrite and a --cert file named node-N.crt
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Also generate a new key. Any roster that pins the old key must be updated
@@ -71,8 +71,10 @@ impl Renew {
         Ok(report)
     }
 
-    /// Returns the output directory. Only a file named `node-N.crt` is renewed in place. With any
-    /// other name, the new certificate would be written to a file that the node does not load.
+    /// Returns the directory to write the renewed certificate to.
+    ///
+    /// Without `--out`, the existing certificate must be named `node-N.crt`. The new certificate
+    /// always gets that name, so a node that loads a different file would not see it.
     fn folder(&self, node: NodeId) -> Result<PathBuf, Failure> {
         let folder = folder_of(&self.cert);
         match &self.out {

@@ -1,4 +1,5 @@
-//! The `revoke` command, which revokes one or all of a node's certificates and updates the CRL.
+//! The `revoke` command, which revokes one certificate or all certificates of a node, and updates
+//! the CRL.
 
 use std::path::{Path, PathBuf};
 
@@ -92,8 +93,8 @@ fn of_node(node: NodeId, open: &OpenAuthority) -> Result<Vec<String>, Failure> {
     Err(Failure::new("unknown_certificate", text))
 }
 
-/// Returns the serial number of the certificate in a file, which this CA must have signed. Adds the
-/// certificate to the record if it is missing.
+/// Returns the serial number of the certificate in the file at `path`. Fails if this CA did not
+/// sign the certificate. If the CA's record does not list the certificate yet, it is added.
 fn of_file(path: &Path, open: &mut OpenAuthority) -> Result<String, Failure> {
     let (der, facts) = first_certificate(path)?;
     open.issued(&der, path, "")?;

@@ -16,13 +16,15 @@ use crate::refusal::in_words;
 use crate::report::Report;
 use crate::values::{cluster_name, node_id};
 
-/// Check whether nodes would accept a certificate as both client and server. Exits with 1 if not
+/// Check whether nodes would accept a certificate as both client and server. Exits with 1 if they
+/// would refuse it
 #[derive(Debug, Args)]
 pub(crate) struct Verify {
     /// The certificate, followed by any intermediates
     #[arg(long, value_name = "FILE")]
     cert: PathBuf,
-    /// The trusted CAs: a file, or a directory with ca.crt and optionally crl.pem
+    /// The trusted CAs. Pass either a PEM file, or a directory that contains ca.crt and optionally
+    /// crl.pem
     #[arg(long, value_name = "PATH")]
     ca: PathBuf,
     /// The CRL file [default: crl.pem in the --ca directory, if it exists]
@@ -64,7 +66,9 @@ impl Verify {
         Ok(report)
     }
 
-    /// Validates the chain. Returns the identity, or the violated rule and a message with the fix.
+    /// Validates a certificate chain. The inner result holds the node identity if the chain is
+    /// accepted. Otherwise it holds the name of the violated rule and a message that suggests a
+    /// fix.
     fn validate(
         &self,
         chain: &[CertificateDer<'static>],
