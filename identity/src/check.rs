@@ -1,5 +1,5 @@
-//! Certificate validation, shared by dialers and acceptors. Checks that depend on which node the
-//! peer is happen after the TLS handshake.
+//! Validates a peer's certificate, for both outgoing and incoming connections. Checks that depend
+//! on the peer's node ID are made later, after the TLS handshake.
 
 use std::cell::Cell;
 use std::fmt;
@@ -22,9 +22,9 @@ use crate::{CertificateRefusal, NodeIdentity};
 
 /// The maximum number of certificates that a peer may present.
 ///
-/// This covers the peer's own certificate, the most intermediates that any setting allows, and the
-/// trusted CA, which some tools also send. Longer chains are refused before parsing, which bounds
-/// the work that a chain can cause.
+/// The limit allows for the peer's own certificate, the largest configurable number of
+/// intermediates, and the trusted CA, which some tools also send. A longer chain is refused before
+/// it is parsed, so that a peer cannot cause an unbounded amount of work.
 pub const MAX_PRESENTED: usize = TrustLimits::MAX_INTERMEDIATES + 2;
 
 /// The `serverAuth` OID (1.3.6.1.5.5.7.3.1), DER-encoded without tag and length.
@@ -43,8 +43,9 @@ pub enum PeerRole {
 }
 
 impl PeerRole {
-    /// Returns the usages that a node's certificate must permit, starting with the one for this
-    /// role. Both are required in both roles, because either node of a pair may dial.
+    /// Returns the two extended key usages that a node's certificate must permit, starting with the
+    /// usage that this role needs. Every certificate needs both usages, because either node of a
+    /// pair may initiate the connection.
     const fn usages(self) -> [Usage; 2] {
         match self {
             Self::Dialer => [Usage::ClientAuth, Usage::ServerAuth],
@@ -94,11 +95,11 @@ pub fn check(
     check_with(role, end_entity, intermediates, trust, now, true)
 }
 
-/// Validates the chain of an established link again, after time has passed or the [`Trust`] has
-/// been replaced.
+/// Validates the certificate chain of an established link again. Call this after time has passed or
+/// the [`Trust`] has been replaced.
 ///
-/// This performs the same checks as [`check()`], except that a CRL being stale is not an error.
-/// Certificates that a stale CRL revokes are still refused.
+/// This performs the same checks as [`check()`], except that it accepts a CRL that is overdue for
+/// an update. Certificates that such a CRL revokes are still refused.
 ///
 /// # Errors
 ///
@@ -116,7 +117,8 @@ pub fn recheck(
     check_with(role, end_entity, intermediates, trust, now, false)
 }
 
-/// Validates a chain. If `fresh_lists` is set, also refuses issuers whose CRL is past its grace
+/// Validates a certificate chain and returns the node identity in it. If `fresh_lists` is `true`,
+/// the chain is also refused when the CRL of one of its issuers is overdue by more than the grace
 /// period.
 fn check_with(
     role: PeerRole,
@@ -145,12 +147,13 @@ fn check_with(
     Ok(identity)
 }
 
-/// Checks that the leaf certificate explicitly permits `usage`.
+/// Checks that the leaf certificate explicitly permits the extended key usage `usage`. No signature
+/// is verified.
 ///
-/// webpki's default check accepts a certificate without extended key usages for any purpose. Its
-/// strict check also requires the usages on intermediates, where most CAs omit them. We therefore
-/// run the strict check on the leaf with no trust anchors, so `UnknownIssuer` means that the leaf
-/// itself passed. No signature is verified.
+/// Neither of webpki's usage checks fits on its own. The default check accepts a certificate that
+/// lists no extended key usages. The strict check also requires the usage on intermediates, where
+/// most CAs omit it. This function therefore runs the strict check with no trust anchors, so that
+/// only the leaf is examined. The error `UnknownIssuer` then means that the leaf passed.
 fn check_leaf_usage(
     certificate: &EndEntityCert<'_>,
     usage: Usage,
@@ -241,8 +244,8 @@ fn check_path(
 /// and most guidelines consider it adequate until 2030.
 const RSA_BITS_MIN: usize = 2_048;
 
-/// Refuses unsupported or undersized keys with a specific reason. TLS would refuse them too, but
-/// would only report a bad signature.
+/// Checks that the certificate's public key has a supported type and is large enough. TLS would
+/// refuse an unsuitable key too, but would only report a bad signature instead of the real reason.
 fn check_key(certificate: &EndEntityCert<'_>) -> Result<(), CertificateRefusal> {
     let der = certificate.subject_public_key_info();
     // The algorithm identifier follows the outer sequence's header and its own two-byte header.
@@ -265,8 +268,10 @@ fn check_key(certificate: &EndEntityCert<'_>) -> Result<(), CertificateRefusal> 
     }
 }
 
-/// Requires every certificate in the path to permit both usages or to omit the extension. An
-/// earlier check ensures that the leaf has the extension.
+/// Validates the extended key usages of each certificate in a path.
+///
+/// A certificate must either permit both `serverAuth` and `clientAuth`, or list no extended key
+/// usages at all. An earlier check ensures that the leaf certificate lists both.
 struct NodeUsages;
 
 impl ExtendedKeyUsageValidator for NodeUsages {
@@ -287,10 +292,12 @@ impl ExtendedKeyUsageValidator for NodeUsages {
 
 /// Extracts the node identity from a certificate without checking its issuer.
 ///
-/// The URI is taken from webpki, which also verifies the path, so that verification and
-/// identification cannot interpret the certificate differently. Because webpki skips unknown names
-/// and stops at the first malformed one, x509-parser also inspects all names. That second pass can
-/// only cause a refusal.
+/// The URI is read with webpki, which also verifies the path. Using one parser for both steps
+/// ensures that they interpret the certificate in the same way.
+///
+/// webpki skips unknown names and stops at the first malformed name, so all names are also
+/// inspected with x509-parser. This second pass can refuse the certificate, but never supplies the
+/// identity.
 pub(crate) fn read_identity(
     der: &CertificateDer<'_>,
     certificate: &EndEntityCert<'_>,
@@ -313,8 +320,11 @@ pub(crate) fn read_identity(
     })
 }
 
-/// Counts a certificate's URI names, including malformed ones. Refuses the certificate if it has a
-/// CA's key usages or another unreadable name.
+/// Returns the number of URIs among a certificate's subject alternative names, including malformed
+/// URIs.
+///
+/// Refuses the certificate if it may sign certificates or CRLs, or if a name of another type cannot
+/// be parsed.
 fn check_names(der: &CertificateDer<'_>) -> Result<usize, CertificateRefusal> {
     /// The context-specific tag of a URI in the subject alternative names.
     const URI_TAG: u32 = 6;

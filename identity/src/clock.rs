@@ -1,5 +1,7 @@
-//! The wall clock, which no other module in the workspace reads directly. It is needed for the
-//! dates in certificates and CRLs. All other timing uses the runtime's clock.
+//! Provides the wall-clock time, which is needed to check the dates in certificates and CRLs.
+//!
+//! No other module in the workspace reads the wall clock directly. All other timing uses the clock
+//! of the async runtime.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,10 +11,10 @@ use std::time::{Duration, SystemTime};
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
 
-/// A source of wall-clock time: either the system clock or a manually controlled one.
+/// A source of wall-clock time. It is either the system clock or a manually controlled clock.
 ///
-/// Certificate dates are compared in whole seconds, so the resolution is one second. Clones of a
-/// manual clock share the same time.
+/// The resolution is one second, because certificate dates are compared in whole seconds. Clones of
+/// a manual clock share the same time.
 #[derive(Clone, Default)]
 pub struct WallClock(Source);
 
@@ -37,8 +39,8 @@ impl WallClock {
 
     /// Returns the current time.
     ///
-    /// A system time before 1970 is reported as 1970. No certificate is valid at that time, so such
-    /// a broken clock admits no peers.
+    /// If the system clock is set to a time before 1970, the start of 1970 is returned. No
+    /// certificate is valid at that time, so a node with such a clock refuses all peers.
     #[must_use]
     #[expect(
         clippy::disallowed_methods,
@@ -93,14 +95,15 @@ impl TimeProvider for WallClock {
     }
 }
 
-/// Adds `by` to `time`, saturating on overflow.
+/// Returns `time` plus the duration `by`, saturating on overflow.
 pub fn after(time: UnixTime, by: Duration) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(
         time.as_secs().saturating_add(by.as_secs()),
     ))
 }
 
-/// Converts a certificate timestamp in seconds to a `UnixTime`, clamping dates before 1970.
+/// Converts a Unix timestamp from a certificate to a `UnixTime`. A date before 1970 becomes the
+/// start of 1970.
 pub fn from_timestamp(seconds: i64) -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }

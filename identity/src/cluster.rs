@@ -25,8 +25,11 @@ use thiserror::Error;
 pub struct ClusterName(Arc<str>);
 
 impl ClusterName {
-    /// The maximum length of a name in bytes. DNS names are limited to 253 bytes and the
-    /// `node-<id>.` prefix needs up to 26, which leaves room for a longer prefix.
+    /// The maximum length of a cluster name, in bytes.
+    ///
+    /// A node's DNS name is the cluster name with the prefix `node-<id>.`, which takes up to 26
+    /// bytes. This limit keeps the DNS name below its maximum of 253 bytes, with room for a longer
+    /// prefix.
     pub const MAX_BYTES: usize = 180;
 
     /// The maximum length of a DNS label in bytes (RFC 1035).

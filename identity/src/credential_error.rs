@@ -26,7 +26,7 @@ pub enum CredentialError {
         /// The offending path.
         file: String,
     },
-    /// The file exceeds the size limit for its kind of content.
+    /// The file is larger than the limit for this kind of file.
     #[error("{file} has more than {limit} bytes; it is probably the wrong file")]
     FileTooLarge {
         /// The path of the file.
@@ -115,7 +115,7 @@ pub enum CredentialError {
     Refused {
         /// The path of the certificate file.
         file: String,
-        /// The role in which the certificate was checked.
+        /// The role (dialer or acceptor) for which the certificate was checked.
         role: PeerRole,
         /// The reason for the refusal.
         #[source]

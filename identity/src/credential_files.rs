@@ -1,4 +1,5 @@
-//! Credential file paths, and reading those files with size and permission checks.
+//! Holds the paths of a node's credential files, and reads the files after checking their size and
+//! permissions.
 
 use std::fs::{self, File, Metadata};
 use std::io::Read;
@@ -9,8 +10,8 @@ use zeroize::Zeroizing;
 
 use crate::CredentialError;
 
-/// The maximum size of a key file in bytes. An RSA-8192 key needs 6.5 KiB, which leaves room for
-/// comments.
+/// The maximum size of a key file, in bytes. Even an RSA-8192 key needs only 6.5 KiB, so the limit
+/// leaves room for comments in the file.
 pub(crate) const MAX_KEY_BYTES: usize = 64 * 1024;
 
 /// The maximum size of a certificate file or CA bundle in bytes, enough for several hundred
@@ -63,10 +64,12 @@ impl CredentialFiles {
         self
     }
 
-    /// Returns a stamp that changes whenever one of the files is modified or replaced, or when its
-    /// metadata becomes unreadable or readable again.
+    /// Returns a [`FileStamp`] that summarizes the current metadata of the files, for detecting
+    /// changes.
     ///
-    /// On Unix, the stamp changes even if the new file has the same size and modification time.
+    /// The result changes whenever a file is modified or replaced. It also changes when the
+    /// metadata of a file becomes unreadable or readable again. On Unix, a change is detected even
+    /// if the new file has the same size and modification time.
     pub fn stamp(&self) -> FileStamp {
         let paths = [&self.ca, &self.cert, &self.key]
             .into_iter()
@@ -86,16 +89,20 @@ impl CredentialFiles {
     }
 }
 
-/// A snapshot of the credential files' metadata. Compare two stamps to detect a change without
-/// reading the files.
+/// The metadata of the credential files at one point in time. Compare two values to detect that a
+/// file has changed, without reading the files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileStamp(Vec<Option<(u64, SystemTime, Version)>>);
 
-/// The inode number and the time of the last status change, in seconds and nanoseconds.
+/// A file's inode number, followed by the seconds and nanoseconds of its last status change
+/// (ctime).
 type Version = (u64, i64, i64);
 
-/// Returns the parts of the metadata that a program cannot set. Some tools give every file the same
-/// modification time, and a renewed certificate often has the same size as the old one.
+/// Returns a file's inode number and status change time, which programs cannot set directly.
+///
+/// Size and modification time are not enough to detect a change. Some tools give every file the
+/// same modification time, and a renewed certificate often has the same size as the old
+/// certificate.
 #[cfg(unix)]
 fn version(metadata: &Metadata) -> Version {
     use std::os::unix::fs::MetadataExt;
@@ -139,8 +146,8 @@ pub fn read_certificates(path: &Path) -> Result<Zeroizing<Vec<u8>>, CredentialEr
     read_file(path, MAX_CERTIFICATE_BYTES, false)
 }
 
-/// Reads a file of at most `limit` bytes. If `private` is set, refuses a file that other users can
-/// access.
+/// Reads a file, and fails if it is larger than `limit` bytes. If `private` is `true`, also fails
+/// if other users can access the file.
 pub(crate) fn read_file(
     path: &Path,
     limit: usize,

@@ -25,8 +25,8 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct CredentialSettings {
-    /// The limits on this node's and its peers' certificate chains. Defaults to one intermediate
-    /// and a 24-hour grace period for CRLs.
+    /// The limits that apply to the certificate chains of this node and its peers. By default, a
+    /// chain may have one intermediate, and a CRL may be up to 24 hours overdue.
     pub limits: TrustLimits,
     /// The cluster that the certificate must belong to. By default, any cluster is accepted.
     pub expected_cluster: Option<ClusterName>,
@@ -96,8 +96,9 @@ impl Credentials {
     ///
     /// This blocks for a few milliseconds while it reads the files and verifies signatures.
     ///
-    /// A CRL that is past its grace period is an error, because the node would refuse every peer. A
-    /// stale CRL within its grace period is accepted and reported by [`Trust::crl_staleness`].
+    /// Loading fails if a CRL is overdue by more than the grace period, because the node would
+    /// refuse every peer. A CRL that is overdue by less is accepted, and [`Trust::crl_staleness`]
+    /// reports it.
     ///
     /// # Errors
     ///
@@ -179,9 +180,11 @@ impl Credentials {
         Ok(credentials)
     }
 
-    /// Validates this node's certificate at time `now`, as a peer with the same [`Trust`] would.
+    /// Checks whether a peer with the same [`Trust`] would accept this node's certificate at the
+    /// time `now`.
     ///
-    /// The result applies to both roles, because they have the same requirements.
+    /// The result applies to both outgoing and incoming connections, because the requirements are
+    /// the same.
     ///
     /// # Errors
     ///
@@ -299,8 +302,8 @@ fn expect_identity(
     Ok(())
 }
 
-/// Parses exactly one private key. All intermediate copies are zeroed; the returned signing key
-/// holds its own.
+/// Parses PEM data that must contain exactly one private key. The returned signing key holds its
+/// own copy of the key, and all temporary copies are zeroed.
 fn read_key(pem: &[u8], file: &str) -> Result<Arc<dyn rustls::sign::SigningKey>, CredentialError> {
     let mut keys: Vec<PrivateKeyDer<'static>> = read_objects(pem, file)?;
     let file = || file.to_owned();
@@ -324,7 +327,8 @@ fn read_key(pem: &[u8], file: &str) -> Result<Arc<dyn rustls::sign::SigningKey>,
 
 /// Returns the SHA-256 hash of the public key that belongs to a PEM private key.
 ///
-/// This is the hash that a roster pins. `origin` names the input in error messages.
+/// A roster entry can pin this hash to accept only this key. `origin` is the name, such as a file
+/// path, by which error messages refer to the input.
 ///
 /// # Errors
 ///

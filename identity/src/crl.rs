@@ -1,5 +1,5 @@
-//! Certificate revocation lists (CRLs), which are parsed once on load and expire after a grace
-//! period.
+//! Parses certificate revocation lists (CRLs) and tracks when they expire. Each CRL is parsed once,
+//! when it is loaded. It expires when its update is overdue by more than a grace period.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ impl RevocationList {
         })
     }
 
-    /// Returns the raw name of the signing CA, as it appears in a certificate's issuer field.
+    /// Returns the DER-encoded name of the CA that signed this CRL, in the same form as the issuer
+    /// field of a certificate.
     pub(crate) fn issuer(&self) -> &[u8] {
         self.list.issuer()
     }
@@ -45,12 +46,14 @@ impl RevocationList {
             && self.list.issuing_distribution_point() == older.list.issuing_distribution_point()
     }
 
-    /// Returns whether the CRL is past its grace period, so that new handshakes are refused.
+    /// Returns whether the CRL's update is overdue by at least the grace period `grace`. New
+    /// handshakes are refused from then on.
     pub(crate) fn is_past(&self, grace: Duration, now: UnixTime) -> bool {
         now >= after(self.next_update, grace)
     }
 
-    /// Returns the CRL's next update time and its expiry stage at `now`.
+    /// Returns when the CRL's next update is due, and how close the CRL is to expiry at the time
+    /// `now`.
     pub(crate) fn due(&self, grace: Duration, now: UnixTime) -> CrlDue {
         let stage = if self.is_past(grace, now) {
             CrlStage::Refusing
@@ -70,35 +73,36 @@ impl RevocationList {
     }
 }
 
-/// How long before a CRL's next update to start warning about it.
+/// The length of the warning period that precedes a CRL's next update.
 ///
-/// This is 12 hours, half the default grace period, so that peers are not refused before an
-/// operator has had a chance to react.
+/// The value is 12 hours, which is half the default grace period. The warning gives an operator
+/// time to react before any peer is refused.
 pub const CRL_NOTICE: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// The stages that a CRL passes through as it expires. Later stages compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum CrlStage {
-    /// The next update is more than [`CRL_NOTICE`] away.
+    /// The time until the CRL is due for an update is longer than [`CRL_NOTICE`].
     Fresh,
-    /// The next update is due within [`CRL_NOTICE`].
+    /// The CRL is due for an update within [`CRL_NOTICE`].
     Near,
-    /// The update is overdue, but new handshakes still succeed during the grace period.
+    /// The CRL is overdue for an update, but new handshakes still succeed during the grace period.
     Stale,
-    /// The grace period is over. New handshakes are refused, but established links stay open.
+    /// The CRL is overdue for an update, and the grace period has ended. New handshakes are
+    /// refused, but established links stay open.
     Refusing,
 }
 
-/// The status of the CRL with the earliest next update.
+/// The expiry status of the CRL that is due for an update first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrlDue {
-    /// The name of the CA, quoted and escaped.
+    /// The name of the CA that issued the CRL, quoted and escaped.
     pub issuer: String,
     /// The time when the next CRL is due, as a Unix timestamp.
     pub next_update: u64,
-    /// The CRL's current expiry stage.
+    /// The stage that the CRL has reached on its way to expiry.
     pub stage: CrlStage,
 }
 
@@ -109,12 +113,12 @@ pub struct CrlDue {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrlStaleness {
-    /// The name of the CA, quoted and escaped.
+    /// The name of the CA that issued the CRL, quoted and escaped.
     pub issuer: String,
     /// The time when the next CRL was due, as a Unix timestamp.
     pub next_update: u64,
     /// The time elapsed since the next CRL was due.
     pub overdue: Duration,
-    /// Whether the grace period is over, so that new handshakes are refused.
+    /// Whether the grace period has ended. If `true`, new handshakes are refused.
     pub refusing: bool,
 }

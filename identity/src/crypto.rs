@@ -13,8 +13,8 @@ use rustls_pki_types::PrivateKeyDer;
 
 /// Returns the crypto provider used for all handshakes and certificate checks.
 ///
-/// The process-wide default provider is never used, because other libraries in the application may
-/// set it, possibly to conflicting values.
+/// This crate never uses the process-wide default provider of rustls, because other libraries in
+/// the application may set that default and may disagree about it.
 pub(crate) fn provider() -> &'static Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(chosen()));
     &PROVIDER
@@ -42,13 +42,13 @@ fn chosen() -> CryptoProvider {
     }
 }
 
-/// Converts a private key to a signing key. The caller must zero the input.
+/// Converts a private key to a signing key. The caller is responsible for zeroing `key` afterwards.
 pub(crate) fn signing_key(key: &PrivateKeyDer<'_>) -> Result<Arc<dyn SigningKey>, rustls::Error> {
     library::sign::any_supported_type(key)
 }
 
-/// Computes a SHA-256 hash with the crypto provider, which avoids depending on a second
-/// implementation.
+/// Returns the SHA-256 hash of `data`. The hash is computed by the rustls crypto provider, so that
+/// this crate needs no second SHA-256 implementation.
 #[expect(
     clippy::expect_used,
     clippy::missing_panics_doc,

@@ -1,5 +1,7 @@
-//! Parses certificates, CRLs and keys with x509-parser, which exposes every field. This parser may
-//! cause a certificate to be refused, but the identity always comes from the parser in `check`.
+//! Parses certificates, CRLs and keys with x509-parser, which exposes every field.
+//!
+//! The results may be used to refuse a certificate, but not to identify a node. The node identity
+//! is always read with webpki, in the `check` module.
 
 use rustls_pki_types::UnixTime;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Error};

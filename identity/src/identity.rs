@@ -53,7 +53,8 @@ impl NodeIdentity {
         format!("{SCHEME}{}{PATH}{}", self.cluster, self.node)
     }
 
-    /// Returns the DNS name that dialers send in SNI: `node-<id>.<cluster>`.
+    /// Returns the node's DNS name, `node-<id>.<cluster>`. Peers send this name as the TLS server
+    /// name (SNI) when they connect to the node.
     pub fn dns_name(&self) -> String {
         format!("node-{}.{}", self.node, self.cluster)
     }
@@ -91,10 +92,10 @@ pub enum InvalidUri {
     /// The path is not `/node/` followed by an ID.
     #[error("the path of the URI is not /node/<id>")]
     Path,
-    /// The trust domain is not a valid cluster name.
+    /// The host part of the URI (the SPIFFE trust domain) is not a valid cluster name.
     #[error(transparent)]
     Cluster(#[from] InvalidClusterName),
-    /// The last segment is not a node ID in canonical decimal form.
+    /// The last segment of the URI's path is not a node ID in canonical decimal form.
     #[error(transparent)]
     Node(#[from] InvalidNodeId),
     /// The URI is not the canonical spelling of the identity.
@@ -228,7 +229,8 @@ mod tests {
             prop_assert!(NodeIdentity::parse_uri(&uri).is_err() || uri.starts_with(SCHEME));
         }
 
-        /// Generates nearly valid URIs, so that the later parsing rules are exercised too.
+        /// Uses URIs that are almost valid, so that the input passes the first parsing checks and
+        /// exercises the later checks too.
         #[test]
         fn accepted_uris_are_canonical(uri in "spiffe://[a-z.A-Z0-9-]{0,12}/node/[0-9+%/]{0,21}") {
             if let Ok(identity) = NodeIdentity::parse_uri(&uri) {

@@ -1,17 +1,18 @@
-//! Rate limiting for log lines about refused handshakes. Anyone who can reach the socket can
-//! cause refusals, and must not be able to fill the disk that way.
+//! Rate limiting for log lines about refused handshakes. Anyone who can reach the socket can cause
+//! a handshake to be refused, so without a limit an attacker could fill the disk with log lines.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The maximum number of log lines per second. This is enough to show every refused peer of a large
-/// cluster after a bad rotation. At about 200 bytes per line, an attack produces less than 200 MB
-/// per day.
+/// The maximum number of log lines per second about refused handshakes.
+///
+/// This is enough to show every refused peer of a large cluster after a faulty certificate
+/// rotation. At about 200 bytes per line, an attack produces less than 200 MB of logs per day.
 const LINES_PER_SECOND: u64 = 10;
 
-/// Allows a few log lines per second and counts the suppressed ones.
+/// A rate limiter that allows a few log lines per second, and counts the lines that it suppresses.
 ///
-/// The two counters are not updated atomically together, so under contention the limit may be off
-/// by a line. That is harmless.
+/// Its two counters are updated separately, so under contention it may allow one line too many or
+/// too few. That is harmless.
 #[derive(Debug, Default)]
 pub struct LogLimit {
     second: AtomicU64,
@@ -26,8 +27,11 @@ impl LogLimit {
         }
     }
 
-    /// Returns `None` if this line should be suppressed, and otherwise the number of lines
-    /// suppressed before it. `now` is the current time in seconds, from any fixed origin.
+    /// Decides whether a log line may be written. `now` is the current time in seconds, measured
+    /// from any fixed origin.
+    ///
+    /// Returns `None` if the line should be suppressed. Otherwise, returns the number of lines that
+    /// were suppressed before this line.
     pub fn admit(&self, now: u64) -> Option<u64> {
         if self.second.swap(now, Ordering::AcqRel) != now {
             let asked = self.asked.swap(1, Ordering::AcqRel);

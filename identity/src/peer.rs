@@ -1,4 +1,5 @@
-//! A peer's certificate after a completed handshake, with the chain kept for later revalidation.
+//! The certificate that a peer presented in a completed handshake. The whole chain is kept, so that
+//! it can be validated again later.
 
 use std::fmt;
 use std::sync::Arc;
@@ -95,8 +96,8 @@ impl PeerCertificate {
         self.valid_until.as_secs()
     }
 
-    /// Returns the SHA-256 hash of the public key (DER `SubjectPublicKeyInfo`), which a roster can
-    /// pin.
+    /// Returns the SHA-256 hash of the public key (DER `SubjectPublicKeyInfo`). A roster entry can
+    /// pin this hash to accept only this key.
     ///
     /// The hash does not change when a certificate is renewed with the same key. It equals the
     /// output of:

@@ -1,8 +1,10 @@
-//! PEM parsing that tolerates different encodings and layouts, but never silently skips a damaged
-//! section. Otherwise, a CA dropped from a bundle would go unnoticed until the next rotation.
+//! A PEM parser that tolerates different text encodings and layouts, but never silently skips a
+//! damaged section. If a damaged CA in a bundle were skipped, nobody would notice until the next
+//! certificate rotation.
 //!
-//! rustls-pki-types decodes the section bodies. This module finds the markers itself, because
-//! rustls-pki-types only recognizes them at the start of a line and ignores all other text.
+//! rustls-pki-types decodes the body of each section. This module finds the `BEGIN` and `END`
+//! markers itself, because rustls-pki-types only recognizes them at the start of a line and ignores
+//! all other text.
 
 use std::mem;
 
@@ -91,8 +93,8 @@ pub fn is_encrypted(pem: &[u8]) -> bool {
     decode(pem).is_ok_and(|text| text.contains("ENCRYPTED"))
 }
 
-/// Converts the input to UTF-8. The buffer is never reallocated, since that would leave copies of a
-/// key in memory.
+/// Converts PEM input from UTF-8 or UTF-16 to a string. The string is allocated once at its full
+/// size, because growing it could leave copies of a private key in memory.
 fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
     /// "BEGIN" in UTF-16. The pattern matches both byte orders.
     const WIDE: &[u8] = b"B\0E\0G\0I\0N";
@@ -127,8 +129,8 @@ fn decode(pem: &[u8]) -> Result<Zeroizing<String>, InvalidPem> {
     Ok(text)
 }
 
-/// Returns whether `character` is whitespace or a byte order mark, which can appear in the middle
-/// of concatenated files.
+/// Returns whether `character` is whitespace or a byte order mark. Byte order marks can appear in
+/// the middle of the input if several files were concatenated.
 fn is_blank(character: char) -> bool {
     character.is_whitespace() || character == '\u{feff}'
 }
@@ -142,7 +144,8 @@ fn first_line(text: &str) -> &str {
     text.split(['\n', '\r']).next().unwrap_or(text)
 }
 
-/// Returns the section label if the line `text` begins a section.
+/// Returns the label, such as `CERTIFICATE`, if `text` is a line that begins a PEM section. The
+/// closure `line` supplies the line number for errors.
 fn begin_label(text: &str, line: impl Fn() -> usize) -> Result<Option<&str>, InvalidPem> {
     if ["#", ";", "//"].iter().any(|mark| text.starts_with(mark)) {
         return Ok(None);
@@ -189,8 +192,8 @@ fn is_known(label: &str) -> bool {
     SectionKind::try_from(modern_label(label).as_bytes()).is_ok()
 }
 
-/// Maps a legacy label to its modern equivalent. OpenSSL still reads these labels, and Windows
-/// still writes one of them.
+/// Maps a legacy PEM label to its modern equivalent, and returns any other label unchanged. OpenSSL
+/// still accepts the legacy labels, and Windows still writes one of them.
 fn modern_label(label: &str) -> &str {
     match label {
         "X509 CERTIFICATE" => "CERTIFICATE",
@@ -199,7 +202,8 @@ fn modern_label(label: &str) -> &str {
     }
 }
 
-/// Returns whether a line looks like a marker whose dashes, case or spacing have been altered.
+/// Returns whether a line looks like a `BEGIN` or `END` marker with incorrect dashes, letter case
+/// or spacing.
 fn is_broken_marker(text: &str) -> bool {
     let mut words = text
         .split(|found: char| !found.is_ascii_alphanumeric())
@@ -218,7 +222,7 @@ fn is_broken_marker(text: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InvalidPem {
-    /// The input concatenates files with different encodings.
+    /// The input consists of concatenated files that have different text encodings.
     #[error(
         "the file mixes UTF-16 with another encoding; save each part as UTF-8 and concatenate \
          them again"
@@ -227,7 +231,7 @@ pub enum InvalidPem {
     /// The input is binary data rather than PEM text.
     #[error("the file is binary (DER or PKCS#12); convert it to PEM with openssl")]
     Binary,
-    /// A marker is malformed, or an end marker has no matching begin marker.
+    /// A `BEGIN` or `END` marker is malformed, or an `END` marker has no matching `BEGIN` marker.
     #[error(
         "line {line} has a malformed or unmatched marker; a section begins with -----BEGIN \
          LABEL----- and ends with -----END LABEL-----, five dashes each"
@@ -236,7 +240,8 @@ pub enum InvalidPem {
         /// The line number of the marker.
         line: usize,
     },
-    /// A begin marker is preceded by other text, such as a quote or the name of a setting.
+    /// A `BEGIN` marker is preceded by other text on the same line, such as a quotation mark or the
+    /// name of a setting.
     #[error(
         "line {line} has other text before -----BEGIN; remove that text, or comment out the line \
          with #"
@@ -245,7 +250,8 @@ pub enum InvalidPem {
         /// The line number of the marker.
         line: usize,
     },
-    /// A section has an unsupported label, and may contain data that the caller needs.
+    /// A section has an unsupported label. The section is not skipped, because it may contain data
+    /// that the caller needs.
     #[error(
         "line {line} begins an unsupported section {label}; convert it with openssl, or remove it"
     )]
@@ -255,7 +261,8 @@ pub enum InvalidPem {
         /// The section's label, quoted and escaped.
         label: String,
     },
-    /// A section's end marker is missing or has a different label.
+    /// A section has no `END` marker, or its `END` marker has a different label than its `BEGIN`
+    /// marker.
     #[error(
         "the section {label} that begins on line {line} has no matching end marker; the file may \
          be truncated"

@@ -1,5 +1,5 @@
-//! Reasons for refusing a certificate, in a detailed form for the local node and a coarse form for
-//! the peer.
+//! The reasons for refusing a certificate. The local node sees the full details, and the peer
+//! receives only a general category.
 
 use std::fmt;
 
@@ -18,13 +18,13 @@ pub enum CertificateRefusal {
     /// The peer presented no certificate.
     #[error("no certificate was presented")]
     NoCertificate,
-    /// No path leads from the certificate to a trusted CA.
+    /// The certificate does not chain to a trusted CA.
     #[error("the certificate is not issued by a trusted CA")]
     UnknownIssuer,
     /// A certificate in the path, or the trusted CA itself, has expired.
     #[error("a certificate in the chain has expired (not after {not_after}, now {now})")]
     Expired {
-        /// The last second of validity, as a Unix timestamp.
+        /// The last second in which the certificate was valid, as a Unix timestamp.
         not_after: u64,
         /// The local time, as a Unix timestamp.
         now: u64,
@@ -32,7 +32,7 @@ pub enum CertificateRefusal {
     /// A certificate in the path, or the trusted CA itself, is not valid yet.
     #[error("a certificate in the chain is not valid yet (not before {not_before}, now {now})")]
     NotYetValid {
-        /// The first second of validity, as a Unix timestamp.
+        /// The time when the certificate becomes valid, as a Unix timestamp.
         not_before: u64,
         /// The local time, as a Unix timestamp.
         now: u64,
@@ -48,11 +48,11 @@ pub enum CertificateRefusal {
         /// The local time, as a Unix timestamp.
         now: u64,
     },
-    /// CRLs are configured, but an issuer in the path has none.
+    /// CRLs are configured, but there is no CRL for one of the CAs in the certificate's chain.
     #[error("CRLs are configured, but none covers an issuer of this chain")]
     UnknownRevocationStatus,
-    /// A CRL has the issuer's name but is not signed by the issuer's key, or the issuer is not
-    /// allowed to sign CRLs.
+    /// A CRL names a CA in the chain as its issuer, but either the CRL is not signed by that CA's
+    /// key, or the CA is not allowed to sign CRLs.
     #[error("the CRL of an issuer is not signed by that issuer")]
     ForeignCrl,
     /// The identity is well formed but belongs to another cluster.
@@ -85,14 +85,16 @@ pub enum CertificateRefusal {
         /// The name, quoted, escaped and truncated to 128 characters.
         found: String,
     },
-    /// The certificate lacks `serverAuth` or `clientAuth` in its extended key usages, or a CA in
-    /// its path does not permit both. A node needs both because it may dial or accept.
+    /// The certificate's extended key usages lack `serverAuth` or `clientAuth`, or a CA in its
+    /// chain does not permit both usages. A node needs both usages, because it both initiates and
+    /// accepts connections.
     #[error("a certificate in the chain lacks the extended key usage {usage}")]
     MissingUsage {
         /// The missing usage.
         usage: Usage,
     },
-    /// The path, or the chain that the peer presented, has too many intermediates.
+    /// The certificate chain has too many intermediates. The limit applies both to the chain that
+    /// the peer presented and to the verified path to a trusted CA.
     #[error("the chain is too long, at most {limit} intermediates are allowed")]
     TooManyIntermediates {
         /// The configured maximum number of intermediates.
@@ -110,7 +112,8 @@ pub enum CertificateRefusal {
     /// A signature in the chain or in the handshake is invalid.
     #[error("a signature does not match its key")]
     BadSignature,
-    /// The certificate cannot be parsed, or the two parsers in use disagree about its contents.
+    /// The certificate cannot be parsed, or this crate's two parsers (webpki and x509-parser)
+    /// disagree about its contents.
     #[error("the certificate is malformed: {detail}")]
     BadEncoding {
         /// A description of the problem.
@@ -119,8 +122,8 @@ pub enum CertificateRefusal {
     /// A key or signature algorithm is too weak or is not supported.
     #[error("the chain uses a weak or unknown key or signature algorithm")]
     WeakOrUnknownKey,
-    /// The path verifier refused the chain for another reason, for example because it is too
-    /// expensive to verify.
+    /// webpki refused the certificate chain for another reason, for example because the chain is
+    /// too expensive to verify.
     #[error("the certificate is refused: {detail}")]
     Other {
         /// The verifier's error message.
@@ -132,9 +135,9 @@ pub enum CertificateRefusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Usage {
-    /// `serverAuth` (1.3.6.1.5.5.7.3.1), needed to accept connections.
+    /// The `serverAuth` usage (1.3.6.1.5.5.7.3.1), which a node needs to accept connections.
     ServerAuth,
-    /// `clientAuth` (1.3.6.1.5.5.7.3.2), needed to dial.
+    /// The `clientAuth` usage (1.3.6.1.5.5.7.3.2), which a node needs to initiate connections.
     ClientAuth,
 }
 
@@ -151,10 +154,11 @@ impl CertificateRefusal {
     /// Returns a less detailed error that is safe to send to the peer.
     ///
     /// QUIC copies the text of a TLS error into the frame that closes the connection, and the peer
-    /// is not yet authenticated at that point. Every reason therefore maps to a variant without
-    /// values, so that no local time, CRL date or name is disclosed. A stale CRL is reported as an
-    /// unknown revocation status, because its age would help an attacker who is waiting for it to
-    /// be ignored.
+    /// is not yet authenticated at that point. The returned error therefore contains no values,
+    /// such as the local time, a CRL date or a name.
+    ///
+    /// An overdue CRL is reported as an unknown revocation status. Revealing that the CRL is
+    /// overdue would help an attacker who hopes that the node will eventually ignore the CRL.
     pub const fn coarse(&self) -> CertificateError {
         match self {
             Self::UnknownIssuer => CertificateError::UnknownIssuer,
@@ -206,7 +210,8 @@ impl CertificateRefusal {
         }
     }
 
-    /// Returns advice for the certificate's operator on how to fix the problem.
+    /// Returns advice on how to fix the problem, addressed to the operator of the node that owns
+    /// the certificate.
     pub const fn advice(&self) -> &'static str {
         match self {
             Self::NoCertificate => "put the node's certificate first in this file",
@@ -240,7 +245,8 @@ impl CertificateRefusal {
     }
 }
 
-/// Creates the refusal for a certificate that cannot be parsed, from any parser's error.
+/// Returns [`CertificateRefusal::BadEncoding`] with `detail` as its description. Use this to
+/// convert the error of any certificate parser.
 pub fn malformed(detail: impl fmt::Display) -> CertificateRefusal {
     CertificateRefusal::BadEncoding {
         detail: detail.to_string(),

@@ -1,5 +1,7 @@
-//! A node's current credentials and their replacement at run time. A replacement only affects new
-//! handshakes. The owner of established links is notified so that it can revalidate them.
+//! Holds a node's current credentials, and replaces them while the node runs.
+//!
+//! New credentials are used only for new handshakes. The code that manages established links,
+//! normally the transport, is notified so that it can validate those links again.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -16,7 +18,8 @@ use crate::{CertificateRefusal, CredentialError, Credentials, NodeIdentity, Peer
 /// A callback that is invoked for every refused certificate.
 type Observer = Box<dyn Fn(PeerRole, &CertificateRefusal) + Send + Sync>;
 
-/// A callback that is invoked after each replacement, until it returns `false`.
+/// A callback that is invoked each time the credentials are replaced. It is removed when it returns
+/// `false`.
 type Follower = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Holds the credentials that new handshakes use.
@@ -39,8 +42,8 @@ struct Generation {
 }
 
 impl CredentialStore {
-    /// Creates a store. The initial credentials determine the node's identity and the clock for the
-    /// lifetime of the store.
+    /// Creates a store that holds `credentials`. The store keeps the node identity and the clock of
+    /// these initial credentials, even after the credentials are replaced.
     pub fn new(credentials: Credentials) -> Arc<Self> {
         Arc::new(Self {
             identity: credentials.identity().clone(),
@@ -62,15 +65,15 @@ impl CredentialStore {
 
     /// Replaces the credentials for all future handshakes.
     ///
-    /// The new credentials may no longer trust a connected peer, so the owner of established links
-    /// should then revalidate them with
+    /// A peer that is already connected may not be trusted under the new credentials. The code that
+    /// manages established links should therefore validate them again with
     /// [`PeerCertificate::recheck`](crate::PeerCertificate::recheck).
     ///
     /// # Errors
     ///
-    /// Returns a [`ReplaceError`] if the credentials have a different identity or are not currently
-    /// valid, which includes having a CRL that is past its grace period. The previous credentials
-    /// then remain in use.
+    /// Returns a [`ReplaceError`] if the new credentials have a different identity or are not
+    /// currently valid. Credentials are also invalid if one of their CRLs is overdue by more than
+    /// the grace period. After an error, the previous credentials remain in use.
     pub fn replace(&self, credentials: Credentials) -> Result<(), ReplaceError> {
         if credentials.identity() != &self.identity {
             return Err(ReplaceError::OtherIdentity {
@@ -102,7 +105,7 @@ impl CredentialStore {
         self.identity.clone()
     }
 
-    /// Returns a counter that starts at 1 and increases with each replacement.
+    /// Returns a counter that starts at 1 and increases each time the credentials are replaced.
     ///
     /// Established links should be revalidated whenever this value or
     /// [`Trust::authorities_ended`](crate::Trust::authorities_ended) changes.
@@ -110,7 +113,8 @@ impl CredentialStore {
         self.current.load().number
     }
 
-    /// Registers a callback that runs after each replacement, until it returns `false`.
+    /// Registers a callback that runs each time the credentials are replaced. The callback is
+    /// removed when it returns `false`.
     ///
     /// Use this to trigger revalidation of established links. The callback must return quickly and
     /// must not replace the credentials itself.
@@ -125,21 +129,24 @@ impl CredentialStore {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the current time of the clock used to validate certificates.
+    /// Returns the current time according to the clock that is used to validate certificates.
     pub fn now(&self) -> UnixTime {
         self.clock.now()
     }
 
-    /// Registers a callback that runs whenever a handshake refuses a certificate.
+    /// Registers a callback that runs whenever this node refuses a peer's certificate during a
+    /// handshake.
     ///
-    /// The callback receives the peer's role and the refusal, which it can count by
-    /// [`CertificateRefusal::label`]. Unlike the log, it is not rate limited.
+    /// The callback receives the peer's role and the reason for the refusal. To count refusals in a
+    /// metric, use [`CertificateRefusal::label`]. The callback runs for every refusal, whereas the
+    /// log lines about refusals are rate limited.
     ///
     /// The callback runs inside the handshake, so it must return quickly. The peer has not shown
-    /// that it holds the certificate's key, so the callback must not change any state about a node.
+    /// that it holds the certificate's key, so the callback must not change any state about the
+    /// node that the certificate names.
     ///
-    /// Returns `false` if a callback was already registered. Only one can be set for the lifetime
-    /// of the store.
+    /// Returns `false` if a callback was already registered. Only one callback can be set for the
+    /// lifetime of the store.
     pub fn on_refusal(
         &self,
         observer: impl Fn(PeerRole, &CertificateRefusal) + Send + Sync + 'static,
@@ -147,7 +154,8 @@ impl CredentialStore {
         self.observer.set(Box::new(observer)).is_ok()
     }
 
-    /// Reports a refusal to the observer and, subject to the rate limit, to the log.
+    /// Reports a refused certificate to the callback that was registered with [`Self::on_refusal`].
+    /// Also logs the refusal, unless the rate limit for log lines has been reached.
     pub(crate) fn report_refusal(
         &self,
         role: PeerRole,

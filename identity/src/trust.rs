@@ -21,8 +21,8 @@ pub struct TrustLimits {
     /// The maximum number of intermediates between a node's certificate and a trusted CA.
     ///
     /// Defaults to 1. Values above [`TrustLimits::MAX_INTERMEDIATES`] are refused when credentials
-    /// are loaded. The path verifier does not enforce the path length in a trusted CA's own
-    /// certificate, so this limit is what restricts the depth of subordinate CAs.
+    /// are loaded. webpki ignores the path length constraint in the certificate of a trusted CA, so
+    /// this setting is the only limit that applies in its place.
     pub max_intermediates: usize,
     /// How long after a CRL's `nextUpdate` time new handshakes are still accepted.
     ///
@@ -31,7 +31,8 @@ pub struct TrustLimits {
 }
 
 impl TrustLimits {
-    /// The largest allowed `max_intermediates`. The path verifier itself stops at a depth of 6.
+    /// The largest allowed value of [`TrustLimits::max_intermediates`]. webpki cannot verify a
+    /// chain with more than 6 intermediates.
     pub const MAX_INTERMEDIATES: usize = 6;
 }
 
@@ -69,10 +70,11 @@ impl Default for TrustLimits {
 pub struct Trust {
     cluster: ClusterName,
     pub(crate) anchors: Vec<TrustAnchor<'static>>,
-    /// The first and last valid second of each anchor, in the same order as `anchors`.
+    /// The validity period of each trusted CA, as its first and last valid second. The order is the
+    /// same as in `anchors`.
     periods: Vec<(UnixTime, UnixTime)>,
-    /// The newest CRL for each CA and scope. Older ones are dropped because webpki uses the first
-    /// match.
+    /// The newest CRL for each combination of CA and distribution point. Older CRLs are discarded,
+    /// because webpki uses the first CRL that matches.
     pub(crate) lists: Vec<RevocationList>,
     limits: TrustLimits,
 }
@@ -166,10 +168,10 @@ impl Trust {
         self.anchors.len()
     }
 
-    /// Returns the number of trusted CAs that have expired at `now`.
+    /// Returns the number of trusted CAs that have expired by the time `now`.
     ///
-    /// Established links should be revalidated when this number changes, because a peer's
-    /// certificate does not show when its CA expires.
+    /// Validate established links again when this number changes. Watching the peers' certificates
+    /// is not enough, because a certificate does not show when its CA expires.
     pub fn authorities_ended(&self, now: UnixTime) -> usize {
         let ended = self.periods.iter().filter(|(_, last)| now > *last);
         ended.count()
@@ -191,21 +193,24 @@ impl Trust {
         })
     }
 
-    /// Returns the earliest time at which a CRL becomes stale as a Unix timestamp, or `None` if
-    /// there are no CRLs.
+    /// Returns the Unix timestamp at which the first CRL is due for an update, or `None` if there
+    /// are no CRLs.
     pub fn crl_next_update(&self) -> Option<u64> {
         let ends = self.lists.iter().map(|list| list.next_update.as_secs());
         ends.min()
     }
 
-    /// Returns the status of the CRL that is due first, or `None` if there are no CRLs.
+    /// Returns the expiry status of the CRL that is due for an update first, or `None` if there are
+    /// no CRLs.
     pub fn crl_due(&self, now: UnixTime) -> Option<CrlDue> {
         let first = self.lists.iter().min_by_key(|list| list.next_update)?;
         Some(first.due(self.limits.crl_grace, now))
     }
 
-    /// Refuses a trusted CA that is outside its validity period. A CA renewed with the same name
-    /// and key may appear in the bundle twice, in which case one valid certificate is enough.
+    /// Checks that the trusted CA `anchor` is within its validity period at the time `now`.
+    ///
+    /// A CA that was renewed with the same name and key may appear in the bundle twice. In that
+    /// case, only one of its certificates has to be valid.
     pub(crate) fn check_dates_of(
         &self,
         anchor: &TrustAnchor<'_>,
@@ -230,7 +235,7 @@ impl Trust {
         verdict
     }
 
-    /// Refuses an issuer whose newest CRL is past its grace period.
+    /// Fails if the newest CRL of the CA named `issuer` is overdue by more than the grace period.
     pub(crate) fn check_list_of(&self, issuer: &[u8], now: UnixTime) -> Result<(), webpki::Error> {
         let past = self
             .lists
@@ -257,8 +262,10 @@ impl fmt::Debug for Trust {
     }
 }
 
-/// Keeps only the newest CRL for each CA and scope. Operators may append each new CRL to the file,
-/// and the superseded ones must be neither used nor reported as stale.
+/// Returns only the newest CRL for each combination of CA and distribution point.
+///
+/// Operators may append each new CRL to the same file. The older CRLs in that file must not be
+/// used, and must not be reported as overdue.
 fn newest_of_each(mut lists: Vec<RevocationList>) -> Vec<RevocationList> {
     lists.sort_by_key(|list| Reverse(list.this_update));
     let mut newest: Vec<RevocationList> = Vec::new();
@@ -270,8 +277,8 @@ fn newest_of_each(mut lists: Vec<RevocationList>) -> Vec<RevocationList> {
     newest
 }
 
-/// Parses and validates a trusted CA's certificate. The path verifier accepts trust anchors without
-/// checking them, so they are checked here.
+/// Parses and validates the certificate of a trusted CA, and returns its trust anchor and validity
+/// period. The checks are needed because webpki accepts any trust anchor without checking it.
 fn read_authority(
     der: &CertificateDer<'_>,
 ) -> Result<(TrustAnchor<'static>, (UnixTime, UnixTime)), AuthorityFault> {
@@ -332,16 +339,16 @@ pub enum InvalidTrust {
         #[source]
         fault: AuthorityFault,
     },
-    /// CRL input was provided but contains no CRL.
+    /// The CRL data is not empty, but contains no PEM CRL.
     #[error("the CRL input contains no PEM CRL; omit it if revocation is not used")]
     NoCrl,
-    /// The CRL input is not valid PEM.
+    /// The CRL data is not valid PEM.
     #[error("the CRL input is not valid PEM: {detail}")]
     CrlPem {
         /// A description of the problem.
         detail: String,
     },
-    /// An entry in the CRL input is not a usable CRL.
+    /// One of the supplied CRLs cannot be used.
     #[error("entry {entry} of the CRL input is not a usable CRL: {detail}")]
     Crl {
         /// The position of the entry, starting at 1.
@@ -359,7 +366,7 @@ pub enum InvalidTrust {
         /// The shared name, quoted and escaped.
         issuer: String,
     },
-    /// `max_intermediates` is larger than the path verifier supports.
+    /// [`TrustLimits::max_intermediates`] is greater than [`TrustLimits::MAX_INTERMEDIATES`].
     #[error(
         "max_intermediates is {value}, but the maximum is {}",
         TrustLimits::MAX_INTERMEDIATES
@@ -399,8 +406,8 @@ pub enum AuthorityFault {
         /// The certificate's subject, quoted and escaped.
         subject: String,
     },
-    /// The CA has a name constraint on URIs, which makes the path verifier refuse every chain that
-    /// leads to it.
+    /// The CA has a name constraint on URIs. webpki would refuse every certificate chain that leads
+    /// to such a CA.
     #[error(
         "{subject} has a name constraint on URIs, so every certificate that it issues would be \
          refused"
@@ -409,8 +416,8 @@ pub enum AuthorityFault {
         /// The certificate's subject, quoted and escaped.
         subject: String,
     },
-    /// The CA has a name constraint on directory names (subjects). The path verifier does not
-    /// compare these, and refuses every chain that leads to the CA regardless of its names.
+    /// The CA has a name constraint on directory names (subjects). webpki cannot evaluate such
+    /// constraints, so it would refuse every certificate chain that leads to this CA.
     #[error(
         "{subject} has a name constraint on directory names, so every certificate that it issues \
          would be refused; reissue the CA without the constraint, or trust one of its \

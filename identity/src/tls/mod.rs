@@ -21,10 +21,10 @@ use verifier::StoreVerifier;
 /// The ALPN protocol name. An incompatible version of the wire protocol would use a different name.
 pub const ALPN: &[u8] = b"quicraft/1";
 
-/// Returns the server name that a dialer sends: `node-<id>.<cluster>`.
+/// Returns the TLS server name to use when connecting to `node`, which is `node-<id>.<cluster>`.
 ///
-/// The name is sent unencrypted in SNI. It is not compared with the acceptor's certificate, because
-/// the acceptor is identified by the certificate's URI after the TLS handshake.
+/// The name is sent unencrypted in SNI. It is not compared with the peer's certificate. Instead,
+/// the peer is identified by the URI in its certificate after the TLS handshake.
 #[must_use]
 #[expect(
     clippy::expect_used,
@@ -109,7 +109,7 @@ pub fn server_config(store: &Arc<CredentialStore>) -> Result<rustls::ServerConfi
 ///
 /// # Errors
 ///
-/// See [`server_config`]. This function cannot fail once that one has succeeded.
+/// See [`server_config`]. If [`server_config`] has succeeded, this function cannot fail.
 pub fn server_config_noting(
     store: &Arc<CredentialStore>,
     note: &RefusalNote,
@@ -135,7 +135,8 @@ pub fn server_config_noting(
     Ok(config)
 }
 
-/// Returns a key log that discards the TLS secrets, since they would allow decrypting all traffic.
+/// Returns a key log that discards the TLS secrets. Anyone who obtained the secrets could decrypt
+/// all traffic.
 #[cfg(not(feature = "dangerous-key-log"))]
 fn key_log() -> Arc<dyn KeyLog> {
     Arc::new(rustls::NoKeyLog)

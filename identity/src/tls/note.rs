@@ -1,5 +1,5 @@
-//! Records why a handshake refused the peer's certificate. TLS errors only carry what the peer may
-//! learn, so the exact reason is passed separately.
+//! Records why a handshake refused the peer's certificate. A TLS error is also sent to the peer and
+//! therefore omits the details, so the local node needs this separate way to get them.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -23,8 +23,8 @@ impl RefusalNote {
         Self::default()
     }
 
-    /// Creates an empty note for a handshake with `address`, which is logged if the peer's
-    /// certificate is refused.
+    /// Creates an empty note for a handshake with the peer at `address`. If the peer's certificate
+    /// is refused, the log line includes this address.
     pub fn for_address(address: SocketAddr) -> Self {
         Self {
             address: Some(address),
@@ -36,12 +36,14 @@ impl RefusalNote {
         self.address
     }
 
-    /// Returns the reason if the local node refused the certificate. Do not send it to the peer.
+    /// Returns the reason why this node refused the peer's certificate, or `None` if it did not
+    /// refuse the certificate. Do not send the reason to the peer.
     pub fn refusal(&self) -> Option<&CertificateRefusal> {
         self.refusal.get()
     }
 
-    /// Records a refusal. Only the first one is kept, because it ends the handshake.
+    /// Records why the peer's certificate was refused. Later calls are ignored, because the first
+    /// refusal ends the handshake.
     pub(super) fn write(&self, refusal: &CertificateRefusal) {
         self.refusal.get_or_init(|| refusal.clone());
     }

@@ -10,8 +10,8 @@ use rustls::sign::CertifiedKey;
 use crate::CredentialStore;
 
 impl ResolvesClientCert for CredentialStore {
-    /// Returns the current certificate, ignoring the acceptor's CA hints. A node has only one
-    /// certificate, and the hints are wrong during a CA rotation.
+    /// Returns this node's current certificate. The server's list of acceptable CAs is ignored,
+    /// because a node has only one certificate and the list is unreliable during a CA rotation.
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.current().key))
     }
@@ -22,8 +22,9 @@ impl ResolvesClientCert for CredentialStore {
 }
 
 impl ResolvesServerCert for CredentialStore {
-    /// Returns the current certificate, ignoring the requested server name. A dialer that reached
-    /// the wrong node is refused after the TLS handshake, with a dedicated close code.
+    /// Returns this node's current certificate, regardless of the requested server name. If the
+    /// peer meant to reach a different node, the connection is closed after the TLS handshake, with
+    /// a close code that says so.
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.current().key))
     }

@@ -1,7 +1,8 @@
-//! Verifies the peer's certificate during a handshake, for both dialers and acceptors.
+//! Verifies the peer's certificate during a handshake, for both outgoing and incoming connections.
 //!
-//! Certificates are public, and are checked before the peer has shown that it holds the key. This
-//! module must therefore not change any state about a node.
+//! A certificate is checked before the peer has shown that it holds the private key, and anyone can
+//! present a copy of another node's certificate. This module must therefore not change any state
+//! about the node that a certificate names.
 
 use std::sync::Arc;
 
@@ -39,8 +40,8 @@ impl StoreVerifier {
             .map_err(|refusal| self.refuse(role, end_entity, refusal))
     }
 
-    /// Verifies the handshake signature. The underlying errors name algorithms, so they are
-    /// replaced with a generic one before they reach the peer.
+    /// Verifies the peer's handshake signature. Any error is replaced with a generic bad-signature
+    /// error, because the original error would reveal algorithm names to the peer.
     fn verify_signature(
         &self,
         role: PeerRole,
@@ -118,7 +119,8 @@ impl ClientCertVerifier for StoreVerifier {
         true
     }
 
-    /// Returns no hints, because they would reveal the names of our CAs to anyone who connects.
+    /// Returns an empty list, so that the names of the trusted CAs are not revealed to anyone who
+    /// connects.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
