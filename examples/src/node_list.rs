@@ -49,8 +49,8 @@ pub enum NodeListError {
         /// The duplicated node ID.
         node: NodeId,
     },
-    /// The list is empty. That is more likely a partly written file than a request to lock out
-    /// every node.
+    /// The list contains no nodes. This is an error, because an empty list probably comes from a
+    /// partly written file, and using it would disconnect every node.
     #[error("it lists no nodes; write one ID HOST:PORT line per node")]
     Empty,
 }

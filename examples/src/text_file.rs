@@ -4,10 +4,12 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The maximum file size, in bytes. It is enough for a configuration or tens of thousands of nodes.
+/// The maximum size of a text file, in bytes. It is enough for a configuration file, or for a list
+/// of tens of thousands of nodes.
 const MAX_BYTES: u64 = 1024 * 1024;
 
-/// Reads a text file in UTF-8, with or without a byte order mark, or in UTF-16 with one.
+/// Reads a text file that is encoded in UTF-8 or UTF-16. A byte order mark is optional for UTF-8
+/// and required for UTF-16.
 ///
 /// # Errors
 ///

@@ -1,5 +1,5 @@
-//! The failover demo (`kv-cluster --kill-leader`), with further fault drills as subcommands. The
-//! `quicraft-drills` crate implements them.
+//! The failover demo (`kv-cluster --kill-leader`). Its subcommands run further fault-injection
+//! tests, called drills, which the `quicraft-drills` crate implements.
 
 use std::process::ExitCode;
 
@@ -27,20 +27,20 @@ struct Arguments {
 enum Part {
     /// Kill, stop, pause and restart nodes under load, then check that the cluster fully recovers
     BadDays(BadDaysOptions),
-    /// Kill and stop a node, fill and break its disk, and drop its packets, all under load
+    /// Subject a node under load to kills, stops, a full disk, a failing disk and packet loss
     Fire(FireOptions),
-    /// Add and remove nodes under load, kill the coordinating node at a random step, and retry on
-    /// another
+    /// Add and remove nodes under load. Kill the node that coordinates each change at a random
+    /// step, and retry the change on another node
     KilledChanges(KilledChangesOptions),
-    /// Start all nodes simultaneously and measure how their links come up
+    /// Start all nodes simultaneously, and measure how they establish their links
     PowerOn(PowerOnOptions),
-    /// Replace all certificates and the CA under load, without failing a call
+    /// Replace all certificates and the CA under load, and check that no call fails
     Rotate(RotateOptions),
     /// Run a long load test with mild faults, and check for resource leaks
     Soak(SoakOptions),
-    /// Upgrade nodes from an earlier release one by one under load, and roll one back
+    /// Upgrade nodes from an earlier release one at a time under load, and roll one node back
     Upgrade(UpgradeOptions),
-    /// Run one node; the drills use this to start their nodes
+    /// Run a single node. The other subcommands use this to start their node processes
     #[command(hide = true, name = "node")]
     Node(Box<NodeArgs>),
     /// Run one node on openraft 0.9

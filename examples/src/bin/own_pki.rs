@@ -50,8 +50,8 @@ impl State for Lines {
     }
 }
 
-/// Makes the roster match `nodes`. Only listed nodes may connect, and a node that is no longer
-/// listed loses its link.
+/// Updates the roster so that it lists exactly the given nodes. Only those nodes may connect, and
+/// the link to any node that was removed from the list is closed.
 fn follow(roster: &Roster, nodes: &BTreeMap<NodeId, PeerAddress>) -> Result<(), Box<dyn Error>> {
     for (&node, address) in nodes {
         roster.insert(RosterEntry::new(node, vec![address.clone()]))?;

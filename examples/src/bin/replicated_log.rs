@@ -26,7 +26,7 @@ struct Node {
     raft: Raft<TypeConfig>,
     store: Arc<MemStore>,
     transport: Transport,
-    /// The group serves its peers until this is dropped.
+    /// The group's registration with the transport. Peers can reach the group until it is dropped.
     _serving: Registration,
 }
 

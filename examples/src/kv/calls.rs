@@ -1,5 +1,7 @@
-//! Echo calls to every other node at a steady rate. Drills use them to simulate application traffic
-//! that shares the links with Raft. A call succeeds only if its body comes back unchanged.
+//! Sends echo calls to every other node at a steady rate.
+//!
+//! The fault-injection tests use these calls to simulate application traffic that shares the links
+//! with Raft. A call succeeds only if the response is identical to the request.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,19 +20,21 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::lock::lock;
 use super::status::{CallStatus, millis};
 
-/// The group ID of the echo service. Raft groups are numbered from 0, and Quicraft reserves the two
-/// highest IDs.
+/// The group ID under which the echo service is registered. It is the third-highest ID, because
+/// Raft group IDs count up from 0 and Quicraft reserves the two highest IDs.
 const ECHO: GroupId = GroupId::new(u64::MAX - 2);
 
-/// The timeout of a call. It is generous because a slow call is not a lost call: the status reports
-/// the highest latency, and a call on a link that closes fails immediately anyway.
+/// The timeout of an echo call.
+///
+/// The timeout is long so that a slow call is not counted as failed. Slow calls still show up as
+/// the highest latency in the node's status, and a call fails immediately if its link closes.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// The maximum number of calls in flight, so that an unresponsive node cannot exhaust memory.
-/// Further calls fail.
+/// The maximum number of echo calls in flight. Further calls are counted as failed, so that an
+/// unresponsive peer cannot exhaust this node's memory.
 const IN_FLIGHT: usize = 1024;
 
-/// Counters for the outcomes of the calls.
+/// Counts the successful and failed echo calls.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     answered: AtomicU64,
@@ -104,7 +108,9 @@ impl Calls {
     }
 }
 
-/// Calls the peers in round-robin order on both lanes, catching up on missed ticks.
+/// Sends `per_second` echo calls per second until the task is aborted. The calls rotate through the
+/// peers, and alternate between the control lane and the call lane. After a delay, the missed calls
+/// are sent in a burst.
 async fn call_all(peers: Vec<Peer>, per_second: u64, counters: Arc<Counters>) {
     let mut ticks =
         interval(Duration::from_secs(1) / u32::try_from(per_second).unwrap_or(u32::MAX));

@@ -1,8 +1,9 @@
-//! A node's data directory, with its ownership check and its process lock.
+//! A node's data directory, which is tied to one node and locked against other processes.
 //!
-//! On first start, the node writes a stamp file that names its cluster and node ID. A node that
-//! used another node's directory would forget its own votes and adopt the wrong log, so a directory
-//! with a different stamp is rejected before anything in it is changed.
+//! On its first start, the node writes a stamp file (`identity.toml`) that contains its cluster
+//! name and node ID. A directory whose stamp file names a different node is rejected before
+//! anything in it is changed. A node that used such a directory would forget its own votes and
+//! adopt the wrong log.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
@@ -17,12 +18,15 @@ const SNAPSHOTS: &str = "snapshots";
 const LOGS: &str = "logs";
 const MOVE_LOGS: &str = "move-logs";
 
-/// The place where a data directory stores the Raft logs. The stamp records the layout, and a
-/// release that does not know it refuses to open the directory.
+/// The layout of a data directory, which determines where the Raft logs are stored.
+///
+/// The layout is recorded in the directory's `identity.toml`. A release that does not support the
+/// recorded layout refuses to open the directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Layout {
-    /// Layout 1: the logs are in the database with the data. Every release can read it.
+    /// Layout 1: the Raft logs are in the same database as the keys and values. Every release can
+    /// read this layout.
     LogsInDatabase,
     /// Layout 2: the logs are in separate files, which makes writes several times faster.
     LogsInFiles,
@@ -45,8 +49,8 @@ impl Layout {
     }
 }
 
-/// An error from opening a data directory. Except after [`FolderError::Io`], the directory is
-/// unchanged.
+/// An error from opening a data directory. The directory is left unchanged, unless the error is
+/// [`FolderError::Io`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FolderError {
@@ -59,16 +63,16 @@ pub enum FolderError {
     Foreign {
         /// The directory's path.
         path: PathBuf,
-        /// The cluster name in the stamp.
+        /// The cluster name recorded in the directory's `identity.toml`.
         found_cluster: String,
-        /// The node ID in the stamp.
+        /// The node ID recorded in the directory's `identity.toml`.
         found_node: u64,
         /// The expected cluster name.
         cluster: String,
         /// The expected node ID.
         node: u64,
     },
-    /// The directory is not empty, but has no stamp that identifies its owner.
+    /// The directory is not empty, but has no `identity.toml` to show which node it belongs to.
     #[error(
         "data directory {} is not empty and has no {STAMP}; use an empty directory or this \
          node's own (--data)",
@@ -78,7 +82,7 @@ pub enum FolderError {
         /// The directory's path.
         path: PathBuf,
     },
-    /// The directory was written by a version that uses an unsupported layout.
+    /// The directory has a layout that this version of the program does not support.
     #[error(
         "data directory {} has layout {found}, which this program does not know; use the version \
          that wrote it",
@@ -87,13 +91,13 @@ pub enum FolderError {
     Format {
         /// The directory's path.
         path: PathBuf,
-        /// The layout number in the stamp.
+        /// The layout number recorded in the directory's `identity.toml`.
         found: u32,
     },
-    /// The stamp cannot be parsed.
+    /// The directory's `identity.toml` cannot be parsed.
     #[error("{} is damaged; restore it, or give this node an empty directory", path.display())]
     Damaged {
-        /// The path of the stamp file.
+        /// The path of the `identity.toml` file.
         path: PathBuf,
         /// The parser's error.
         #[source]
@@ -137,10 +141,11 @@ pub struct DataFolder {
 }
 
 impl DataFolder {
-    /// Opens `path` for `node` of `cluster`, with the logs in the database. Creates and stamps the
-    /// directory if it is missing or empty.
+    /// Opens the data directory at `path` for the given cluster and node ID, using
+    /// [`Layout::LogsInDatabase`]. If the directory is missing or empty, it is created and marked
+    /// as belonging to this node.
     ///
-    /// Blocks on the file system.
+    /// This function blocks on the file system.
     ///
     /// # Errors
     ///
@@ -151,8 +156,8 @@ impl DataFolder {
         Self::open_up_to(path, cluster, node, layout)
     }
 
-    /// Like [`DataFolder::open`], but accepts any layout up to `newest`. A new directory gets the
-    /// layout `newest`.
+    /// Opens a data directory like [`DataFolder::open`], but accepts the layout `newest` as well as
+    /// any older layout. A new directory is created with the layout `newest`.
     ///
     /// # Errors
     ///
@@ -198,25 +203,26 @@ impl DataFolder {
         Layout::of(self.stamp.format).unwrap_or(Layout::LogsInDatabase)
     }
 
-    /// Returns whether the logs are scheduled to move into files on the next start.
+    /// Returns whether the Raft logs will be moved from the database into files when the node next
+    /// starts.
     pub fn is_to_move_logs(&self) -> bool {
         self.layout() == Layout::LogsInDatabase && self.path.join(MOVE_LOGS).exists()
     }
 
-    /// Schedules the logs to move into files on the next start. After the move, releases that do
-    /// not know that layout refuse to open the directory.
+    /// Requests that the Raft logs be moved from the database into files when the node next starts.
+    /// After the move, releases that do not support log files refuse to open the directory.
     ///
     /// # Errors
     ///
-    /// Returns [`FolderError::Io`] if the marker file cannot be written.
+    /// Returns [`FolderError::Io`] if the marker file that records the request cannot be written.
     pub fn move_logs_at_next_start(&self) -> Result<(), FolderError> {
         let mark = self.path.join(MOVE_LOGS);
         File::create(&mark).map_err(failed("create", &mark))?;
         sync_folder(&self.path)
     }
 
-    /// Records that all logs are now in files. Any copies left in the database are ignored from now
-    /// on.
+    /// Switches the directory to [`Layout::LogsInFiles`] after all Raft logs have been copied into
+    /// files. From then on, the old logs in the database are ignored.
     pub(super) fn note_moved_logs(&self) -> Result<(), FolderError> {
         let stamp = Stamp {
             format: Layout::LogsInFiles.number(),
@@ -225,7 +231,8 @@ impl DataFolder {
         write_stamp(&self.path, &stamp)
     }
 
-    /// Returns whether the database may still contain copies of the moved logs.
+    /// Returns whether the database may still contain old copies of Raft logs that were moved into
+    /// files.
     pub(super) fn has_old_logs(&self) -> bool {
         self.layout() == Layout::LogsInFiles && self.path.join(MOVE_LOGS).exists()
     }
@@ -266,7 +273,8 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Folder
     }
 }
 
-/// Reads the directory's stamp, if any. Fails if it names another owner or a newer layout.
+/// Reads the directory's `identity.toml`, or returns `None` if the file does not exist. Fails if
+/// the file names a different cluster or node than `wanted`, or a newer layout.
 fn check(folder: &Path, wanted: &Stamp) -> Result<Option<Stamp>, FolderError> {
     let path = folder.join(STAMP);
     let text = match fs::read_to_string(&path) {
@@ -296,8 +304,8 @@ fn check(folder: &Path, wanted: &Stamp) -> Result<Option<Stamp>, FolderError> {
     Ok(Some(found))
 }
 
-/// Fails if an unstamped directory contains anything but the lock file and a temporary stamp, which
-/// a crash during the first start can leave behind.
+/// Checks that a directory without an `identity.toml` is empty. The lock file and the temporary
+/// `identity.toml.new` are allowed, because a crash during the first start can leave them behind.
 fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
@@ -336,8 +344,8 @@ fn temporary_stamp() -> String {
     format!("{STAMP}.new")
 }
 
-/// Writes the stamp to a temporary file and renames it, so that a crash never leaves a partial
-/// stamp.
+/// Writes `stamp` to the directory's `identity.toml`. The file is replaced atomically, so a crash
+/// never leaves it partly written.
 fn write_stamp(folder: &Path, stamp: &Stamp) -> Result<(), FolderError> {
     let path = folder.join(STAMP);
     let temporary = folder.join(temporary_stamp());

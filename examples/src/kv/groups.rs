@@ -20,17 +20,18 @@ use super::store::limits::SHARDS;
 use super::store::{GroupLog, GroupMachine, Growth, Store, StoreError};
 use super::types::TypeConfig;
 
-/// The family name of the shard groups, which hold the keys: `kv/0`, `kv/1` and so on.
+/// The common prefix in the names of the shard groups, which hold the keys. The groups are named
+/// `kv/0`, `kv/1` and so on.
 pub const FAMILY: &str = "kv";
 
-/// The ID of the `meta` group, which holds the cluster state. It follows the highest possible shard
-/// ID.
+/// The ID of the `meta` group, which holds the cluster state. This ID is one greater than the
+/// highest possible ID of a shard group.
 pub const META: u64 = SHARDS as u64;
 
-/// The specification from which the manager starts a group of the store.
+/// The settings and storage that the manager needs to start one Raft group of the key-value store.
 pub type KvSpec = GroupSpec<GroupLog, GroupMachine, CheckedSnapshots>;
 
-/// A running group of the store.
+/// A handle to a running Raft group of the key-value store.
 pub type KvGroup = Group<TypeConfig, GroupMachine>;
 
 /// An error from opening a group.
@@ -65,7 +66,8 @@ pub enum OpenError {
 
 /// The shard groups that run on this node, by group ID. Clones share the same set.
 ///
-/// A group uses the same ID in the store, on the wire and, for a shard, in its name.
+/// Each group has a single ID, which is used both in storage and on the network. The name of a
+/// shard group also contains this ID.
 #[derive(Debug, Clone)]
 pub struct Groups {
     store: Store,
@@ -76,9 +78,11 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Creates an empty set. `raft` must disable openraft's automatic snapshots, because each group
-    /// opened here triggers its own: after `snapshot_every` entries and at least as many bytes as
-    /// its last snapshot.
+    /// Creates an empty set of groups.
+    ///
+    /// The configuration `raft` must disable openraft's automatic snapshots, because this type
+    /// triggers the snapshots itself. A group builds a snapshot after `snapshot_every` entries,
+    /// provided that the new entries add up to at least the size of its previous snapshot.
     pub(super) fn new(
         store: Store,
         raft: Arc<openraft::Config>,
@@ -177,7 +181,8 @@ impl Groups {
     }
 }
 
-/// Triggers a snapshot whenever one is due, until the group's Raft instance stops.
+/// Triggers a snapshot of the group whenever `growth` reports that a snapshot is due. Returns when
+/// the group's Raft instance stops.
 async fn make_snapshots(raft: Raft<TypeConfig, GroupMachine>, growth: Arc<Growth>, every: u64) {
     let mut made = raft.watch_snapshot_progress();
     loop {
@@ -230,7 +235,8 @@ pub(crate) fn meta_name() -> Result<GroupName, InvalidGroupName> {
     GroupName::single("meta")
 }
 
-/// Returns the family of `groups` shard groups.
+/// Returns the [`ShardFamily`] that maps keys to shard groups. `groups` is the number of shard
+/// groups.
 ///
 /// The mapping from keys to groups is part of the storage format. Changing the hash function or the
 /// number of groups would send lookups of existing keys to the wrong group.
@@ -242,9 +248,11 @@ pub fn family(groups: u64) -> Result<ShardFamily, NewFamilyError> {
     ShardFamily::new(FAMILY, u32::try_from(groups).unwrap_or(u32::MAX))
 }
 
-/// Returns the shard family that the cluster was bootstrapped with, or `None` if this node has not
-/// seen the bootstrap yet. All shards are created at bootstrap and never deleted, so their number
-/// never changes.
+/// Returns the set of shard groups that the cluster was bootstrapped with, or `None` if the cluster
+/// state does not list any shard groups yet.
+///
+/// All shard groups are created at bootstrap and are never deleted, so the result never changes
+/// once it is known.
 pub(super) fn bootstrapped_family(cluster: &MetaState) -> Option<ShardFamily> {
     let names = cluster.groups.keys();
     let shards = names.filter(|name| name.family() == FAMILY).count();
@@ -256,7 +264,8 @@ mod tests {
     use super::super::shard::group_of;
     use super::*;
 
-    /// Existing data was placed by [`group_of`], which predates shard families.
+    /// Earlier releases assigned keys to groups with [`group_of`]. `ShardFamily` must choose the
+    /// same groups, or existing keys would not be found.
     #[test]
     fn a_family_maps_keys_to_the_same_groups_as_group_of() {
         for groups in [1, 3, 16, 64, 4096] {

@@ -26,11 +26,14 @@ use super::types::TypeConfig;
 /// than one fsync on a busy disk.
 const SNAPSHOT_PROGRESS: Duration = Duration::from_secs(10);
 
-/// How long a group may take to shut down. A group that takes longer ends with the process, which
-/// loses nothing because every acknowledged write is on disk.
+/// How long a group may take to shut down.
+///
+/// A group that takes longer keeps running until the process exits. No data is lost, because every
+/// acknowledged write is already on disk.
 const SHUTDOWN: Duration = Duration::from_secs(10);
 
-/// The timeout of each wait for cluster formation. The wait is repeated after a timeout.
+/// The timeout of one attempt to wait for the cluster to form. After a timeout, the node waits
+/// again.
 const FORMATION_WAIT: Duration = Duration::from_secs(60);
 
 /// An error from starting or stopping a [`KvHost`].
@@ -80,26 +83,27 @@ impl From<ClusterError> for HostError {
 pub struct KvHost {
     config: Config,
     store: Store,
-    /// The shard family, set once this node knows the cluster state.
+    /// The mapping from keys to shard groups. It is set once this node has received the cluster
+    /// state.
     family: OnceLock<ShardFamily>,
     manager: RaftManager,
     groups: Groups,
     cluster: Meta,
     events: Events,
-    /// Cached handles to groups that clients asked for but that do not run on this node.
+    /// Cached handles for forwarding client requests to groups that do not run on this node.
     elsewhere: Mutex<BTreeMap<u64, RemoteGroup<TypeConfig>>>,
     stopping: AtomicBool,
 }
 
 impl KvHost {
-    /// Starts the node on `store`, reaching its peers over `transport`. Returns once the node has
-    /// begun to take part in the cluster. Groups open later, as the cluster assigns them to this
-    /// node.
+    /// Starts the node, using `store` for storage and `transport` to reach its peers. Returns once
+    /// the node has begun to take part in the cluster. Each group starts later, when the cluster
+    /// assigns the group to this node.
     ///
-    /// If none of the configured nodes has data, they bootstrap the cluster together, and every
-    /// node is a member of every group. The groups' bootstrap nodes rotate in node ID order, so
-    /// leaders are balanced from the start. A node that is not a member of the cluster waits to be
-    /// added.
+    /// If none of the configured nodes has any data, the nodes bootstrap the cluster together, and
+    /// every node becomes a member of every group. The nodes take turns bootstrapping the groups,
+    /// in order of node ID, so that leaders are balanced from the start. A node that is not a
+    /// member of the cluster waits to be added.
     ///
     /// # Errors
     ///
@@ -148,7 +152,8 @@ impl KvHost {
         }
     }
 
-    /// Builds the cluster specification from the configuration, with `wanted` as the shard groups.
+    /// Builds the cluster specification from the node's configuration. The specification lists all
+    /// configured nodes, and one group for each shard in `wanted`.
     fn cluster_spec(&self, wanted: &ShardFamily) -> ClusterSpec {
         let nodes = &self.config.nodes;
         let records = nodes.iter().map(|(&id, node)| node.record(id));
@@ -186,8 +191,9 @@ impl KvHost {
         &self.events
     }
 
-    /// Returns the shard family that the cluster was bootstrapped with, regardless of this node's
-    /// configuration. Returns `None` until the node knows the cluster state.
+    /// Returns the set of shard groups that the cluster was bootstrapped with, or `None` until this
+    /// node has received the cluster state. The number of groups in this node's own configuration
+    /// does not affect the result.
     pub fn family(&self) -> Option<&ShardFamily> {
         if self.family.get().is_none()
             && let Some(family) = bootstrapped_family(&self.cluster.state())
@@ -208,11 +214,12 @@ impl KvHost {
         self.groups.get(id)
     }
 
-    /// Returns a handle that forwards proposals to the shard group with this ID, wherever it runs.
+    /// Returns a handle that forwards proposals to the shard group with this ID, on whichever nodes
+    /// the group runs.
     ///
-    /// Returns `None` if there is no such group, or if this node is leaving the cluster. In that
-    /// case its peers would abort or refuse forwarded requests, so clients should try another node
-    /// immediately.
+    /// Returns `None` if there is no such group. Also returns `None` if this node is leaving the
+    /// cluster, because its peers would then abort or refuse the forwarded requests. Clients should
+    /// try another node immediately.
     pub fn group_elsewhere(&self, id: u64) -> Option<RemoteGroup<TypeConfig>> {
         if self.is_leaving() {
             return None;
@@ -226,8 +233,10 @@ impl KvHost {
         Some(group)
     }
 
-    /// Returns the HTTP address of a voter of the group with this ID, preferring a node that this
-    /// node has a link to. Returns `None` if this node is itself a desired voter of the group.
+    /// Returns the HTTP address of another node that is a voter in the group with this ID. A node
+    /// that is currently connected to this node is preferred.
+    ///
+    /// Returns `None` if the cluster state lists this node itself as a voter in the group.
     pub fn node_with(&self, id: u64) -> Option<String> {
         let (name, state) = (self.name_of(id)?, self.cluster.state());
         let voters = &state.groups.get(&name)?.voters;
@@ -242,8 +251,8 @@ impl KvHost {
         Some(state.nodes.get(node)?.record.data.clone())
     }
 
-    /// Returns whether this node is being removed or has been removed from the cluster. A node that
-    /// was offline during its removal learns of it from its peers.
+    /// Returns whether this node is being removed or has been removed from the cluster. If the node
+    /// was offline when it was removed, its peers tell it about the removal.
     fn is_leaving(&self) -> bool {
         let standing = self.cluster.state().standing(self.config.node);
         matches!(
@@ -263,8 +272,8 @@ impl KvHost {
         Some(u64::from(family.shard_of(key)))
     }
 
-    /// Waits until it is certain that this node cannot join the cluster, and returns the reason.
-    /// Never completes for a node that can join.
+    /// Waits until it is certain that this node cannot join the cluster, and returns the reason. If
+    /// the node can join, the future never completes.
     ///
     /// # Cancel safety
     ///
@@ -317,7 +326,7 @@ impl KvHost {
     }
 }
 
-/// Derives the manager's configuration from the node's.
+/// Builds the configuration of the `RaftManager` from the node's configuration.
 fn manager_config(config: &Config) -> RaftManagerConfig {
     let mut manager = RaftManagerConfig::default();
     manager.requests_max = config.max_requests;

@@ -13,7 +13,7 @@ use super::status::{
     CredentialStatus, HandshakeStatus, LinkStatus, NetworkStatus, ReleaseStatus, millis,
 };
 
-/// The links of a node.
+/// Gives the HTTP API access to this node's links to its peers.
 #[derive(Debug)]
 pub(crate) struct Links {
     transport: TransportHandle,

@@ -8,7 +8,7 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 /// The handle of our recorder, or `None` if another global recorder was installed first.
 static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
-/// The interval at which samples are folded into their summaries.
+/// How often the recorder aggregates its buffered samples into summary metrics.
 const UPKEEP: Duration = Duration::from_secs(1);
 
 /// Installs the recorder. Does nothing if the process already has one.
@@ -22,8 +22,10 @@ pub fn text() -> Option<String> {
     Some(recorder()?.render())
 }
 
-/// Periodically folds samples into their summaries. The recorder buffers one sample per request
-/// until then, so a node that is never scraped would otherwise grow without bound.
+/// Periodically aggregates the recorder's buffered samples into summary metrics.
+///
+/// The recorder buffers one sample per request. Without this task, the buffer would grow without
+/// bound on a node whose metrics are never scraped.
 pub(super) async fn upkeep() {
     while let Some(recorder) = recorder() {
         tokio::time::sleep(UPKEEP).await;

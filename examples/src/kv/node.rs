@@ -38,8 +38,8 @@ pub(crate) const RUNS: &str = "runs";
 /// The subdirectory of the data directory that holds incoming snapshots.
 const RECEIVED: &str = "received";
 
-/// How long the transport may take to finish in-flight work and close its links. No new calls are
-/// made by then, so this only has to cover network delay.
+/// How long the transport may take at shutdown to finish in-flight work and close its links. The
+/// node makes no new calls at that stage, so the timeout only has to allow for network delay.
 pub(crate) const GOODBYE: Duration = Duration::from_secs(2);
 
 /// How long a node whose store has failed may take to shut down and notify its peers.
@@ -49,7 +49,7 @@ const LAST_STEPS: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The cluster name is not valid in a certificate.
+    /// The configured cluster name is not a name that a certificate can contain.
     #[error("cluster = {name:?} is not a valid cluster name; use lowercase DNS labels")]
     ClusterName {
         /// The rejected name.
@@ -84,7 +84,7 @@ pub enum NodeError {
     Bind {
         /// The address.
         address: SocketAddr,
-        /// `TCP` or `UDP`.
+        /// The socket's protocol: `TCP` or `UDP`.
         protocol: &'static str,
         /// The setting that contains the address.
         setting: &'static str,
@@ -116,7 +116,7 @@ pub enum NodeError {
     /// The groups did not start or stop.
     #[error("the groups failed")]
     Host(#[from] HostError),
-    /// The store on openraft 0.9 did not start.
+    /// The version of the node that runs on openraft 0.9 failed to start.
     #[error("a node on openraft 0.9 cannot {what}")]
     OpenRaft09 {
         /// The operation that failed.
@@ -157,14 +157,14 @@ fn first_remedy(refused: &io::Error) -> &'static str {
 }
 
 impl NodeError {
-    /// Returns whether one of the node's addresses is already in use, in which case other ports may
-    /// work.
+    /// Returns whether the node failed to start because one of its addresses is already in use. If
+    /// so, starting it on different ports may succeed.
     pub fn is_address_in_use(&self) -> bool {
         matches!(self, Self::Bind { source, .. } if source.kind() == io::ErrorKind::AddrInUse)
     }
 }
 
-/// A node's sockets. They are bound before anything on disk is changed.
+/// A node's UDP socket and HTTP listener. Both are bound before the node changes anything on disk.
 struct Sockets {
     udp: UdpSocket,
     http: TcpListener,
@@ -317,7 +317,8 @@ impl Node {
 }
 
 impl Running {
-    /// Starts the groups. Each group is reachable by peers before it can start an election.
+    /// Starts the node's Raft groups on `transport`. Each group is registered with the transport
+    /// before it can start an election, so that peers can reach it.
     async fn start(
         config: Config,
         store: Store,
@@ -346,8 +347,10 @@ impl Running {
         );
     }
 
-    /// Shuts down a node whose store has failed. Waiting would not repair the disk, and peers that
-    /// see the links close elect new leaders immediately.
+    /// Shuts down the node after its store has failed, and returns the error to report.
+    ///
+    /// The node stops promptly, because waiting would not repair the disk. Its peers elect new
+    /// leaders as soon as they see its links close.
     async fn fail(self, source: StoreError) -> NodeError {
         let data = self.host.config().data.clone();
         tracing::error!(
@@ -393,7 +396,7 @@ fn credentials(config: &Config) -> Result<(CredentialFiles, CredentialSettings),
     Ok((files, settings))
 }
 
-/// Builds a closed roster that admits only the configured nodes.
+/// Builds a roster that allows only the configured peers to connect.
 fn roster(config: &Config) -> Result<Roster, NodeError> {
     let roster = Roster::closed();
     for (&peer, node) in config.nodes.iter().filter(|&(&id, _)| id != config.node) {
@@ -406,8 +409,10 @@ fn roster(config: &Config) -> Result<Roster, NodeError> {
     Ok(roster)
 }
 
-/// Derives the link timeouts from Raft's. A link to a silent peer closes only after the groups have
-/// replaced that peer as leader, and is re-established before the next election.
+/// Builds the transport's configuration, with link timeouts derived from the Raft timeouts.
+///
+/// The link to an unresponsive peer stays open until the groups have had time to elect other
+/// leaders. A closed link is re-established before the next election.
 fn transport_config(config: &Config) -> Result<TransportConfig, NodeError> {
     let timing = RaftTiming::derive(&raft_config(config)?);
     Ok(TransportConfig::default().with_timing(timing))
@@ -430,7 +435,8 @@ async fn bind(config: &Config) -> Result<Sockets, NodeError> {
     })
 }
 
-/// Opens the store, the incarnation and the directory for incoming snapshots. Blocks on the disk.
+/// Opens the store, loads the node's incarnation, and prepares the directory for incoming
+/// snapshots. This function blocks on disk I/O.
 fn open_disk(config: &Config) -> Result<(Store, Incarnation, FileSnapshots), NodeError> {
     let store = open_store(config)?;
     let folder = store.folder().path();

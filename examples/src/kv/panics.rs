@@ -1,14 +1,15 @@
 //! Logs every panic in this process, on any thread, as a single line.
 //!
-//! A panic inside openraft stops only one group, and openraft later reports only that it happened.
-//! The panic hook is the only place where the message and the location are available.
+//! A panic inside openraft stops only one group, and openraft later reports the panic without any
+//! details. Only the panic hook has access to the panic's message and source location.
 
 use std::any::Any;
 use std::panic::{self, PanicHookInfo};
 use std::thread;
 
-/// Installs a hook that logs each panic as an error, with the node ID, thread, message and
-/// location. The previous hook still runs, because a log filter may drop the line.
+/// Installs a panic hook that logs each panic as an error, with the node ID, thread, message and
+/// location. The previous hook is still called, so that the panic is visible even if a log filter
+/// discards the error.
 pub(super) fn log_panics(node: u64) {
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -29,8 +30,8 @@ fn log(node: u64, info: &PanicHookInfo<'_>) {
     );
 }
 
-/// Returns a panic's message. `panic!` produces a `&str` or a `String`, and any other payload comes
-/// from `panic_any`.
+/// Returns the message of a panic, or a placeholder if the payload is not a string. `panic!` always
+/// produces a `&str` or a `String`, but `panic_any` can produce other types.
 fn message(payload: &dyn Any) -> &str {
     payload
         .downcast_ref::<&str>()
@@ -60,7 +61,8 @@ mod tests {
         }
     }
 
-    /// Runs `panics` on this thread with the hook installed for node 7, and returns the log output.
+    /// Calls the closure `panics` on this thread, and returns what the panic hook logged. The hook
+    /// is installed with node ID 7.
     fn logged(panics: impl FnOnce() + panic::UnwindSafe) -> String {
         let log = Log::default();
         let writer = log.clone();

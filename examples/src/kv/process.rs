@@ -27,7 +27,8 @@ use super::stop::StopSignal;
 /// 1.
 pub const ADDRESS_IN_USE: u8 = 3;
 
-/// The timeout of the whole shutdown. It exceeds the sum of the timeouts of the individual steps.
+/// The timeout of the whole shutdown. It is longer than the timeouts of all shutdown steps
+/// combined.
 const STOP: Duration = Duration::from_secs(25);
 
 /// How long to wait for blocking tasks after everything else has stopped.
@@ -110,8 +111,8 @@ pub fn run_as<N: Runs>(args: NodeArgs) -> ExitCode {
     }
 }
 
-/// Sets up logging to standard error, filtered by `RUST_LOG`. With the default filter a failed
-/// start logs nothing, so its error line is the only output.
+/// Sets up logging to standard error, filtered by `RUST_LOG`. With the default filter, a node that
+/// fails to start logs nothing, so its one-line error message is the only output.
 fn start_log() {
     let chosen = std::env::var("RUST_LOG")
         .ok()
@@ -185,8 +186,8 @@ async fn until_stopped<N: Runs>(
     }
 }
 
-/// Returns a receiver that completes when standard input closes. The reader thread runs until then,
-/// or until the process exits.
+/// Returns a receiver that completes when standard input closes. A background thread reads standard
+/// input until it closes or the process exits.
 fn stdin_ends() -> std::io::Result<oneshot::Receiver<()>> {
     let (ended, ends) = oneshot::channel();
     std::thread::Builder::new()

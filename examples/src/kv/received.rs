@@ -1,8 +1,10 @@
 //! Validates each incoming snapshot in full before passing it to openraft.
 //!
-//! openraft stops a group that fails to install a snapshot, so a corrupt snapshot on the leader's
-//! disk would stop its healthy followers. If the follower refuses the snapshot instead, the leader
-//! retries at least once per second until a newer snapshot replaces the corrupt one.
+//! openraft stops a group that fails to install a snapshot. Without this validation, a corrupt
+//! snapshot on the leader's disk would therefore stop the group on healthy followers.
+//!
+//! With it, the follower refuses the transfer and keeps running. The leader retries at least once
+//! per second, until a newer snapshot replaces the corrupt snapshot.
 
 use std::io;
 
@@ -17,12 +19,13 @@ use tokio::fs::File;
 
 use super::store::check_snapshot;
 
-/// A wrapper around [`FileSnapshots`] that accepts only intact snapshots of the store.
+/// A wrapper around [`FileSnapshots`] that validates each received snapshot and refuses corrupt
+/// snapshots.
 #[derive(Debug, Clone)]
 pub struct CheckedSnapshots(FileSnapshots);
 
 impl CheckedSnapshots {
-    /// Wraps `files`, which does the sending and receiving.
+    /// Creates a wrapper that uses `files` to send and receive the snapshots.
     pub const fn new(files: FileSnapshots) -> Self {
         Self(files)
     }

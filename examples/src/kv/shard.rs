@@ -1,10 +1,11 @@
 //! The mapping from keys to groups.
 
-/// Returns the group ID of `key`: the first 8 bytes of its BLAKE3 hash as a little-endian integer,
-/// modulo `groups`. Returns 0 if `groups` is 0.
+/// Returns the ID of the group that stores `key`, given the total number of groups. Returns 0 if
+/// `groups` is 0.
 ///
-/// This mapping is part of the storage format. Changing the function or the number of groups would
-/// send lookups of existing keys to the wrong group.
+/// The ID is the first 8 bytes of the key's BLAKE3 hash, read as a little-endian integer, modulo
+/// `groups`. This mapping is part of the storage format. Changing the function or the number of
+/// groups would send lookups of existing keys to the wrong group.
 pub fn group_of(key: &[u8], groups: u64) -> u64 {
     let hash = blake3::hash(key);
     let first = hash.as_bytes().first_chunk().copied().unwrap_or_default();
@@ -15,7 +16,8 @@ pub fn group_of(key: &[u8], groups: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// These values must never change. See [`group_of`].
+    /// The expected group IDs must never change, because the mapping is part of the storage format.
+    /// See [`group_of`].
     #[test]
     fn the_mapping_from_keys_to_groups_is_stable() {
         // The BLAKE3 test vectors give a hash starting with af1349b9f5f9a1a6 for the empty input.

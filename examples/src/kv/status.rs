@@ -16,7 +16,7 @@ pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The status of the link to one peer. The code that owns the transport fills it in.
+/// The status of the link to one peer, as reported by the transport.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct LinkStatus {
@@ -24,14 +24,15 @@ pub struct LinkStatus {
     pub peer: u64,
     /// Whether the link is currently up.
     pub connected: bool,
-    /// `up`, `dialling`, `down`, or `parked` (backing off after a fatal refusal).
+    /// The state of the link: `up`, `dialling`, `down` or `parked`. A parked link is backing off
+    /// because a connection was refused with a fatal error.
     pub state: &'static str,
     /// The time spent in the current state, in milliseconds.
     pub since_ms: u64,
     /// The measured round-trip time, in microseconds.
     pub rtt_us: Option<u64>,
-    /// The peer's boot ID as 32 hexadecimal digits, because JSON parsers would round a number this
-    /// large.
+    /// The ID of the peer's current process, which changes on every restart. It is a string of 32
+    /// hexadecimal digits, because JSON parsers would round such a large number.
     pub boot: Option<String>,
     /// The number of times that the peer has started.
     pub epoch: Option<u64>,
@@ -41,31 +42,36 @@ pub struct LinkStatus {
     pub bytes_sent: u64,
     /// The number of bytes received on this link.
     pub bytes_received: u64,
-    /// The ID of the node that dialled.
+    /// The ID of the node that initiated the connection.
     pub dialled_by: Option<u64>,
     /// The link's ID as 32 hexadecimal digits. Both ends report the same value.
     pub link_id: Option<String>,
-    /// The number of live, authenticated connections to this peer, excluding draining ones.
+    /// The number of open, authenticated connections to this peer. Connections that have been
+    /// replaced and are only finishing their calls are not counted.
     pub links: u32,
-    /// The number of superseded connections that are still finishing their calls.
+    /// The number of connections that have been replaced by a newer connection but are still
+    /// finishing their calls.
     pub draining: usize,
-    /// The peak number of live, authenticated connections to this peer.
+    /// The highest number of authenticated connections to this peer that were open at the same
+    /// time.
     pub links_max: u32,
     /// The number of calls, requests and transfers in flight to this peer.
     pub in_flight: usize,
-    /// The number of streams that the peer has open, including idle ones kept for the next call.
+    /// The number of QUIC streams that the peer has open to this node. This includes idle streams
+    /// that the peer keeps for later calls.
     pub peer_streams: usize,
-    /// The number of the peer's open streams that carry a group's appends.
+    /// The number of streams that the peer has open to replicate log entries to this node.
     pub peer_sessions: usize,
     /// The number of links established with this peer since the node started.
     pub links_total: u64,
-    /// The time taken to establish this link after the node started or lost the previous link, in
-    /// milliseconds.
+    /// How long it took to establish this link, in milliseconds. The time is measured from when the
+    /// node started or lost the previous link.
     pub established_in_ms: Option<u64>,
-    /// The time from the first handshake packet to admission, in milliseconds.
+    /// The time from the first handshake packet until the connection was accepted as a link, in
+    /// milliseconds.
     pub handshake_ms: Option<u64>,
-    /// The number of liveness probes from the peer. It sends one when another process connects to
-    /// it with this node's ID.
+    /// The number of liveness probes received from the peer. The peer sends a probe when another
+    /// process connects to it using this node's ID.
     pub probes: u64,
     /// The serial number of the certificate that the peer presented on this link.
     pub certificate: Option<String>,
@@ -76,10 +82,11 @@ pub struct LinkStatus {
     /// The reason why the last link closed or the last dial failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_problem: Option<String>,
-    /// A description of a log entry that one end cannot decode because it runs an older release.
+    /// A description of a log entry that this node or the peer cannot decode, because the receiving
+    /// node runs an older release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undecodable: Option<String>,
-    /// The close code of the last connection, if either end sent one.
+    /// The code with which the previous connection was closed, if either node sent a close code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_code: Option<&'static str>,
 }
@@ -98,9 +105,9 @@ impl LinkStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct HandshakeStatus {
-    /// Outgoing handshakes.
+    /// The number of handshakes that this node initiated.
     pub dialled: u64,
-    /// Incoming handshakes.
+    /// The number of handshakes that other nodes initiated.
     pub accepted: u64,
 }
 
@@ -108,8 +115,8 @@ pub struct HandshakeStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct CredentialStatus {
-    /// The number of times that credentials were loaded: at startup, when the node starts watching
-    /// the files, and after each change.
+    /// The number of times that the node has loaded its credentials. It loads them at startup,
+    /// again when it starts watching the files, and after each change to the files.
     pub generation: u64,
     /// The serial number of the node's certificate.
     pub certificate: String,
@@ -117,22 +124,23 @@ pub struct CredentialStatus {
     pub ends: u64,
 }
 
-/// The progress of an upgrade.
+/// The `kv` releases that this node and the cluster run, which show the progress of an upgrade.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ReleaseStatus {
     /// The release of this node.
     pub own: u64,
-    /// The lowest release that any node runs, or `None` until all nodes have been seen. An upgrade
-    /// is complete when this is the new release.
+    /// The oldest release that any node runs, or `None` until this node has heard from every node.
+    /// An upgrade is complete when this value equals the new release.
     pub lowest: Option<u64>,
 }
 
-/// The outcomes of a drill's echo calls since the node started.
+/// Statistics on the echo calls that this node has sent since it started. Echo calls are only used
+/// in fault-injection tests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct CallStatus {
-    /// The number of calls whose body came back unchanged.
+    /// The number of successful calls, in which the response was identical to the request.
     pub answered: u64,
     /// The number of calls that failed.
     pub failed: u64,
@@ -143,7 +151,7 @@ pub struct CallStatus {
     pub last_failure: Option<String>,
 }
 
-/// The status of the transport. The code that owns the transport fills it in.
+/// The status of this node's transport, including its links and credentials.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NetworkStatus {
@@ -155,7 +163,7 @@ pub struct NetworkStatus {
     pub credentials: CredentialStatus,
     /// This node's release and the lowest release in the cluster.
     pub release: ReleaseStatus,
-    /// The outcomes of a drill's echo calls.
+    /// Statistics on the echo calls that this node sends during fault-injection tests.
     pub calls: CallStatus,
 }
 
@@ -187,10 +195,11 @@ pub struct NodeStatus {
     pub credentials: CredentialStatus,
     /// This node's release and the lowest release in the cluster.
     pub release: ReleaseStatus,
-    /// The outcomes of a drill's echo calls.
+    /// Statistics on the echo calls that this node sends during fault-injection tests.
     pub calls: CallStatus,
-    /// The number of live tasks in the process, including the one serving this request. It excludes
-    /// the tasks for peers' open streams and for heartbeats to followers.
+    /// The number of tokio tasks running in the process, including the task that serves this
+    /// request. Tasks that serve the streams of peers or send heartbeats to followers are not
+    /// counted.
     pub tasks: usize,
     /// The store's write counters.
     pub store: StoreStatus,
@@ -204,7 +213,7 @@ pub struct StoreStatus {
     pub synced_commits: u64,
     /// The number of commits without an fsync.
     pub unsynced_commits: u64,
-    /// The number of appends, summed over all groups.
+    /// The number of times that entries were appended to a log, summed over all groups.
     pub appends: u64,
 }
 
@@ -225,11 +234,12 @@ pub struct GroupStatus {
     pub last_log: Option<u64>,
     /// The index up to which this node knows entries to be committed.
     pub committed: Option<u64>,
-    /// The last applied index. `digest` corresponds to exactly this index.
+    /// The index of the last applied entry. The `digest` field describes the state at exactly this
+    /// index.
     pub applied: Option<u64>,
-    /// The digest over everything up to `applied`, in hexadecimal.
+    /// A hash of all entries up to and including the last applied entry, in hexadecimal.
     pub digest: String,
-    /// The index of the current snapshot.
+    /// The index of the last entry that the current snapshot includes.
     pub snapshot: Option<u64>,
     /// The index up to which the log was purged.
     pub purged: Option<u64>,
@@ -282,8 +292,8 @@ impl GroupStatus {
 }
 
 impl NodeStatus {
-    /// Collects the node's current status, with `network` as the status of the transport. The task
-    /// count is 0 outside a tokio runtime.
+    /// Collects the node's current status. The caller supplies the status of the transport in
+    /// `network`. If this is called outside a tokio runtime, the number of tasks is reported as 0.
     ///
     /// # Errors
     ///
@@ -325,8 +335,8 @@ impl NodeStatus {
     }
 }
 
-/// Returns the peers that get heartbeats from this node because they follow it in at least one
-/// group.
+/// Returns the IDs of the other members of all groups that this node leads. This node sends
+/// heartbeats to each of them.
 fn followers(host: &KvHost) -> BTreeSet<u64> {
     let own = host.config().node;
     let groups = host.manager().group_status().into_iter();

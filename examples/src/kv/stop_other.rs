@@ -2,7 +2,8 @@
 
 use std::io;
 
-/// A listener for Ctrl-C. Until it is listening, Ctrl-C terminates the process.
+/// A listener for Ctrl-C. Until [`StopSignal::next`] is first awaited, Ctrl-C terminates the
+/// process.
 #[derive(Debug)]
 pub struct StopSignal;
 

@@ -4,7 +4,8 @@ use std::io;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A listener for SIGTERM and SIGINT. Until it is created, either signal terminates the process.
+/// A listener for SIGTERM and SIGINT. Before the listener is created, either signal terminates the
+/// process.
 #[derive(Debug)]
 pub struct StopSignal {
     terminate: tokio::signal::unix::Signal,

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use quicraft_manager::{ClusterNode, MetaCommand, MetaReply, NodeRecord};
 use serde::{Deserialize, Serialize};
 
-/// The release number of this version of `kv`. Each release increments it, and writes a new format
-/// only once every node runs that release. `25a1ee9` has no number and counts as 0.
+/// The release number of this version of `kv`, which increases with each release.
+///
+/// A node starts writing a new data format only after every node runs a release that can read it.
+/// The release at commit `25a1ee9` had no number, and counts as release 0.
 pub const RELEASE: u64 = 1;
 
 openraft::declare_raft_types!(
@@ -36,14 +38,14 @@ pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>
 pub enum Command {
     /// Sets `key` to `value`, replacing any previous value.
     Put {
-        /// The key, at least one byte.
+        /// The key, which must not be empty.
         key: Bytes,
-        /// The value; may be empty.
+        /// The value, which may be empty.
         value: Bytes,
     },
     /// Removes `key`. Does nothing if the key does not exist.
     Delete {
-        /// The key, at least one byte.
+        /// The key, which must not be empty.
         key: Bytes,
     },
     /// Changes the cluster's nodes or groups. Only the `meta` group receives this command.
@@ -99,13 +101,15 @@ impl fmt::Debug for Command {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Applied {
-    /// Whether the key had a value before. `false` for entries without a key.
+    /// Whether the key had a value before the command was applied. This is `false` for entries that
+    /// do not refer to a key.
     pub existed: bool,
     /// The result of a cluster change. Set only for [`Command::Meta`].
     pub meta: Option<MetaReply>,
 }
 
-/// The error from converting a response that is not the result of a cluster change.
+/// The error returned when an [`Applied`] is converted to a [`MetaReply`], but is not the response
+/// to a cluster change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the response is not the result of a cluster change")]
 pub struct NotMeta;
@@ -119,7 +123,8 @@ impl TryFrom<Applied> for MetaReply {
 }
 
 impl Applied {
-    /// Creates the response to a put or delete. `existed` is whether the key had a value before.
+    /// Creates the response to a put or delete. Pass `true` if the key had a value before the
+    /// command was applied.
     pub const fn new(existed: bool) -> Self {
         Self {
             existed,
@@ -159,8 +164,8 @@ impl KvNode {
 }
 
 impl KvNode {
-    /// Converts the addresses to the cluster's record for `node`, with the HTTP address as its
-    /// application data.
+    /// Returns the [`NodeRecord`] that describes the node with ID `node` in the cluster state. The
+    /// HTTP address is stored in the record's application data.
     pub fn record(&self, node: u64) -> NodeRecord {
         NodeRecord::new(node, [self.raft.clone()]).with_data(self.http.clone())
     }

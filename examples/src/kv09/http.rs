@@ -1,9 +1,11 @@
 //! The HTTP API: `GET` and `PUT` for keys, and the node's status.
 //!
 //! Only the leader of the key's group serves writes and linearizable reads. Other nodes respond
-//! with 503 and name the leader. Once a write has been proposed, any failure is reported as an
-//! unknown outcome (504), because openraft 0.9 returns the same error for a rejected write and for
-//! one that a leader change left in the log.
+//! with 503 and name the leader.
+//!
+//! If a write fails after it has been proposed, the outcome is reported as unknown (504). openraft
+//! 0.9 returns the same error for a write that was rejected and for a write that remained in the
+//! log after a leader change.
 
 use std::sync::Arc;
 
@@ -39,7 +41,7 @@ pub(super) fn router(host: Arc<Host>, network: Box<dyn Network>) -> Router {
         .with_state(Arc::new(Front { host, network }))
 }
 
-/// Validates `key` and returns its group and the group's number.
+/// Validates `key`, and returns the group that stores the key together with that group's number.
 fn locate<'a>(host: &'a Host, key: &str) -> Result<(&'a Group, u64), Refusal> {
     if key.is_empty() || key.len() > KEY_BYTES {
         let error = format!(

@@ -30,8 +30,8 @@ impl GroupLog {
         Self { store, group, node }
     }
 
-    /// Reads a range of entries. Reads are short and almost always cached, so they need no blocking
-    /// thread.
+    /// Reads a range of log entries. The read runs on the calling thread, because reads are short
+    /// and are almost always served from the cache.
     fn entries(&self, range: impl RangeBounds<u64>) -> io::Result<Vec<Entry<TypeConfig>>> {
         let first = match range.start_bound() {
             Bound::Included(&first) => first,
@@ -118,12 +118,12 @@ impl GroupLog {
         self.keep(VOTE, vote).await.map_err(unwritable)
     }
 
-    /// Reads the stored vote at startup, marking it uncommitted if this node was the leader so that
-    /// it must win a new election.
+    /// Reads the stored vote at startup. If this node was the leader, the vote is returned as
+    /// uncommitted, so that the node has to win a new election.
     ///
-    /// Otherwise openraft 0.9 would resume leading and could serve reads that miss acknowledged
-    /// writes, because it learns the commit index only from its followers. It could also reuse the
-    /// log IDs of entries that its disk has lost.
+    /// Otherwise, openraft 0.9 would resume leading immediately. A restarted leader learns the
+    /// commit index only from its followers, so it could serve reads that miss acknowledged writes.
+    /// It could also reuse the log IDs of entries that its disk has lost.
     pub(super) fn read_vote(&self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
         let mut vote: Option<Vote<u64>> = self.record(VOTE).map_err(unreadable)?;
         if let Some(vote) = &mut vote {

@@ -16,7 +16,8 @@ use super::{Put, TypeConfig};
 const MACHINE: u8 = 3;
 const SNAPSHOT: u8 = 4;
 
-/// A state machine's metadata. Replicas that have applied the same entries have the same digest.
+/// The metadata of a state machine: its last applied log ID, its membership, and a hash (digest) of
+/// all applied entries. Replicas that have applied the same entries have the same digest.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Applied {
     pub(super) last: Option<LogId<u64>>,
@@ -24,7 +25,8 @@ pub(super) struct Applied {
     pub(super) digest: [u8; 32],
 }
 
-/// The contents of a snapshot, as stored and sent: the metadata and all keys and values.
+/// The contents of a snapshot: the state machine's metadata and all its keys and values. The same
+/// format is used on disk and on the network.
 #[derive(Default, Serialize, Deserialize)]
 struct Content {
     applied: Applied,
@@ -161,7 +163,8 @@ fn snapshot(bytes: &[u8]) -> io::Result<Snapshot<TypeConfig>> {
     })
 }
 
-/// Updates the metadata for one entry, and returns the entry's put, if any.
+/// Updates the metadata in `applied` to include `entry`. If the entry contains a `Put` command,
+/// returns that command for the caller to write to the database.
 fn apply(applied: &mut Applied, entry: Entry<TypeConfig>) -> io::Result<Option<Put>> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&applied.digest);

@@ -32,7 +32,8 @@ use self::machine::GroupMachine;
 use crate::kv::process::{NodeArgs, run_as};
 
 openraft09::declare_raft_types!(
-    /// The openraft type configuration that all groups use. The response to an entry is its index.
+    /// The openraft type configuration that all groups use. Applying an entry returns the entry's
+    /// log index as the response.
     pub TypeConfig:
         D = Put,
         R = u64,
@@ -46,7 +47,7 @@ openraft09::declare_raft_types!(
 pub struct Put {
     /// The key.
     pub key: Bytes,
-    /// The value; may be empty.
+    /// The value, which may be empty.
     pub value: Bytes,
 }
 

@@ -1,4 +1,5 @@
-//! Starts and stops a key-value node on openraft 0.9, with its groups on the transport.
+//! Starts and stops a key-value node whose Raft groups run on openraft 0.9 and use the Quicraft
+//! transport.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -26,7 +27,7 @@ use crate::kv::{Config, DataFolder, NodeError, http};
 /// The name of the database file in the data directory.
 const DATABASE: &str = "kv09.redb";
 
-/// One group of the node.
+/// The Raft instance and the state machine of one group on this node.
 pub(super) struct Group {
     pub(super) raft: Raft<TypeConfig>,
     pub(super) machine: GroupMachine,
@@ -52,7 +53,8 @@ pub struct Node {
     host: Arc<Host>,
     transport: Transport,
     http: TcpListener,
-    /// The groups serve their peers until these are dropped.
+    /// The groups' registrations with the transport. Peers can reach a group until its registration
+    /// is dropped.
     serving: Vec<Registration>,
     /// Keeps the data directory locked while the node runs.
     _folder: DataFolder,
@@ -116,7 +118,8 @@ impl Runs for Node {
     }
 }
 
-/// Opens the data directory, the store and the incarnation. Blocks on the disk.
+/// Opens the data directory and the store, and loads the node's incarnation. This function blocks
+/// on disk I/O.
 fn open_disk(config: &Config) -> Result<(DataFolder, Store, Incarnation), NodeError> {
     let folder = DataFolder::open(&config.data, &config.cluster, config.node)?;
     let path = folder.path().join(DATABASE);
@@ -125,7 +128,8 @@ fn open_disk(config: &Config) -> Result<(DataFolder, Store, Incarnation), NodeEr
     Ok((folder, store, incarnation))
 }
 
-/// Starts one group, and bootstraps it if this node is its bootstrap node.
+/// Starts the group with the given number. If this node is responsible for bootstrapping the group,
+/// also initializes the group's membership.
 async fn start(
     transport: &TransportHandle,
     store: &Store,

@@ -6,7 +6,8 @@ use super::node::{Group, Host};
 use crate::kv::NetworkStatus;
 use crate::kv::status::{GroupStatus, NodeStatus};
 
-/// Collects the node's current status, with `network` as the status of the transport.
+/// Collects the node's current status. The caller supplies the status of the transport in
+/// `network`.
 pub(super) fn status(host: &Host, network: NetworkStatus) -> NodeStatus {
     let groups = host.groups.iter().enumerate();
     let runtime = tokio::runtime::Handle::try_current();

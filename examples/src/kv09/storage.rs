@@ -86,7 +86,8 @@ impl RaftStorage<TypeConfig> for GroupStorage {
         self.machine.clone()
     }
 
-    /// The transport only calls this if the group is served with `StateMachineSnapshots`.
+    /// Returns an empty buffer for an incoming snapshot. The transport only calls this method if
+    /// the group is served with `StateMachineSnapshots`.
     async fn begin_receiving_snapshot(
         &mut self,
     ) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {

@@ -17,20 +17,20 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::kv::status::StoreStatus;
 
-/// The logs of all groups: group, index -> entry.
+/// The table that holds the Raft logs of all groups. It maps a group and a log index to an entry.
 pub(super) const LOG: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("log");
-/// The metadata records of all groups: group, field -> record.
+/// The table that holds the metadata of all groups. It maps a group and a field number to a record.
 pub(super) const RECORDS: TableDefinition<'static, (u64, u8), &[u8]> =
     TableDefinition::new("records");
-/// The keys and values of all groups: group, key -> value.
+/// The table that holds the keys and values of all groups. It maps a group and a key to a value.
 pub(super) const DATA: TableDefinition<'static, (u64, &[u8]), &[u8]> = TableDefinition::new("data");
 
-/// The maximum number of queued writes. Further writes wait for space. Each group has only a few in
-/// flight.
+/// The maximum number of queued writes. Further writes wait for space. Each group has only a few
+/// writes in flight at a time.
 const QUEUE_WRITES: usize = 4_096;
 
-/// The maximum number of writes in one commit. It is enough for all groups of a node, and bounds
-/// the latency of the first write.
+/// The maximum number of writes that are combined into one commit. The limit is high enough for all
+/// groups of a node to share a commit, and bounds how long the first write in a batch has to wait.
 const BATCH_WRITES: usize = 1_024;
 
 /// A function that performs one write on the tables.
@@ -82,7 +82,8 @@ impl Store {
         })
     }
 
-    /// Runs `work` and waits until it is committed, and also synced to disk if `synced` is set.
+    /// Runs `work` in a write transaction, and waits until the transaction is committed. If
+    /// `synced` is `true`, also waits until the commit is synced to disk.
     ///
     /// # Errors
     ///
@@ -106,7 +107,7 @@ impl Store {
         Ok(self.db.begin_read()?)
     }
 
-    /// Counts a durable append.
+    /// Increments the counter of log appends that have been synced to disk.
     pub(super) fn appended(&self) {
         self.counters.appends.fetch_add(1, Ordering::Relaxed);
     }
@@ -121,8 +122,8 @@ impl Store {
     }
 }
 
-/// Commits queued writes until all senders are dropped or a commit fails. Returning closes all
-/// channels, which notifies any waiting callers.
+/// Commits queued writes until all senders are dropped or a commit fails. When this function
+/// returns, its channels close, so any callers that are still waiting get an error.
 fn write_all(db: &Database, counters: &Counters, mut waiting: mpsc::Receiver<Write>) {
     let mut batch = Vec::new();
     while waiting.blocking_recv_many(&mut batch, BATCH_WRITES) > 0 {

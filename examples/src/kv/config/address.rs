@@ -12,7 +12,7 @@ pub enum AddressError {
     /// The port is not a number from 1 to 65535.
     #[error("its port is not a number from 1 to 65535")]
     Port,
-    /// There is nothing before the colon.
+    /// The address has no host before the colon.
     #[error("it has no host")]
     NoHost,
     /// The host name contains a colon, a space or another invalid character.
@@ -20,7 +20,8 @@ pub enum AddressError {
     Host,
 }
 
-/// Checks that `text` is `host:port`, `v4:port` or `[v6]:port`.
+/// Checks that `text` is a host name, an IPv4 address or a bracketed IPv6 address, followed by a
+/// colon and a port.
 ///
 /// # Errors
 ///

@@ -29,7 +29,7 @@ pub enum ConfigError {
         #[source]
         source: Box<toml::de::Error>,
     },
-    /// A setting without a default is missing.
+    /// A required setting was not provided.
     #[error("{name} is not set; pass --{name}, or set {name} = ... in the configuration file")]
     Missing {
         /// The setting's name, which is the same on the command line and in the file.
@@ -52,7 +52,7 @@ pub enum ConfigError {
     OwnIdAmongPeers {
         /// The node ID.
         id: u64,
-        /// The peer as it was written.
+        /// The peer entry, as written in the configuration.
         peer: String,
     },
     /// Two peers have the same ID.
@@ -73,10 +73,10 @@ pub enum ConfigError {
         /// The ID of the second node.
         second: u64,
     },
-    /// A peer does not have the form `ID=RAFT_HOST:PORT@HTTP_HOST:PORT`.
+    /// A peer entry does not have the form `ID=RAFT_HOST:PORT@HTTP_HOST:PORT`.
     #[error("peer {peer:?} is malformed; write it as ID=RAFT_HOST:PORT@HTTP_HOST:PORT")]
     MalformedPeer {
-        /// The peer as it was written.
+        /// The peer entry, as written in the configuration.
         peer: String,
     },
     /// An address is malformed.
@@ -89,14 +89,15 @@ pub enum ConfigError {
         /// The reason why the address is invalid.
         reason: AddressError,
     },
-    /// The node listens on a wildcard address or port 0, and has no address to advertise.
+    /// The node listens on a wildcard address or on port 0, and the configuration does not say at
+    /// which address others can reach it.
     #[error("others cannot reach this node at --{setting} {listen}; set --{advertise}")]
     NothingToAdvertise {
-        /// The name of the listen setting.
+        /// The name of the setting that contains the listen address: `listen` or `http`.
         setting: &'static str,
         /// The listen address.
         listen: SocketAddr,
-        /// The name of the missing advertise setting.
+        /// The name of the setting that must be added: `advertise` or `advertise-http`.
         advertise: &'static str,
     },
     /// The configuration lists too many nodes.
@@ -117,7 +118,8 @@ pub enum ConfigError {
         /// The largest allowed value.
         max: u64,
     },
-    /// The heartbeat interval and the election timeouts are not in increasing order.
+    /// The timing settings are inconsistent. The heartbeat interval must be less than the minimum
+    /// election timeout, which must be less than the maximum election timeout.
     #[error(
         "heartbeat-ms = {heartbeat}, election-min-ms = {min} and election-max-ms = {max} are \
          inconsistent; each must be greater than the one before it"

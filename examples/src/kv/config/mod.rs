@@ -23,8 +23,10 @@ pub use self::address::{AddressError, check_address};
 pub use self::error::ConfigError;
 pub use self::settings::Settings;
 
-/// The maximum number of nodes in a cluster, including this one. Raft slows down with each
-/// additional voter long before this limit, which only guards against a broken peer list.
+/// The maximum number of nodes in a cluster, including this node.
+///
+/// The limit only guards against a faulty peer list. Each additional voter slows Raft down, so a
+/// practical cluster is much smaller.
 const NODES: usize = 64;
 
 /// The paths of this node's credential files. Validation does not open them.
@@ -55,11 +57,12 @@ pub struct RaftTimes {
     pub election_max: Duration,
     /// Whether a node runs a pre-vote before it starts an election. Defaults to `true`.
     pub pre_vote: bool,
-    /// The number of entries after which a group builds a snapshot. Defaults to 20,000. The group
-    /// waits longer if those entries are smaller in total than its last snapshot.
+    /// The number of log entries after which a group builds a snapshot. Defaults to 20,000. The
+    /// snapshot is postponed until the new entries add up to at least the size of the previous
+    /// snapshot.
     pub snapshot_every: u64,
-    /// The number of entries to keep in the log although a snapshot covers them. Defaults to 1,000.
-    /// A node that missed fewer entries catches up from the log.
+    /// The number of log entries to keep after they have been included in a snapshot. Defaults to
+    /// 1,000. A follower that is behind by fewer entries can catch up without a snapshot.
     pub keep_entries: u64,
 }
 
@@ -79,7 +82,8 @@ pub struct Config {
     pub http: SocketAddr,
     /// The advertised addresses of all nodes, including this one, by node ID.
     pub nodes: BTreeMap<u64, KvNode>,
-    /// The number of groups that a new cluster shards its keys over. Group IDs start at 0.
+    /// The number of shard groups to create when the cluster is bootstrapped. Their group IDs start
+    /// at 0.
     pub groups: u64,
     /// This node's credential files.
     pub certificates: CertificateFiles,
@@ -87,15 +91,17 @@ pub struct Config {
     pub raft: RaftTimes,
     /// The default timeout of a client request. Defaults to 5 s.
     pub request_timeout: Duration,
-    /// The maximum number of concurrent key requests. Defaults to 1,024. Further requests get a 503
-    /// response. Each request may hold a value, so this limits their memory use.
+    /// The maximum number of concurrent client requests that read or write a key. Defaults to
+    /// 1,024. Further requests get a 503 response. Each request may hold a value in memory, so this
+    /// setting also limits memory use.
     pub max_requests: usize,
     /// The size of the database cache, in bytes. Defaults to 32 MiB.
     pub cache_bytes: usize,
-    /// The number of echo calls per second to other nodes, for drills. Defaults to 0.
+    /// The number of echo calls per second that this node sends to its peers, for fault-injection
+    /// tests. Defaults to 0.
     pub calls_per_second: u64,
-    /// Whether a membership request may tell this node to crash partway through the change, for
-    /// drills. Defaults to `false`.
+    /// Whether a request to change the membership may instruct this node to crash partway through
+    /// the change. This is meant for fault-injection tests. Defaults to `false`.
     pub drill_changes: bool,
 }
 
@@ -212,7 +218,8 @@ fn checked(setting: String, address: &str) -> Result<String, ConfigError> {
     }
 }
 
-/// Returns the address to advertise: `set` if given, otherwise the listen address.
+/// Returns the address at which others should reach this node. This is the configured address
+/// `set`, or the listen address if `set` is `None`.
 fn advertised(
     set: Option<String>,
     listen: SocketAddr,

@@ -10,16 +10,16 @@ use serde::Deserialize;
 use super::ConfigError;
 use crate::text_file::read_text;
 
-/// The raw settings, all of them optional.
+/// A node's settings before validation. Every field is optional at this stage.
 #[derive(Debug, Clone, Default, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 #[non_exhaustive]
 #[must_use]
 pub struct Settings {
-    /// Name of the cluster; must match the certificates
+    /// Name of the cluster, which must match the cluster name in the certificates
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-    /// This node's ID (1 or greater); must match its certificate
+    /// This node's ID (1 or greater), which must match the ID in its certificate
     #[arg(long, value_name = "ID")]
     pub node: Option<u64>,
     /// Data directory; created if it does not exist
@@ -41,7 +41,8 @@ pub struct Settings {
     #[arg(long = "peer", value_name = "ID=RAFT_HOST:PORT@HTTP_HOST:PORT")]
     #[serde(default)]
     pub peers: Vec<String>,
-    /// Number of Raft groups that a new cluster shards its keys over [default: 16]
+    /// Number of Raft groups that the keys are divided among when a new cluster is created
+    /// [default: 16]
     #[arg(long, value_name = "NUMBER")]
     pub groups: Option<u64>,
     /// The cluster's CA certificate (PEM)
@@ -53,48 +54,51 @@ pub struct Settings {
     /// This node's private key (PEM)
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Certificate revocation lists, one per CA (PEM); if omitted, nothing is revoked
+    /// File with one certificate revocation list per CA (PEM). Without this file, no certificate is
+    /// treated as revoked
     #[arg(long, value_name = "FILE")]
     pub crl: Option<PathBuf>,
     /// Accept a key file that other users can read, as in a Kubernetes Secret with fsGroup
     /// [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub allow_insecure_key_permissions: Option<bool>,
-    /// Heartbeat interval in milliseconds; should be at least two round trips [default: 75; 200 if
-    /// an election timeout is set]
+    /// Heartbeat interval in milliseconds, which should be at least twice the round-trip time
+    /// [default: 75, or 200 if an election timeout is set]
     #[arg(long, value_name = "MS")]
     pub heartbeat_ms: Option<u64>,
-    /// Minimum election timeout in milliseconds [default: 160; 1000 if the heartbeat interval or
-    /// the maximum is set]
+    /// Minimum election timeout in milliseconds [default: 160, or 1000 if --heartbeat-ms or
+    /// --election-max-ms is set]
     #[arg(long, value_name = "MS")]
     pub election_min_ms: Option<u64>,
-    /// Maximum election timeout in milliseconds [default: 280; 2000 if the heartbeat interval or
-    /// the minimum is set]
+    /// Maximum election timeout in milliseconds [default: 280, or 2000 if --heartbeat-ms or
+    /// --election-min-ms is set]
     #[arg(long, value_name = "MS")]
     pub election_max_ms: Option<u64>,
     /// Run a pre-vote before starting an election [default: true]
     #[arg(long, value_name = "BOOL")]
     pub pre_vote: Option<bool>,
-    /// Snapshot a group after this many log entries, or later if they are smaller in total than its
-    /// last snapshot [default: 20000]
+    /// Number of log entries after which a group builds a snapshot. The snapshot is postponed until
+    /// the new entries add up to the size of the previous snapshot [default: 20000]
     #[arg(long, value_name = "ENTRIES")]
     pub snapshot_every: Option<u64>,
-    /// Number of log entries to keep although a snapshot covers them [default: 1000]
+    /// Number of log entries to keep after they have been included in a snapshot [default: 1000]
     #[arg(long, value_name = "ENTRIES")]
     pub keep_entries: Option<u64>,
     /// Timeout of a client request in milliseconds [default: 5000]
     #[arg(long, value_name = "MS")]
     pub request_timeout_ms: Option<u64>,
-    /// Maximum number of concurrent key requests [default: 1024]
+    /// Maximum number of concurrent requests that read or write a key [default: 1024]
     #[arg(long, value_name = "NUMBER")]
     pub max_requests: Option<usize>,
     /// Size of the database cache in MiB [default: 32]
     #[arg(long, value_name = "MIB")]
     pub cache_mib: Option<usize>,
-    /// Echo calls per second to the other nodes, for drills [default: 0]
+    /// Number of echo calls per second to send to the other nodes, for fault-injection tests
+    /// [default: 0]
     #[arg(long, value_name = "NUMBER", hide = true)]
     pub calls_per_second: Option<u64>,
-    /// Let a membership request crash this node partway through, for drills [default: false]
+    /// Allow a membership request to crash this node partway through the change, for
+    /// fault-injection tests [default: false]
     #[arg(long, value_name = "BOOL", hide = true, num_args = 0..=1, default_missing_value = "true")]
     pub drill_changes: Option<bool>,
 }
@@ -126,8 +130,8 @@ impl Settings {
         toml::from_str(text)
     }
 
-    /// Fills in missing settings from `other`. The peer list counts as one setting: if `self` has
-    /// any peers, those of `other` are ignored.
+    /// Returns these settings, with each missing value taken from `other`. Peer lists are not
+    /// merged: the peers in `other` are used only if `self` has no peers.
     pub fn or(self, other: Self) -> Self {
         Self {
             cluster: self.cluster.or(other.cluster),

@@ -158,7 +158,8 @@ fn addresses_are_checked() {
     Config::new(good).unwrap();
 }
 
-/// A file that sets one of the three timings was written for the older defaults of the others.
+/// A configuration file that sets only one of the three Raft timings was written for the older,
+/// slower defaults. The other two timings must therefore keep those defaults.
 #[test]
 fn setting_one_timing_selects_the_slower_defaults_for_the_others() {
     let mut settings = settings();

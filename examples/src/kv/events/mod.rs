@@ -1,7 +1,8 @@
 //! A history of this node's recent events, as readable text. Events are numbered so that a polling
-//! client sees each one once.
+//! client receives each event only once.
 //!
-//! Events that occur on every call or every second are not stored. `/metrics` counts those.
+//! Events that occur on every call or every second are not stored. They are only counted in the
+//! metrics at `/metrics`.
 
 mod of_groups;
 mod of_links;
@@ -23,11 +24,14 @@ use crate::kv::status::millis;
 
 pub use self::told::{Told, Weight};
 
-/// The number of events to keep before the oldest are dropped. It is enough for the failure of a
-/// node that led 64 groups, each of which reports losing its leader, an election and a new leader.
+/// The maximum number of events in the history. At the limit, the oldest events are dropped.
+///
+/// The history is large enough to show the failure of a node that led 64 groups. Each of those
+/// groups reports the loss of its leader, an election and a new leader.
 pub const EVENTS_KEPT_MAX: usize = 512;
 
-/// Records the events of a node's groups and links until it is dropped.
+/// The history of recent events on a node's groups and links. Recording stops when this value is
+/// dropped.
 pub struct Events {
     kept: Arc<Mutex<Kept>>,
     run: String,
@@ -84,9 +88,11 @@ impl Events {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Recent {
-    /// An ID that changes whenever the node restarts, at which point event numbers start over.
+    /// An ID that changes whenever the node restarts. Event numbers start again at 1 after a
+    /// restart.
     pub run: String,
-    /// The number of the latest event, or 0 if there is none. Pass it as `after` in the next poll.
+    /// The sequence number of the latest event, or 0 if there are no events. To receive only newer
+    /// events, pass this number as `after` in the next poll.
     pub last: u64,
     /// The events, oldest first. A gap in the numbers means that events were dropped.
     pub events: Vec<RecentEvent>,

@@ -80,7 +80,8 @@ fn leader(from: Option<u64>, to: Option<u64>) -> String {
     }
 }
 
-/// Describes the outcome of cluster formation. Individual nodes and groups have their own events.
+/// Returns a description if cluster formation has succeeded or failed, and `None` while it is in
+/// progress. The progress of individual nodes and groups is reported by other events.
 fn formation(stage: FormationStage, done: usize, total: usize) -> Option<Told> {
     match stage {
         FormationStage::Formed => Some(Told::new(

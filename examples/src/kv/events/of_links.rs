@@ -37,7 +37,8 @@ pub(super) fn describe(event: &Event) -> Option<Told> {
     Some(Told::new(weight, what))
 }
 
-/// Describes a refusal or an eviction. Returns `None` for other events.
+/// Describes an event in which a connection was refused or a peer was evicted. Returns `None` for
+/// all other events.
 fn refusal(event: &Event) -> Option<Words> {
     Some(match event {
         Event::Parked { peer, code } => {
@@ -114,7 +115,7 @@ fn snapshot(event: &Event) -> Option<Words> {
     Some((Detail, what))
 }
 
-/// Describes a rare event by its name. The log has the details.
+/// Describes an uncommon event using only the event's name. Its details appear in the node's log.
 fn rare(event: &Event) -> Words {
     let weight = match event {
         Event::OriginMismatch { .. }

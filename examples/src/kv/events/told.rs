@@ -8,13 +8,13 @@ use serde::Serialize;
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Weight {
-    /// Needs immediate attention.
+    /// The event needs an operator's immediate attention.
     Alarm,
-    /// Needs attention.
+    /// The event needs an operator's attention.
     Warning,
-    /// Informational.
+    /// The event is informational.
     News,
-    /// Routine, and may occur once for every group.
+    /// The event is routine, and may be reported separately for every group.
     Detail,
 }
 
@@ -24,7 +24,8 @@ pub enum Weight {
 pub struct Told {
     /// The severity.
     pub weight: Weight,
-    /// The text. It omits the group's name, so it is identical for all groups with the same event.
+    /// The text that describes the event. It does not name the group, so the same event has the
+    /// same text in every group.
     pub what: String,
     /// The affected groups. Empty if the event is not about a group.
     pub groups: Vec<GroupName>,

@@ -36,17 +36,18 @@ use crate::kv::process::one_line;
 use crate::kv::status::millis;
 use crate::kv::types::{KvNode, RELEASE};
 
-/// The default timeout of a change. A thousand groups take about a minute on a busy machine.
+/// The default timeout of a membership change. Changing a thousand groups takes about a minute on a
+/// busy machine.
 const CHANGE: Duration = Duration::from_secs(120);
 
-/// The default timeout of a leadership transfer, which allows for two elections.
+/// The default timeout of a leadership transfer. It is long enough for two elections.
 const TRANSFER: Duration = Duration::from_secs(10);
 
 /// The default timeout for collecting the status of the other nodes.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The header with which drills choose where a change crashes this node. See [`DieAt`] for its
-/// syntax.
+/// The name of the header that tells this node to crash at a given step of a membership change, for
+/// fault-injection tests. See [`DieAt`] for the syntax of its value.
 const DIE_AT: &str = "die-at";
 
 /// Returns the admin routes.
@@ -119,7 +120,8 @@ async fn remove(
     Ok(Changed::of(&removed.map_err(|error| changing(&error))?))
 }
 
-/// Reads a change's deadline and optional crash point from the request headers.
+/// Builds the options for a membership change from the request headers. The headers can set a
+/// deadline, and a step at which this node should crash.
 fn change_options(front: &Front, headers: &HeaderMap) -> Result<ChangeOptions, Refusal> {
     let options = ChangeOptions::until(deadline_of(headers, CHANGE)?);
     let Some(at) = headers.get(DIE_AT) else {
@@ -149,7 +151,8 @@ struct Placed {
 enum Role {
     Voter,
     Learner,
-    /// The node leaves the groups but stays in the cluster, so it can rejoin them later.
+    /// The node is removed from the shard groups. It remains in the cluster, so it can rejoin the
+    /// groups later.
     None,
 }
 
@@ -210,14 +213,15 @@ async fn transfer(
     }))
 }
 
-/// The outcome of `balance` or `drain` for one group.
+/// The result for one group in the response to `/admin/balance` or `/admin/drain`.
 #[derive(Serialize)]
 struct LeaderSeen {
     group: GroupName,
     /// The current leader, if known.
     leader: Option<u64>,
     moved: bool,
-    /// The reason why a planned transfer failed.
+    /// The error message, if the group's leadership should have been transferred but the transfer
+    /// failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
 }
@@ -253,7 +257,7 @@ async fn balance(
     Ok(LeaderSeen::all(moved))
 }
 
-/// A request to transfer all leaderships away from a node.
+/// A request to move the leadership of every group that a node leads to other nodes.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Drained {
@@ -271,14 +275,14 @@ async fn drain(
     Ok(LeaderSeen::all(moved))
 }
 
-/// The response to `move-logs`, which says where the node's logs are stored.
+/// The response to `/admin/move-logs`, which says where the node's Raft logs are stored.
 #[derive(Serialize)]
 struct Logs {
     logs: &'static str,
 }
 
-/// Schedules this node's logs to move from the database into files, which are faster to write, on
-/// its next start. Release 0 cannot read them there.
+/// Requests that this node move its Raft logs from the database into files when it next starts.
+/// Files are faster to write, but release 0 of `kv` cannot read them.
 async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusal> {
     let (manager, store) = (front.host.manager(), front.host.store());
     if store.layout() == Layout::LogsInFiles {
@@ -301,15 +305,15 @@ async fn move_logs(State(front): Shared) -> Result<Json<Logs>, Refusal> {
 /// The cluster's status, as its nodes currently report it.
 #[derive(Serialize)]
 struct ClusterSeen {
-    /// The cluster ID as 32 hexadecimal digits, because JSON parsers would round a number this
-    /// large. All zeros until the cluster is bootstrapped.
+    /// The cluster ID as 32 hexadecimal digits, or all zeros until the cluster is bootstrapped. It
+    /// is a string because JSON parsers would round such a large number.
     uid: String,
     /// Whether every node and group is in its desired state, as seen by this node.
     formed: bool,
     nodes: Vec<NodeView>,
     groups: Vec<GroupView>,
     problems: Vec<Problem>,
-    /// The lowest release that any node runs, as far as this node knows.
+    /// The oldest `kv` release that any node runs, as far as this node knows.
     lowest_release: Option<u64>,
 }
 

@@ -10,10 +10,12 @@ use super::refusal::Refusal;
 /// The header that sets the request's timeout, in milliseconds.
 const HEADER: &str = "x-deadline-ms";
 
-/// The longest timeout that a client may request: 10 minutes. After that it has probably gone away.
+/// The longest timeout that a client may request, in milliseconds (10 minutes). A client is
+/// unlikely to still be waiting after that time.
 const LONGEST_MS: u64 = 600_000;
 
-/// Returns the request's deadline, from its header or else from `default`.
+/// Returns the deadline of a request. The timeout is taken from the `x-deadline-ms` header, or from
+/// `default` if the header is absent.
 pub(super) fn deadline_of(headers: &HeaderMap, default: Duration) -> Result<Instant, Refusal> {
     let refused = |error| Refusal::new(StatusCode::BAD_REQUEST, error);
     let wait = wait_of(headers, default).map_err(refused)?;

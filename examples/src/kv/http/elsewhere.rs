@@ -1,6 +1,7 @@
-//! Requests for keys whose group does not run on this node, or is not open yet. Writes are
-//! forwarded to the group's leader, and linearizable reads are redirected to a node that has the
-//! group.
+//! Handles requests for keys whose group is not currently running on this node.
+//!
+//! Writes are forwarded to the group's leader. Linearizable reads are redirected to a node that
+//! runs the group.
 
 use axum::http::header::LOCATION;
 use axum::http::{StatusCode, Uri};
@@ -11,8 +12,10 @@ use super::Front;
 use crate::kv::host::KvHost;
 use crate::kv::types::{Command, TypeConfig};
 
-/// Proposes a command to a local or remote group. Returns `None` if the group is unknown, or if it
-/// is remote and this node is leaving the cluster.
+/// Proposes a command to a group, whether or not the group runs on this node.
+///
+/// Returns `None` if the group is unknown. Also returns `None` if the command would have to be
+/// forwarded while this node is leaving the cluster.
 pub(super) async fn propose(
     front: &Front,
     group: u64,
@@ -27,8 +30,11 @@ pub(super) async fn propose(
     Some(Box::pin(elsewhere.propose(command, options)).await)
 }
 
-/// Redirects a request, with its path and query, to a node that has the group. Returns `None` if
-/// this node is about to open the group itself, which prevents redirect loops.
+/// Returns a response that redirects the client to the same path and query on a node that runs the
+/// group.
+///
+/// Returns `None` if this node is about to start the group itself, because a redirect could then
+/// cause a loop.
 pub(super) fn redirect(host: &KvHost, group: u64, asked: &Uri) -> Option<Response> {
     let node = host.node_with(group)?;
     let path = asked.path_and_query()?;

@@ -12,17 +12,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-/// The delay before retrying a failed accept, so that closing connections can free file
-/// descriptors.
+/// How long to wait before accepting connections again after an error. The pause gives other
+/// connections time to close and free their file descriptors.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The idle time before TCP keep-alive probes start. A client that loses power never closes its
-/// connection. Its file descriptor is freed after this time plus the system's probe timeout, which
-/// is 11 minutes on Linux.
+/// How long a client connection may be idle before TCP keep-alive probes are sent.
+///
+/// A client that loses power never closes its connection. The probes detect this, and the file
+/// descriptor is freed after this idle time plus the system's probe timeout (11 minutes on Linux).
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
-/// A listener that logs a warning once for each run of consecutive accept errors. axum's own
-/// listener does not report them.
+/// A TCP listener that logs a warning when it fails to accept a connection, which axum's own
+/// listener does not do. Consecutive failures produce only one warning.
 pub(super) struct ClientListener {
     listener: TcpListener,
     warned: bool,
@@ -79,8 +80,10 @@ impl Listener for ClientListener {
     }
 }
 
-/// A connection that yields to other ready tasks before each write. Writes that commit together get
-/// their responses at the same moment, and HTTP/2 can then send them in a single write.
+/// A TCP stream that yields to other ready tasks before each write.
+///
+/// Client requests that are committed together complete at the same moment. Yielding lets HTTP/2
+/// collect their responses and send them in a single write.
 pub(super) struct BatchingStream {
     stream: TcpStream,
     waited: bool,

@@ -66,20 +66,20 @@ use super::status::{NetworkStatus, NodeStatus};
 use super::store::limits::{KEY_BYTES, VALUE_BYTES};
 use super::types::Command;
 
-/// How long a stopping server keeps accepting requests in order to refuse them. This lets clients
-/// switch to another node before their connections close.
+/// How long the server stays open after shutdown begins. During this time it refuses new requests,
+/// which lets clients switch to another node before their connections close.
 const STOP_NOTICE: Duration = Duration::from_millis(500);
 
 /// How long a stopping server waits for in-flight requests.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// The HTTP API's view of the links to other nodes. Its methods must not block.
+/// Gives the HTTP API access to the links to other nodes. Implementations must not block.
 pub trait Network: Send + Sync {
     /// Returns the current status of the links.
     fn status(&self) -> NetworkStatus;
 
-    /// Forgets the last seen incarnation of `peer`, so that it can connect after being restored
-    /// from a backup. Returns whether the peer exists.
+    /// Makes this node forget which incarnation of `peer` it saw last, so that the peer can connect
+    /// after being restored from a backup. Returns `false` if `peer` is not a known peer.
     fn forget(&self, peer: u64) -> bool;
 }
 
@@ -122,8 +122,10 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
         .with_state(front)
 }
 
-/// Serves `router` until `stop` completes, and for another half second during which the router
-/// should refuse requests. In-flight requests then have 5 seconds to finish.
+/// Serves HTTP requests with `router` until `stop` completes, and then shuts down gracefully.
+///
+/// The server stays open for another half second, during which the router should refuse new
+/// requests. In-flight requests then have 5 seconds to finish.
 ///
 /// # Errors
 ///
@@ -188,7 +190,8 @@ fn locate(
     Ok((Bytes::from(key), group.ok_or_else(unavailable)?))
 }
 
-/// Returns the error for a group that does not run here and cannot be reached on another node.
+/// Returns the 503 response for a group that is not running on this node and cannot be reached on
+/// another node.
 fn closed(group: u64) -> Refusal {
     let closed = "the group does not run on this node, or has not opened yet";
     Refusal::new(StatusCode::SERVICE_UNAVAILABLE, closed).of(group)
@@ -230,7 +233,8 @@ async fn value_under(
     }
 }
 
-/// Parses the `consistency` query parameter. Reads are linearizable by default.
+/// Returns whether the request asks for a linearizable read, according to its `consistency` query
+/// parameter. Reads are linearizable by default.
 fn is_linearizable(uri: &Uri) -> Result<bool, Refusal> {
     let mut linearizable = true;
     for part in uri
@@ -271,8 +275,10 @@ async fn write(
     turn.answer(Box::pin(written).await)
 }
 
-/// Reads the value of a `PUT`. The deadline prevents a client that disappears mid-upload from
-/// holding its permit forever, which could eventually exhaust the permits.
+/// Reads the body of a `PUT` request, and fails if the body has not arrived by `deadline`.
+///
+/// Without a deadline, a client that disappears during an upload would count towards the limit on
+/// concurrent requests forever.
 async fn value_of(mut request: Request, deadline: Instant) -> Result<Bytes, Refusal> {
     DefaultBodyLimit::max(VALUE_BYTES).apply(&mut request);
     let late = "the value did not arrive before the deadline";
@@ -319,7 +325,7 @@ async fn status(State(front): Shared) -> Result<Json<NodeStatus>, Refusal> {
         .map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
-/// The response to a request to forget a peer's incarnation.
+/// The response to `POST /peers/{peer}/forget`, which contains the ID of the peer.
 #[derive(Serialize)]
 struct Forgotten {
     forgotten: u64,
@@ -341,8 +347,8 @@ async fn forget(
     Err(Refusal::new(StatusCode::NOT_FOUND, error))
 }
 
-/// The response to a health check. A node is healthy if all its groups are running, with or without
-/// a leader.
+/// The response to a health check. A node is healthy if all its groups are running, even if some
+/// groups have no leader.
 #[derive(Serialize)]
 struct Health {
     status: &'static str,
@@ -372,8 +378,8 @@ async fn health(State(front): Shared) -> Result<Json<Health>, Refusal> {
     }))
 }
 
-/// Reports whether the node is ready for clients: it is in the cluster, and each group assigned to
-/// it is open, is healthy and has a leader.
+/// Reports whether the node is ready for clients. The node is ready when it has joined the cluster,
+/// and every group assigned to it is running, is healthy and has a leader.
 async fn ready(State(front): Shared) -> Result<Json<Health>, Refusal> {
     let unready = |error: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error);
     if front.host.family().is_none() {

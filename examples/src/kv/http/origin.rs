@@ -1,9 +1,11 @@
-//! Protection against cross-site requests and DNS rebinding.
+//! Protects the HTTP API against cross-site requests and DNS rebinding.
 //!
-//! The HTTP API has no authentication, and a browser sends any page's requests to any address that
-//! its user can reach. All cross-origin requests are therefore refused. With DNS rebinding, a
-//! foreign page would look same-origin to the browser, so the admin routes are also served only
-//! under this node's own host names.
+//! The API has no authentication, and a web page can make the browser send requests to any address
+//! that the user can reach. All cross-origin requests are therefore refused.
+//!
+//! With DNS rebinding, an attacker's page appears to the browser to have the same origin as the
+//! API. The admin routes are therefore served only if the `Host` header is one of this node's own
+//! names.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -43,8 +45,8 @@ pub(super) async fn own_names(
     }
 }
 
-/// Returns an error message if the request is cross-origin. Browsers send `Origin` on everything
-/// but same-origin reads.
+/// Returns an error message if the request is cross-origin, and `None` otherwise. A request without
+/// an `Origin` header is accepted, because browsers omit the header only on same-origin reads.
 pub(super) fn foreign_page(headers: &HeaderMap, own: &str) -> Option<String> {
     let origin = headers.get(ORIGIN)?;
     let origin = String::from_utf8_lossy(origin.as_bytes());
@@ -72,8 +74,8 @@ fn host(headers: &HeaderMap) -> Option<Authority> {
     headers.get(HOST)?.to_str().ok()?.parse().ok()
 }
 
-/// Returns whether `asked` names this node. IP addresses and `localhost` are always accepted,
-/// because they cannot be rebound through DNS.
+/// Returns whether the host in `asked` is a name of this node, whose advertised address is `own`.
+/// IP addresses and `localhost` are always accepted, because DNS rebinding cannot affect them.
 fn is_name(asked: &Authority, own: &str) -> bool {
     let name = asked.host();
     let address = name.trim_start_matches('[').trim_end_matches(']');

@@ -1,5 +1,5 @@
-//! The data behind the status page: the nodes' reports, reduced to the fields that the page shows,
-//! with identical problems grouped together.
+//! Builds the data that the status page displays. It summarizes the status reports of all nodes,
+//! and merges identical problems into one entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ use crate::kv::status::{LinkStatus, NetworkStatus, ReleaseStatus, millis};
 #[derive(Debug, Serialize)]
 pub(super) struct Overview {
     pub(super) cluster: String,
-    /// The node that served the request. `links` describes this node's links.
+    /// The ID of the node that served this overview. The `links` field lists the links of that
+    /// node.
     pub(super) node: u64,
     /// Whether every node and group is in its desired state.
     pub(super) formed: bool,
@@ -24,7 +25,8 @@ pub(super) struct Overview {
     links: Vec<LinkStatus>,
     /// The expiry time of this node's certificate, in Unix seconds.
     certificate_ends: u64,
-    /// The progress of an upgrade.
+    /// The release that this node runs and the oldest release in the cluster. Together they show
+    /// the progress of an upgrade.
     release: ReleaseStatus,
     concerns: Vec<Concern>,
 }
@@ -33,8 +35,8 @@ pub(super) struct Overview {
 #[derive(Debug, Serialize)]
 struct NodeSeen {
     node: u64,
-    /// `joining`, `member`, `leaving` or `removed`, or `None` if the node is not in the cluster
-    /// state.
+    /// The node's membership state: `joining`, `member`, `leaving` or `removed`. It is `None` if
+    /// the cluster state does not list the node.
     standing: Option<String>,
     /// The reason why the node is unreachable, or `None` if it responded.
     silent: Option<String>,
@@ -44,7 +46,8 @@ struct NodeSeen {
     leads: usize,
     /// The number of groups that the node is a member of.
     groups: usize,
-    /// The numbers of links that are up and that are needed, or `None` if the node is unreachable.
+    /// The number of the node's links that are up, followed by the number of links that the node
+    /// needs. It is `None` if the node is unreachable.
     links: Option<(usize, usize)>,
     /// The memory use of the node's process, in bytes.
     memory: Option<u64>,
@@ -56,9 +59,10 @@ struct GroupSeen {
     name: GroupName,
     leader: Option<u64>,
     term: String,
-    /// `healthy`, `degraded`, `leaderless`, `lost` or `unfounded`.
+    /// The group's health: `healthy`, `degraded`, `leaderless`, `lost` (no majority is available)
+    /// or `unfounded` (not bootstrapped yet).
     health: &'static str,
-    /// Whether the group has its desired membership.
+    /// Whether the group's current members match the members that the cluster state assigns to it.
     settled: bool,
     members: Vec<MemberSeen>,
 }
@@ -67,9 +71,10 @@ struct GroupSeen {
 #[derive(Debug, Serialize)]
 struct MemberSeen {
     node: u64,
-    /// `leader`, `voter`, `learner`, or `coming` if the node has yet to join.
+    /// The member's role: `leader`, `voter`, `learner`, or `coming` if the node has not joined the
+    /// group yet.
     role: &'static str,
-    /// `alive`, `dead`, `failed` or `unknown`.
+    /// The member's liveness: `alive`, `dead`, `failed` or `unknown`.
     life: &'static str,
     /// The member's lag behind the leader, in entries.
     lag: Option<u64>,
@@ -195,7 +200,8 @@ impl MemberSeen {
     }
 }
 
-/// Lists the problems, node problems first. A problem shared by several groups is listed once.
+/// Returns the problems to show on the status page. Problems with nodes come before problems with
+/// groups. A problem that affects several groups is listed only once.
 fn concerns(nodes: &[NodeView], groups: &[&GroupView]) -> Vec<Concern> {
     let mut concerns = Vec::new();
     for view in nodes {

@@ -1,7 +1,7 @@
 //! The status page and the endpoints that it polls.
 //!
-//! The page is a single self-contained file, so it works without internet access. It inserts
-//! cluster data only as text, and its Content Security Policy enforces that.
+//! The page is a single self-contained file, so it works without internet access. The page inserts
+//! cluster data as plain text and never as HTML. Its Content Security Policy enforces this rule.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ use crate::kv::events::Recent;
 
 const PAGE: &str = include_str!("page.html");
 
-/// The placeholder for the Content Security Policy nonce of the page's script and style.
+/// A placeholder in the page's HTML. Each response replaces it with a new Content Security Policy
+/// nonce, which allows the page's script and style to load.
 const NONCE: &str = "{nonce}";
 
 /// Returns the routes of the status page.

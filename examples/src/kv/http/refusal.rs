@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use quicraft_manager::RequestError;
 use serde::Serialize;
 
-/// The `Retry-After` value, in seconds. It is about as long as an election.
+/// The value of the `Retry-After` header, in seconds. An election takes about this long.
 const RETRY_AFTER_SECONDS: &str = "1";
 
 /// An error response.

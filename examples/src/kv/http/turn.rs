@@ -1,5 +1,5 @@
-//! Admission of key requests. Limits their concurrency, and refuses them while the node is
-//! stopping.
+//! Limits the number of concurrent requests that read or write a key, and refuses such requests
+//! while the node is stopping.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use super::Front;
 use super::origin::foreign_page;
 use super::refusal::Refusal;
 
-/// A permit to serve one key request, released on drop.
+/// A permit to serve one request that reads or writes a key. Dropping the value releases the
+/// permit.
 pub(super) struct Turn {
     front: Arc<Front>,
     _place: OwnedSemaphorePermit,

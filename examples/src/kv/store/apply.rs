@@ -12,11 +12,13 @@ use super::memtable::MemTables;
 use super::schema::{CLUSTER, DATA, data_key, encode};
 use crate::kv::types::{Applied, Command, Entry, StoredMembership};
 
-/// The part of the writer that applies the entries of all groups.
+/// Applies the committed log entries of all groups to the in-memory tables. It runs on the writer
+/// thread.
 pub(super) struct Applier {
     db: Arc<Database>,
     memtables: Arc<MemTables>,
-    /// A cached view of the data table as of the last database write.
+    /// A cached read-only view of the database's key-value table. It is discarded after each write
+    /// to the database.
     stored: Option<ReadOnlyTable<&'static [u8], &'static [u8]>>,
 }
 
@@ -29,8 +31,11 @@ impl Applier {
         }
     }
 
-    /// Applies `entries`, and returns their responses if `is_awaited` is set. Otherwise, as on a
-    /// follower, it skips the database reads that determine whether each key existed.
+    /// Applies `entries` to the group's state machine.
+    ///
+    /// If `is_awaited` is `true`, a client is waiting, and one response is returned for each entry.
+    /// Otherwise, as on a follower, no responses are returned. This saves the database reads that
+    /// determine whether each key existed.
     pub(super) fn apply(
         &mut self,
         group: &Arc<Group>,
@@ -83,8 +88,10 @@ impl Applier {
         Ok(answers)
     }
 
-    /// Sets or removes a row. Returns whether it had a value before, which is only accurate if
-    /// `is_awaited` is set.
+    /// Sets the key `row` to `value`, or deletes the key if `value` is `None`.
+    ///
+    /// Returns whether the key had a value before. The result is only accurate if `is_awaited` is
+    /// `true`, because the database is not consulted otherwise.
     fn put(
         &mut self,
         row: &[u8],
@@ -106,7 +113,8 @@ impl Applier {
         Ok(found.map_err(StoreError::database("read a key"))?.is_some())
     }
 
-    /// Drops the cached view after a database write, so that redb can reuse its pages.
+    /// Drops the cached read-only view of the database. Call this after each database write, so
+    /// that redb can reuse the pages that the view refers to.
     pub(super) fn drop_cached_view(&mut self) {
         self.stored = None;
     }

@@ -1,5 +1,5 @@
-//! The write-behind thread, which writes applied entries to the database while the main writer
-//! continues.
+//! The write-behind thread, which writes applied entries to the database in the background. The
+//! main writer thread keeps processing operations in the meantime.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,18 +17,19 @@ use super::operation::Queued;
 use super::writer::complete_all;
 use crate::kv::folder::DataFolder;
 
-/// The state of the write-behind thread.
+/// The state of the background thread that writes applied entries to the database.
 pub(super) struct Behind {
     pub(super) db: Arc<Database>,
     pub(super) memtables: Arc<MemTables>,
     pub(super) failure: Arc<Failure>,
-    /// Declared last so that it is dropped last: the directory lock must outlive the write that
-    /// closes the database.
+    /// Keeps the data directory locked. This field is declared last so that it is dropped last,
+    /// because closing the database still writes to the directory.
     pub(super) _folder: Arc<DataFolder>,
 }
 
 impl Behind {
-    /// Spawns a thread that writes all applied entries and then completes `flushes`.
+    /// Spawns a thread that writes all applied entries to the database. The thread then reports the
+    /// result to the operations in `flushes`.
     pub(super) fn start(
         self,
         durability: Durability,
@@ -48,8 +49,11 @@ impl Behind {
         thread.spawn(write)
     }
 
-    /// Commits the rows in parts, because redb writes pages twice if they do not fit in its cache.
-    /// Only the last commit is durable, and it contains the groups' applied indexes.
+    /// Writes the rows in `applied` to the database.
+    ///
+    /// The rows are split over several transactions, because redb writes pages twice if they do not
+    /// fit in its cache. Only the last transaction is committed with `durability`, and it also
+    /// stores the applied index of each group.
     fn put(&self, applied: &Frozen, durability: Durability) -> Result<(), StoreError> {
         let _partly = self.memtables.all_or_nothing();
         let mut parts = applied.parts(PART_BYTES);
@@ -80,7 +84,8 @@ mod tests {
     use crate::kv::folder::Layout;
     use crate::kv::types::{Command, Entry, TypeConfig};
 
-    /// Enough keys to need several write-behind rounds with several parts each.
+    /// The number of keys that the test writes. It is large enough to cause several background
+    /// writes, each split into several transactions.
     const KEYS: u64 = 40_000;
 
     #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
-//! Builds a snapshot by streaming one read transaction into a file.
+//! Builds a snapshot by copying a group's data from one read transaction into a file.
 //!
-//! The transaction is consistent and holds no lock, so the group keeps applying entries. redb
-//! retains the pages that the transaction can see, so a long build grows the database file but does
-//! not slow it down.
+//! The transaction sees a consistent state and holds no lock, so the group keeps applying entries.
+//! redb cannot reuse the pages that the transaction sees. A long build therefore makes the database
+//! file grow, but does not slow the database down.
 
 use std::fs::File;
 use std::io::{self, BufWriter};

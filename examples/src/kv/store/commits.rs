@@ -1,13 +1,18 @@
-//! Decides when the writer commits to the database, and how durably.
+//! Decides when the writer thread commits to the database, and which commits are synced to disk.
 //!
-//! Applied entries start out in memory only. They are in the durable logs of a majority, so after a
-//! crash they are simply applied again. If the logs are in files, a write-behind thread commits the
-//! entries when they exceed [`MEMTABLE_BYTES`], or before a log is purged.
+//! Applied entries are at first held only in memory. This is safe because a majority of nodes has
+//! the entries in its durable logs, so they can be applied again after a crash.
 //!
-//! If the logs are in the database, each batch of applied entries is committed immediately, without
-//! fsync. redb's commits are ordered, and a synced commit makes all earlier ones durable. A purge
-//! therefore never becomes durable before the state that replaces its entries, and an applied index
-//! never becomes durable before the log entries that this node had received by then.
+//! If the Raft logs are stored in files, a background thread (the write-behind thread) commits the
+//! applied entries. It does so when they exceed [`MEMTABLE_BYTES`], or before a log is purged.
+//!
+//! If the Raft logs are stored in the database, each batch of applied entries is committed
+//! immediately, without fsync. redb keeps commits in order, and a synced commit makes all earlier
+//! commits durable. This gives two guarantees:
+//!
+//! - A purge never becomes durable before the applied state that replaces the purged entries.
+//! - An applied index never becomes durable before the log entries that this node had received by
+//!   then.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,7 +35,7 @@ use super::tables::Tables;
 use super::writer::refuse;
 use crate::kv::folder::DataFolder;
 
-/// The writer's counters since the store was opened.
+/// Counts the commits and log appends that the writer thread has made since the store was opened.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) synced: AtomicU64,
@@ -38,10 +43,12 @@ pub(super) struct Counters {
     pub(super) appends: AtomicU64,
 }
 
-/// The writer's commit state. See the module documentation.
+/// Commits the writer thread's work to the database, and tracks what has not been written or synced
+/// yet.
 pub(super) struct Commits {
     pub(super) applier: Applier,
-    /// Whether applied entries are left to the write-behind thread.
+    /// Whether a background thread writes applied entries to the database. If `false`, the writer
+    /// thread commits them immediately.
     pub(super) writes_behind: bool,
     pub(super) failure: Arc<Failure>,
     db: Arc<Database>,
@@ -49,10 +56,10 @@ pub(super) struct Commits {
     behind: Option<JoinHandle<Result<Durability, StoreError>>>,
     counters: Arc<Counters>,
     garbage: VecDeque<Garbage>,
-    /// The number of commits since the last synced one, and their total size.
+    /// The number of commits since the last synced commit. `unsynced_bytes` is their total size.
     unsynced: u32,
     unsynced_bytes: usize,
-    /// Holds the directory lock, which must outlive the last write.
+    /// The data directory. Holding it keeps the directory locked until after the last write.
     folder: Arc<DataFolder>,
 }
 
@@ -88,7 +95,11 @@ impl Commits {
         !self.garbage.is_empty()
     }
 
-    /// Writes out applied entries as needed to limit how much exists only in memory.
+    /// Writes newly applied entries to the database if necessary, so that only a limited amount of
+    /// data exists solely in memory.
+    ///
+    /// `bytes` is the size of the new entries. If the Raft logs are in the database, the commit may
+    /// be synced only if `may_sync` is `true`.
     pub(super) fn keep(&mut self, bytes: usize, may_sync: bool) -> Result<(), StoreError> {
         if self.writes_behind {
             return match self.memtables.is_full() {
@@ -108,7 +119,7 @@ impl Commits {
         self.unsynced >= UNSYNCED_COMMITS || self.unsynced_bytes >= UNSYNCED_BYTES
     }
 
-    /// Commits all applied entries and `work` in one transaction.
+    /// Commits all applied entries and the operations in `work` in one transaction.
     pub(super) fn write(
         &mut self,
         work: &mut [Queued],
@@ -136,8 +147,9 @@ impl Commits {
         Ok(())
     }
 
-    /// Waits for the previous write-behind thread, then starts one that writes all applied entries
-    /// and completes `flushes`.
+    /// Starts a background thread that writes all applied entries to the database, and then reports
+    /// the result to the operations in `flushes`. If an earlier background write is still running,
+    /// waits for it first.
     pub(super) fn write_behind(&mut self, flushes: Vec<Queued>) -> Result<(), StoreError> {
         if let Err(error) = self.join() {
             refuse(flushes, &error);
@@ -162,7 +174,8 @@ impl Commits {
         Ok(())
     }
 
-    /// Collects the result of the write-behind thread if it has finished.
+    /// Checks, without blocking, whether the background write has finished. If it failed, returns
+    /// its error.
     pub(super) fn poll_write_behind(&mut self) -> Result<(), StoreError> {
         match self.behind.as_ref().is_some_and(JoinHandle::is_finished) {
             true => self.join(),
@@ -179,7 +192,8 @@ impl Commits {
         Ok(())
     }
 
-    /// Records a commit of all frozen rows and `bytes` of other operations.
+    /// Updates the in-memory state and the counters after a commit that wrote the buffered rows.
+    /// `bytes` is the size of any other operations in that commit.
     fn written(&mut self, durability: Durability, bytes: usize) {
         self.memtables.written();
         self.applier.drop_cached_view();
@@ -193,7 +207,8 @@ impl Commits {
         }
     }
 
-    /// Syncs all remaining state, so that nothing has to be reapplied after a graceful shutdown.
+    /// Writes and syncs everything that is not durable yet, so that no entries have to be applied
+    /// again after a graceful shutdown.
     pub(super) fn finish(&mut self) {
         if (self.unsynced > 0 || !self.memtables.is_empty())
             && let Err(error) = self.write(&mut [], Durability::Immediate)
@@ -246,7 +261,8 @@ mod tests {
         Commits::new(db, memtables, writes_behind, failure, folder)
     }
 
-    /// No sweep runs between the commits here, as in a writer whose queue is never empty.
+    /// Simulates a writer whose queue is never empty, so that it has no idle time in which to
+    /// delete purged entries.
     #[test]
     fn purged_entries_are_removed_as_fast_as_new_ones_are_appended() {
         const ENTRIES: u64 = 2_000;
@@ -288,7 +304,8 @@ mod tests {
         *seed % most
     }
 
-    /// A response is the same whether the key's row is in memory, being written or in the database.
+    /// The response to a command must be the same whether the key's previous value is in memory, is
+    /// being written in the background, or is in the database.
     #[test]
     fn responses_do_not_depend_on_where_the_rows_are_stored() {
         let parent = tempfile::tempdir().unwrap();

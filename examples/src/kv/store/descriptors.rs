@@ -1,5 +1,7 @@
-//! Retries snapshot operations while the process is out of file descriptors. openraft stops a group
-//! that cannot build or open its snapshot, whereas a delayed snapshot does no harm.
+//! Retries snapshot operations while the process is out of file descriptors.
+//!
+//! openraft stops a group that fails to build or open its snapshot. Delaying the snapshot is
+//! harmless by comparison.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,8 +11,8 @@ use tokio::time::{Instant, sleep};
 use super::error::StoreError;
 use super::limits::{DESCRIPTOR_PATIENCE, DESCRIPTOR_PAUSE};
 
-/// The error codes EMFILE and ENFILE: the process or the system is out of file descriptors. The
-/// standard library has no `ErrorKind` for them.
+/// The OS error codes EMFILE and ENFILE, which mean that the process or the system has run out of
+/// file descriptors. The standard library has no `ErrorKind` for these errors.
 const USED_UP: [i32; 2] = [24, 23];
 
 /// Runs `attempt`, retrying for up to [`DESCRIPTOR_PATIENCE`] while it fails for lack of file
@@ -64,8 +66,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the number of attempts made for an operation that fails twice with `code` and then
-    /// succeeds.
+    /// Runs an operation that fails twice with the OS error `code` and then succeeds. Returns how
+    /// many times the operation was attempted.
     async fn attempts(patience: Duration, code: i32) -> u32 {
         let attempts = Cell::new(0);
         let ended = patiently(patience, Duration::ZERO, || async {

@@ -10,11 +10,13 @@ use tokio::task::JoinError;
 
 use crate::kv::folder::FolderError;
 
-/// An error from the store. All variants except [`StoreError::TooManyGroups`] are fatal for the
-/// calling group. A failed commit is fatal for all groups, because it leaves the durable state
-/// unknown.
+/// An error from the store.
 ///
-/// The type is `Clone` because one failed commit is reported to every caller that waited for it.
+/// Every variant except [`StoreError::TooManyGroups`] is fatal for the group that receives it. A
+/// failed commit is fatal for all groups, because it is then unknown which data is on disk.
+///
+/// The type implements `Clone` because one failed commit is reported to every caller that waited
+/// for it.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
@@ -58,7 +60,8 @@ pub enum StoreError {
         /// The missing index.
         index: u64,
     },
-    /// An entry to apply has an index at or below the last applied index.
+    /// The state machine was asked to apply an entry whose index is not greater than the last
+    /// applied index.
     #[error("group {group}: entry {index} was applied again; the last applied index is {applied}")]
     AppliedAgain {
         /// The group ID.
@@ -90,10 +93,10 @@ pub enum StoreError {
     /// A commit timed out.
     #[error("a commit did not finish within {} s; the disk is not responding", waited.as_secs())]
     Stalled {
-        /// How long the caller waited.
+        /// How long the caller waited for the commit before giving up.
         waited: Duration,
     },
-    /// The store was shut down, or its writer panicked during this operation.
+    /// The store was shut down, or its writer thread panicked during this operation.
     #[error("the store is closed")]
     Closed,
     /// The store or its database panicked. redb panics on some kinds of corrupt pages.
@@ -118,7 +121,7 @@ impl StoreError {
         }
     }
 
-    /// Wraps an error from updating the data directory's stamp or marker file.
+    /// Wraps an error from updating the files that record the data directory's layout.
     pub(super) fn folder(path: &std::path::Path, error: FolderError) -> Self {
         Self::file("update the marker files in", path)(io::Error::other(error))
     }
@@ -137,7 +140,8 @@ impl StoreError {
     }
 }
 
-/// A blocking task either panicked or was cancelled because the runtime is shutting down.
+/// Converts the error of a blocking task. The task either panicked, or was cancelled because the
+/// runtime is shutting down.
 impl From<JoinError> for StoreError {
     fn from(error: JoinError) -> Self {
         if error.is_panic() {
@@ -148,7 +152,8 @@ impl From<JoinError> for StoreError {
     }
 }
 
-/// openraft's storage traits use `io::Error`. The typed error is kept as its inner error.
+/// Wraps a `StoreError` in the `io::Error` that openraft's storage traits require. The original
+/// error remains available as the inner error.
 impl From<StoreError> for io::Error {
     fn from(error: StoreError) -> Self {
         Self::other(error)

@@ -1,11 +1,13 @@
-//! Reports a store's first failure to its owner. A failed store does not recover, because either
-//! its durable state is unknown or a group has already stopped.
+//! Reports the first failure of a store to the node that uses the store.
+//!
+//! A store never recovers from a failure. Either it is unknown which data is on disk, or a group
+//! has already stopped.
 
 use tokio::sync::watch;
 
 use super::error::StoreError;
 
-/// Remembers the first failure.
+/// Holds the first error that made the store fail, and lets tasks wait for that error.
 #[derive(Debug)]
 pub(super) struct Failure(watch::Sender<Option<StoreError>>);
 

@@ -1,4 +1,5 @@
-//! The in-memory state of one group. The writer publishes its commits here.
+//! The in-memory state of one group. The writer thread updates this state, so that readers can see
+//! the result of each write.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -27,12 +28,13 @@ pub(super) struct Group {
     vote: Mutex<Option<Vote>>,
     pub(super) snapshot: Mutex<Option<SnapshotFile>>,
     pub(super) growth: Arc<Growth>,
-    /// The cluster state. Only the `meta` group uses it.
+    /// The cluster state. This field is only used by the `meta` group.
     pub(super) cluster: Meta,
     next_generation: AtomicU64,
 }
 
-/// A group's obsolete rows that a crash left behind.
+/// Obsolete database rows of a group that had not been deleted yet when the node last stopped, for
+/// example because it crashed.
 #[derive(Debug, Default)]
 pub(super) struct Leftover {
     pub(super) purged_upto: Option<u64>,
@@ -40,7 +42,7 @@ pub(super) struct Leftover {
 }
 
 impl Leftover {
-    /// Converts the leftovers into work for the sweeper.
+    /// Returns the ranges of rows that the writer thread should delete.
     pub(super) fn garbage(self, group: u64) -> impl Iterator<Item = Garbage> {
         let log = self.purged_upto.map(|upto| Garbage::Log { group, upto });
         let generations = self.generations.into_iter();
@@ -117,7 +119,8 @@ impl Group {
         *lock(&self.machine) = machine;
     }
 
-    /// Publishes the applied state, and the membership if it has changed.
+    /// Makes a new applied state visible to readers. Also replaces the membership if `membership`
+    /// is `Some`.
     pub(super) fn publish_applied(
         &self,
         state: MachineState,
@@ -139,13 +142,15 @@ impl Group {
         *lock(&self.vote) = Some(vote);
     }
 
-    /// Allocates a generation number that no row uses.
+    /// Returns an unused generation number. A generation is one version of the group's keys and
+    /// values, such as the version loaded from a snapshot.
     pub(super) fn new_generation(&self) -> u64 {
         self.next_generation.fetch_add(1, Ordering::Relaxed)
     }
 }
 
-/// Returns the first index and the last log ID of the group's entries in the database.
+/// Returns the index of the group's first log entry in the database, and the log ID of its last
+/// entry. Returns `None` if the database has no entries for the group.
 fn log_ends(tx: &redb::ReadTransaction, group: u64) -> Result<Option<(u64, LogId)>, StoreError> {
     let log = tx
         .open_table(LOG)
@@ -165,7 +170,8 @@ fn log_ends(tx: &redb::ReadTransaction, group: u64) -> Result<Option<(u64, LogId
     Ok(Some((index, last.log_id)))
 }
 
-/// Reads the cluster state from the given generation of a group.
+/// Reads the cluster state that is stored in the given version (`generation`) of a group's data.
+/// Returns `None` if no cluster state is stored there.
 pub(super) fn cluster(
     tx: &redb::ReadTransaction,
     group: u64,
@@ -181,8 +187,9 @@ pub(super) fn cluster(
         .transpose()
 }
 
-/// Lists the generations in which a group has rows. It seeks from one generation to the next, so
-/// its cost does not depend on the number of rows.
+/// Returns the numbers of all generations (versions of the group's data) that have rows in the
+/// database. Only the first row of each generation is read, so the cost does not depend on the
+/// number of rows.
 fn generations(tx: &redb::ReadTransaction, group: u64) -> Result<Vec<u64>, StoreError> {
     let data = tx
         .open_table(DATA)

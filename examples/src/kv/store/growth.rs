@@ -1,11 +1,16 @@
-//! Tracks how much a group has applied since its last snapshot, and decides when the next one is
-//! due.
+//! Tracks how much a group has applied since its last snapshot, and decides when the next snapshot
+//! is due.
 //!
 //! A snapshot copies all of a group's data, and the log can only be purged afterwards. Counting
-//! entries alone would copy a million keys over and over, and would let large values fill the disk.
-//! A snapshot is therefore due after the configured number of entries or [`LOG_BYTES`], but only
-//! once the applied bytes reach the size of the last snapshot. Each write then costs at most one
-//! extra copy of its bytes, and the log grows to about the size of the data.
+//! only entries would cause two problems: a group with a million keys would copy them all far too
+//! often, and a log of large values could fill the disk. A snapshot is therefore due when both of
+//! these conditions hold:
+//!
+//! - The group has applied the configured number of entries, or [`LOG_BYTES`] bytes.
+//! - The applied entries add up to at least the size of the last snapshot.
+//!
+//! As a result, snapshots write at most one extra byte for each byte that clients write, and the
+//! log grows to about the size of the group's data.
 
 use std::sync::Mutex;
 
@@ -14,7 +19,8 @@ use tokio::sync::Notify;
 use super::limits::LOG_BYTES;
 use crate::kv::lock::lock;
 
-/// The overhead of one entry in a snapshot, in bytes, in addition to its key and value.
+/// The number of bytes that a snapshot needs for each key-value pair, in addition to the key and
+/// the value.
 const ROW_BYTES: u64 = 8;
 
 /// Counts the entries and bytes that a group has applied since its last snapshot.
@@ -28,10 +34,11 @@ pub struct Growth {
 struct Counted {
     entries: u64,
     bytes: u64,
-    /// The size of the last snapshot. It is 0 after a restart, so the first snapshot has no minimum
-    /// size.
+    /// The size of the last snapshot in bytes. It is 0 after a restart, so the first snapshot after
+    /// a restart is not postponed because of its size.
     snapshot_bytes: u64,
-    /// The entry threshold of the waiting task, if there is one.
+    /// The entry count that was passed to [`Growth::snapshot_due`], or `None` if no task is waiting
+    /// in that method.
     awaited: Option<u64>,
 }
 
@@ -55,7 +62,8 @@ impl Growth {
         }
     }
 
-    /// Counts applied entries. `bytes` is the total size of their keys and values.
+    /// Records that the group has applied more entries. `entries` is their number, and `bytes` is
+    /// the total size of their keys and values.
     pub(super) fn applied(&self, entries: usize, bytes: usize) {
         let (entries, bytes) = (entries as u64, bytes as u64);
         let mut counted = lock(&self.counted);
@@ -71,14 +79,20 @@ impl Growth {
         }
     }
 
-    /// Resets the counters after a snapshot of size `bytes`.
+    /// Records that the group has a new snapshot, and restarts the counts from zero. `bytes` is the
+    /// size of the snapshot.
     pub(super) fn has_snapshot(&self, bytes: u64) {
         let mut counted = lock(&self.counted);
         (counted.entries, counted.bytes, counted.snapshot_bytes) = (0, 0, bytes);
     }
 
-    /// Waits until a snapshot is due: the group has applied `entries` entries or [`LOG_BYTES`], and
-    /// at least as many bytes as its last snapshot. Only one task may wait at a time.
+    /// Waits until the group should build a snapshot. Only one task may wait at a time.
+    ///
+    /// A snapshot is due when both of these conditions hold for the entries applied since the last
+    /// snapshot:
+    ///
+    /// - Their number has reached `entries`, or their total size has reached [`LOG_BYTES`].
+    /// - Their total size has reached the size of the last snapshot.
     ///
     /// # Cancel safety
     ///

@@ -28,16 +28,18 @@ use super::sweep::Garbage;
 use crate::kv::folder::DataFolder;
 use crate::kv::lock::lock;
 
-/// The shared part of a store.
+/// The state that is shared by all clones of a `Store`, and by the logs and state machines of its
+/// groups.
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) db: Arc<Database>,
     /// The applied rows that are not in the database yet.
     pub(super) memtables: Arc<MemTables>,
-    /// The logs of the groups, unless they are in the database.
+    /// The file-based storage for the Raft logs of all groups, or `None` if the logs are in the
+    /// database.
     pub(super) logs: Option<LogStore>,
     pub(super) sender: mpsc::Sender<Message>,
-    /// The queue's budget, in KiB.
+    /// Limits the total size of the operations in the writer's queue. Each permit stands for 1 KiB.
     pub(super) budget: Arc<Semaphore>,
     pub(super) groups: Mutex<BTreeMap<u64, Arc<Group>>>,
     pub(super) found: Mutex<BTreeMap<u64, SnapshotFile>>,
@@ -91,8 +93,10 @@ impl Inner {
         Ok(())
     }
 
-    /// Calls `write` to create a snapshot file, and makes it the current snapshot of `group`.
-    /// Returns the header and the file, opened at its start.
+    /// Creates a snapshot file and makes it the current snapshot of `group`. The closure `write`
+    /// must write the snapshot to the path that it is given.
+    ///
+    /// Returns the snapshot's header, and the file opened for reading from the start.
     pub(super) fn keep_snapshot(
         &self,
         group: &Group,
@@ -115,8 +119,8 @@ impl Inner {
         Ok((header, file))
     }
 
-    /// Queues the removal of obsolete rows. If the queue is full, they are removed after a later
-    /// start.
+    /// Asks the writer thread to delete obsolete rows. If the writer's queue is full, the request
+    /// is dropped, and the rows are deleted after the node restarts.
     pub(super) fn remove_later(&self, group: &Arc<Group>, garbage: Garbage) {
         let Ok(permit) = Arc::clone(&self.budget).try_acquire_owned() else {
             return;
@@ -130,8 +134,10 @@ impl Inner {
         drop(self.sender.try_send(Message::Work(queued)));
     }
 
-    /// Looks up a key in memory. Returns `Some(None)` if it was deleted, and `None` if the database
-    /// must be read.
+    /// Looks up `key` among the applied changes that are not in the database yet.
+    ///
+    /// Returns `Some(None)` if the key was deleted. Returns `None` if the key is not in memory, in
+    /// which case the caller must read the database.
     pub(super) fn get_applied(&self, group: u64, key: &[u8]) -> Option<Option<Bytes>> {
         let generation = lock(&self.groups).get(&group)?.state().generation;
         self.memtables.get(&data_key(group, generation, key))
@@ -154,22 +160,28 @@ impl Inner {
         Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
     }
 
-    /// Opens a view of everything committed so far, whether synced or not.
+    /// Opens a read transaction that sees all commits so far, including commits that are not synced
+    /// to disk yet.
     pub(super) fn read(&self) -> Result<ReadTransaction, StoreError> {
         self.db
             .begin_read()
             .map_err(StoreError::database("begin reading"))
     }
 
-    /// Like [`Self::read`], but never shows an entry without all earlier ones. Blocks during a
-    /// write-behind, which commits in several parts.
+    /// Opens a read transaction in which each group's data matches its applied index.
+    ///
+    /// A background write of applied entries spans several commits, and [`Self::read`] can see it
+    /// half done. This method instead blocks until such a write has finished.
     pub(super) fn read_whole(&self) -> Result<ReadTransaction, StoreError> {
         let _whole = self.memtables.all_or_nothing();
         self.read()
     }
 
-    /// Waits for space in the queue. Sending through the returned slot cannot fail. If the writer
-    /// has stopped, the operation is dropped and its waiter gets an error.
+    /// Reserves space in the writer's queue for an operation whose size is `bytes`, waiting if the
+    /// queue is full.
+    ///
+    /// Sending through the returned slot cannot fail. If the writer has stopped by then, the
+    /// operation is dropped, and the task that waits for its result gets an error.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<Slot<'_>, StoreError> {
         // An operation larger than the whole budget takes the whole budget.
         let cost = u32::try_from((bytes / 1024 + 1).min(QUEUE_BYTES / 1024)).unwrap_or(u32::MAX);
@@ -196,14 +208,17 @@ impl Inner {
             }))
     }
 
-    /// Records `error` as the store's failure and converts it for openraft. openraft stops the
-    /// calling group, so the node must stop too, or it would remain a member that does nothing.
+    /// Marks the whole store as failed with `error`, and converts the error to the `io::Error` that
+    /// openraft expects.
+    ///
+    /// openraft stops the group that receives the error. The node must then stop too, or it would
+    /// remain a member of the group without taking part in it.
     pub(super) fn fatal(&self, error: StoreError) -> io::Error {
         self.failure.note(&error);
         error.into()
     }
 
-    /// Sends one operation and waits for its commit.
+    /// Sends one operation to the writer thread, and waits for its result.
     pub(super) async fn call<T>(
         &self,
         group: &Arc<Group>,
@@ -220,9 +235,11 @@ impl Inner {
             .unwrap_or(Err(StoreError::Closed))
     }
 
-    /// Waits until everything that `group` has applied is visible in the database, and synced if
-    /// `durable` is set. Returns immediately if the logs are in the database, where applied entries
-    /// are always committed right away.
+    /// Waits until all entries that `group` has applied are visible in the database. If `durable`
+    /// is `true`, also waits until they are synced to disk.
+    ///
+    /// Returns immediately if the Raft logs are stored in the database, because applied entries are
+    /// then always committed right away.
     pub(super) async fn flush(&self, group: &Arc<Group>, durable: bool) -> Result<(), StoreError> {
         if self.logs.is_none() {
             return Ok(());
@@ -232,7 +249,7 @@ impl Inner {
     }
 }
 
-/// Reserved space for one operation in the queue.
+/// Space in the writer's queue that is reserved for one operation.
 pub(super) struct Slot<'a> {
     place: mpsc::Permit<'a, Message>,
     permit: OwnedSemaphorePermit,

@@ -1,11 +1,13 @@
-//! Installs a snapshot. Its rows are loaded into a new generation that readers do not see, and one
-//! transaction then switches to that generation. A crash leaves either the old state or the new
-//! one.
+//! Installs a snapshot that was received from the leader.
 //!
-//! The received file is first copied into the snapshot directory and fully validated along the way,
-//! so nothing is loaded from a corrupt file. This node sends that copy to followers when it is the
-//! leader. The copy is durable before the switch, so a node whose log was purged can always send a
-//! snapshot.
+//! The snapshot's rows are loaded as a new generation, which is a separate version of the group's
+//! data that readers do not see yet. A single transaction then switches the group to that
+//! generation, so a crash leaves either the old state or the new state.
+//!
+//! Before loading, the received file is copied into the snapshot directory and fully validated, so
+//! nothing is loaded from a corrupt file. If this node later becomes the leader, it sends that copy
+//! to followers. The copy is synced before the switch, so a node that has purged its log always has
+//! a snapshot to send.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write};
@@ -77,8 +79,11 @@ impl GroupMachine {
         Ok(())
     }
 
-    /// Loads the snapshot's rows into `generation`. One thread reads while the writer writes, with
-    /// only a few batches in memory.
+    /// Loads the rows of the snapshot `file` into the database, as the version of the group's data
+    /// that is numbered `generation`.
+    ///
+    /// A separate thread reads the file while the writer thread stores the rows, so only a few
+    /// batches are in memory at a time.
     async fn load(&self, file: File, generation: u64) -> Result<(), StoreError> {
         let (sender, mut batches) = mpsc::channel(READ_AHEAD);
         let id = self.group.id;
@@ -96,7 +101,8 @@ impl GroupMachine {
     }
 }
 
-/// Copies `source` to `part` while validating it.
+/// Copies the snapshot file `source` to the temporary path `part`, and returns its header. Fails if
+/// the snapshot is corrupt, or does not match `group` and `meta`.
 fn copy(
     group: u64,
     meta: &SnapshotMeta,

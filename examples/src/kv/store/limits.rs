@@ -2,119 +2,150 @@
 
 use std::time::Duration;
 
-/// The maximum size, in bytes, of queued and in-progress write operations. At the limit, callers
-/// wait for a commit to free space. 32 MiB holds a few hundred full append batches, which is far
-/// more than a disk needs to stay busy and modest compared with the cache.
+/// The maximum total size of queued and in-progress write operations, in bytes. At the limit,
+/// callers wait until a commit frees space.
+///
+/// 32 MiB holds a few hundred full batches of log entries. That is far more than is needed to keep
+/// a disk busy, and is modest compared with the database cache.
 pub const QUEUE_BYTES: usize = 32 * 1024 * 1024;
 
-/// The maximum number of queued write operations. At the limit, callers wait. It leaves room for a
-/// few operations from each of several hundred groups.
+/// The maximum number of queued write operations. At the limit, callers wait. The limit is high
+/// enough for several hundred groups to queue a few operations each.
 pub const QUEUE_OPERATIONS: usize = 4096;
 
-/// The maximum number of bytes that one commit takes from the queue. This bounds the duration of an
-/// fsync, and so how long a vote can wait behind one.
+/// The maximum total size of the queued operations that are combined into one commit, in bytes.
+/// This limits how long an fsync takes, and therefore how long saving a vote can be delayed by an
+/// earlier commit.
 pub const BATCH_BYTES: usize = 8 * 1024 * 1024;
 
-/// The maximum number of operations that one commit takes from the queue.
+/// The maximum number of queued operations that are combined into one commit.
 pub const BATCH_OPERATIONS: usize = 1024;
 
-/// How long a caller waits for its commit before failing with `StoreError::Stalled`. A disk that
-/// needs longer for 8 MiB is broken, and a node that cannot write must not appear healthy.
+/// How long a caller waits for its commit before it fails with `StoreError::Stalled`.
+///
+/// A disk that needs more than this time to write 8 MiB is broken, and a node that cannot write
+/// must not appear healthy.
 pub const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The maximum number of bytes that one log read for replication returns. A read always returns at
-/// least one entry. openraft limits append requests only by entry count, so this bounds their size.
+/// The maximum total size of the log entries that one read returns for replication, in bytes. A
+/// read always returns at least one entry.
+///
+/// openraft limits only the number of entries in an append request, so this constant is what limits
+/// the size of the request.
 pub const READ_BYTES: usize = 1024 * 1024;
 
-/// The maximum size, in bytes, of the commands in one apply operation. This bounds memory use while
-/// a lagging group catches up.
+/// The maximum total size of the commands that are applied in one batch, in bytes. This limits
+/// memory use while a lagging group catches up.
 pub const APPLY_BYTES: usize = 1024 * 1024;
 
-/// The maximum number of entries in one apply operation; see [`APPLY_BYTES`]. openraft reads at
-/// most 300 entries at a time.
+/// The maximum number of entries that are applied in one batch. openraft reads at most 300 entries
+/// at a time. See also [`APPLY_BYTES`].
 pub const APPLY_ENTRIES: usize = 512;
 
-/// The number of bytes of durable log entries that each group caches, so that replication and
-/// applying rarely read the disk. At the limit, the oldest entries are evicted. 64 groups use at
-/// most 16 MiB.
+/// The maximum size of each group's cache of durable log entries, in bytes. At the limit, the
+/// oldest entries are evicted.
+///
+/// With the cache, replication and the state machine rarely have to read from disk. The caches of
+/// 64 groups use at most 16 MiB in total.
 pub const TAIL_BYTES: usize = 256 * 1024;
 
-/// The size, in bytes, of the entry cache that all groups share when the logs are in files.
+/// The size of the log entry cache that all groups share, in bytes. This cache is only used when
+/// the Raft logs are stored in files.
 pub const LOG_CACHE_BYTES: usize = 16 * 1024 * 1024;
 
-/// The size, in bytes, at which a new log file is started. Up to four files may exist beyond those
-/// that the logs need.
+/// The size that a log file may reach before a new file is started, in bytes. In addition to the
+/// files that hold current log entries, up to four more files may exist.
 pub const LOG_SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
 
-/// The number of applied bytes after which a group builds a snapshot, regardless of the entry
-/// count, unless its data is larger. A log therefore grows to this size or to the size of the
-/// group's data.
+/// The total size of applied entries, in bytes, that triggers a snapshot regardless of the number
+/// of entries.
+///
+/// If the group's last snapshot is larger than this, the group waits until the entries reach the
+/// size of that snapshot. A log therefore grows to this size or to the size of the group's data,
+/// whichever is larger.
 pub const LOG_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The number of rows that one commit removes from purged logs and replaced snapshots. Removal is
-/// spread over many commits, so that purging 10,000 entries does not delay a vote. A commit that
-/// adds more rows than this also removes that many, or the file of a busy node would keep growing.
+/// The number of obsolete rows that one commit deletes. Rows become obsolete when a log is purged
+/// or a snapshot is installed.
+///
+/// Deletion is spread over many commits, so that purging 10,000 entries does not delay saving a
+/// vote. A commit that adds more rows than this limit may delete as many rows as it adds.
+/// Otherwise, the database file of a busy node would keep growing.
 pub const SWEEP_ROWS: usize = 512;
 
-/// The default number of bytes of applied entries, including overhead, to buffer before writing
-/// them to the database. The same amount again may be in the process of being written. Reapplying
-/// them after a crash takes about half a second.
+/// The default size of the in-memory buffer for applied entries, in bytes, including overhead. When
+/// the buffer is full, its contents are written to the database.
+///
+/// A second buffer of the same size may be in memory while it is being written. After a crash,
+/// applying the buffered entries again takes about half a second.
 pub const MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 
-/// The factor by which the buffer may exceed its limit while it covers less than a quarter of the
-/// database's keys. The time to reapply it after a crash grows by the same factor.
+/// The factor by which the in-memory buffer for applied entries may exceed its configured size.
+///
+/// The buffer only grows beyond that size while it holds less than a quarter as many keys as the
+/// database. The time to apply the buffered entries again after a crash grows by the same factor.
 pub const MEMTABLE_GROWTH: usize = 4;
 
-/// The number of bytes of pages that one write-behind transaction modifies. redb keeps dirty pages
-/// in half of its cache, and writes those that do not fit twice.
+/// The approximate total size of the database pages that one background write transaction modifies,
+/// in bytes.
+///
+/// redb keeps modified pages in half of its cache, and has to write a page twice if it does not fit
+/// there.
 pub const PART_BYTES: usize = CACHE_BYTES / 4;
 
-/// The number of consecutive unsynced commits after which a sync is forced. redb frees pages only
-/// after a synced commit, so the file would otherwise keep growing.
+/// The number of consecutive unsynced commits after which a commit is synced to disk. redb frees
+/// pages only after a synced commit, so without this limit the database file would keep growing.
 pub const UNSYNCED_COMMITS: u32 = 256;
 
-/// The number of unsynced bytes after which a sync is forced. Unsynced data stays in redb's cache,
-/// which a snapshot installation would otherwise fill.
+/// The number of unsynced bytes after which a commit is synced to disk. Unsynced data stays in
+/// redb's cache, so without this limit, installing a snapshot would fill the cache.
 pub const UNSYNCED_BYTES: usize = 16 * 1024 * 1024;
 
 /// The batch size for installing a snapshot, in bytes.
 pub const INSTALL_BYTES: usize = 1024 * 1024;
 
-/// The maximum number of concurrent snapshot builds across all groups. Further builds wait. Each
-/// build reads all of a group's data, and the log needs the disk more urgently.
+/// The maximum number of snapshots that are built concurrently, across all groups. Further builds
+/// wait. The limit is low because each build reads all of a group's data, and competes for the disk
+/// with more urgent log writes.
 pub const SNAPSHOT_BUILDS: usize = 2;
 
-/// How long a snapshot waits for a file descriptor before its group fails. This outlasts a burst of
-/// clients, but ends before an unpurged log fills the disk.
+/// How long a snapshot operation is retried while the process is out of file descriptors. After
+/// this time, the group fails.
+///
+/// The time is long enough to outlast a burst of client connections. It is short enough that the
+/// log, which cannot be purged in the meantime, does not fill the disk.
 pub const DESCRIPTOR_PATIENCE: Duration = Duration::from_secs(60);
 
 /// The delay between attempts to get a file descriptor.
 pub const DESCRIPTOR_PAUSE: Duration = Duration::from_secs(1);
 
-/// The maximum key length, in bytes. A snapshot with a longer key is rejected before the key is
-/// allocated.
+/// The maximum length of a key, in bytes. A snapshot that declares a longer key is rejected before
+/// memory is allocated for the key.
 pub const KEY_BYTES: usize = 1024;
 
-/// The maximum value length, in bytes. A snapshot with a longer value is rejected before the value
-/// is allocated.
+/// The maximum length of a value, in bytes. A snapshot that declares a longer value is rejected
+/// before memory is allocated for the value.
 pub const VALUE_BYTES: usize = 1024 * 1024;
 
-/// The maximum size of a snapshot header, in bytes. The header holds a log ID and a membership,
-/// which has one row per node.
+/// The maximum size of a snapshot header, in bytes. The header holds a log ID and the group's
+/// membership, so its size grows with the number of nodes.
 pub const SNAPSHOT_HEADER_BYTES: usize = 1024 * 1024;
 
-/// The maximum decoded size of a stored record, in bytes. It allows for a membership, or an entry
-/// with the largest key and value, and protects against a corrupt length in the file.
+/// The maximum size of a database record after decoding, in bytes.
+///
+/// The limit protects against a corrupt length field in the file. It is large enough for a
+/// membership, or for a log entry with the largest allowed key and value.
 pub const RECORD_BYTES: usize = 8 * 1024 * 1024;
 
 /// The maximum number of shard groups. A configuration with more is rejected.
 pub const SHARDS: usize = 4096;
 
-/// The maximum number of groups in a store: all shards plus the `meta` group. Opening more fails.
+/// The maximum number of groups in a store: all shard groups plus the `meta` group. Opening a
+/// further group fails.
 pub const GROUPS: usize = SHARDS + 1;
 
-/// The size, in bytes, that a cluster change counts as in an apply batch. It is about the size of
-/// the largest node record.
+/// The assumed size of a command that changes the cluster state, in bytes. It is used when adding
+/// up the size of a batch of entries, and is about the size of the largest possible node record.
 pub const META_BYTES: usize = 8 * 1024;
 
 /// The default size of redb's cache, in bytes. Building or installing a snapshot fills the cache,

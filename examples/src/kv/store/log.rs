@@ -1,5 +1,5 @@
-//! A group's openraft log storage, backed by the database or by files according to the data
-//! directory's layout.
+//! Implements openraft's log storage for one group. The log is stored either in the database or in
+//! files, depending on the layout of the data directory.
 //!
 //! Every log error is recorded as a failure of the whole store, which stops the node.
 
@@ -23,7 +23,7 @@ use crate::kv::types::{Entry, LogId, TypeConfig, Vote};
 #[derive(Debug)]
 pub struct GroupLog(Place<DatabaseLog, log_store::GroupLog<TypeConfig>>);
 
-/// Reads the log of one group; cheap to clone.
+/// Reads the log of one group. The reader is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct GroupLogReader(Place<DatabaseLogReader, log_store::GroupLogReader<TypeConfig>>);
 
@@ -45,8 +45,8 @@ impl GroupLog {
     }
 }
 
-/// Returns a function that records a fatal log error as the store's failure, so that the node stops
-/// along with the group.
+/// Returns a function for `map_err` that marks the whole store as failed if the error came from the
+/// log files. This makes the node stop, and not only the affected group.
 fn noted(store: &Inner) -> impl Fn(io::Error) -> io::Error {
     |error| match error.downcast::<LogStoreError>() {
         Ok(error) => store.fatal(error.into()),

@@ -1,5 +1,5 @@
-//! A group's openraft state machine. It applies entries through the writer and stores snapshots as
-//! files.
+//! Implements openraft's state machine for one group. Entries are applied on the store's writer
+//! thread, and snapshots are stored as files.
 
 use std::io;
 use std::sync::Arc;

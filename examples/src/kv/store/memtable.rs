@@ -1,7 +1,8 @@
-//! Rows that have been applied but are not in the database yet.
+//! In-memory tables (memtables) for key-value rows that have been applied but are not in the
+//! database yet.
 //!
-//! New rows go into an active table while the previous, frozen table is being written. Readers
-//! check both tables before they fall back to the database.
+//! New rows go into the active table. To write them to the database, the table is frozen and a new
+//! active table is started. Readers check both tables before they read the database.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,24 +14,26 @@ use super::limits::MEMTABLE_GROWTH;
 use super::schema::{CLUSTER, Machine, user_key};
 use crate::kv::lock::lock;
 
-/// The approximate memory overhead of a row, in addition to its key and value.
+/// The approximate number of bytes of memory that a row uses in addition to its key and value.
 const ROW_BYTES: usize = 96;
 
-/// The cost of changing a row, in addition to its value: the database page that contains it.
+/// The size of a database page, in bytes. Changing a row is assumed to write one page in addition
+/// to the row's value.
 const PAGE_BYTES: usize = 4096;
 
-/// Keys and values are copied into blocks of this size, because freeing them individually would
-/// slow down the writer.
+/// The size of the shared memory blocks that keys and values are copied into. Freeing a separate
+/// allocation for each key and value would slow down the writer thread.
 const BLOCK_BYTES: usize = 64 * 1024;
 
 /// Rows by key. A value of `None` marks a deletion.
 type Rows = HashMap<Bytes, Option<Bytes>>;
 
-/// An immutable table that is waiting to be written.
+/// An in-memory table that no longer accepts changes and is waiting to be written to the database.
 #[derive(Debug, Default)]
 pub(super) struct Frozen {
     pub(super) rows: Rows,
-    /// The state of each affected group's state machine after the last of these rows.
+    /// The applied index, digest and membership of each affected group, as of the last change in
+    /// this table.
     pub(super) machines: BTreeMap<u64, Machine>,
 }
 
@@ -46,12 +49,13 @@ impl Frozen {
         rows
     }
 
-    /// Splits the sorted rows into one or more parts, each of which modifies about `bytes` bytes of
-    /// pages.
+    /// Sorts the rows by key and splits them into one or more parts, each to be written in its own
+    /// transaction. `bytes` is the approximate total size of the database pages that one part may
+    /// modify.
     ///
-    /// The cluster state goes in the last part, which is committed with the applied index. After a
-    /// crash between two parts, entries are reapplied to rows that already reflect them. That is
-    /// harmless for puts and deletes, but cluster changes are not idempotent.
+    /// The row that holds the cluster state goes in the last part, which is committed together with
+    /// the applied index. After a crash between two parts, some entries are applied a second time.
+    /// That is harmless for puts and deletes, but changes to the cluster state are not idempotent.
     pub(super) fn parts(&self, bytes: usize) -> Vec<Vec<Row<'_>>> {
         let (mut parts, mut part, mut filled) = (Vec::new(), Vec::new(), 0);
         let rows = self.sorted().into_iter();
@@ -74,11 +78,11 @@ impl Frozen {
 #[derive(Debug, Default)]
 struct Tables {
     rows: Rows,
-    /// The unused remainder of the current block.
+    /// The unused space in the memory block that keys and values are currently copied into.
     block: BytesMut,
     groups: BTreeMap<u64, Arc<Group>>,
-    /// The total size of all puts, including overwritten ones, since all of them are reapplied
-    /// after a crash.
+    /// The total size of all changes in the active table, in bytes. Changes that were later
+    /// overwritten still count, because they too have to be applied again after a crash.
     bytes: usize,
     frozen: Option<Arc<Frozen>>,
     /// The last known number of rows in the database.
@@ -86,7 +90,8 @@ struct Tables {
 }
 
 impl Tables {
-    /// Copies `bytes`. Keeping a slice instead could keep a much larger client buffer alive.
+    /// Returns a copy of `bytes`. The data is copied because a reference to the original could keep
+    /// a much larger request buffer in memory.
     fn copy(&mut self, bytes: &[u8]) -> Bytes {
         // Large values get their own allocation, since they would leave much of each block unused.
         if bytes.len() > BLOCK_BYTES / 16 {
@@ -99,23 +104,28 @@ impl Tables {
         self.block.split().freeze()
     }
 
-    /// Returns whether the rows should be written now. Rows are scattered over the database, so a
-    /// small batch dirties almost as many pages as a large one. The table may therefore exceed
-    /// `limit` while it holds less than a quarter as many rows as the database.
+    /// Returns whether the active table should be written to the database now.
+    ///
+    /// The table is normally full once its size reaches `limit` bytes. It may grow larger while it
+    /// holds less than a quarter as many rows as the database. The reason is that rows are
+    /// scattered over the database, so a small batch modifies almost as many pages as a large
+    /// batch.
     fn is_full(&self, limit: usize) -> bool {
         let are_many = self.rows.len() as u64 >= self.stored / 4;
         self.bytes >= limit && (are_many || self.bytes / MEMTABLE_GROWTH >= limit)
     }
 }
 
-/// The in-memory rows of all groups. Only the writer modifies them.
+/// The applied rows of all groups that are not in the database yet. Only the writer thread modifies
+/// these rows.
 #[derive(Debug)]
 pub(super) struct MemTables {
     tables: Mutex<Tables>,
-    /// The size, in bytes, at which the rows are written. A large database raises it by up to a
-    /// factor of [`MEMTABLE_GROWTH`].
+    /// The size in bytes at which the buffered rows are written to the database. If the database is
+    /// large, the buffer may grow to [`MEMTABLE_GROWTH`] times this size.
     limit: usize,
-    /// Held while the database contains only some of the frozen rows.
+    /// A lock that is held during a write that spans several transactions, while the database
+    /// contains only part of that write.
     partly: Mutex<()>,
 }
 
@@ -128,8 +138,8 @@ impl MemTables {
         }
     }
 
-    /// Sets or removes a row. Returns whether it had a value before, or `None` if the row is not in
-    /// memory.
+    /// Sets the key `row` to `value`, or marks the key as deleted if `value` is `None`. Returns
+    /// whether the key had a value before, or `None` if only the database can tell.
     pub(super) fn put(&self, row: &[u8], value: Option<&[u8]>) -> Option<bool> {
         let mut tables = lock(&self.tables);
         let bytes = row.len() + value.map_or(0, <[u8]>::len) + ROW_BYTES;
@@ -141,21 +151,23 @@ impl MemTables {
         }
     }
 
-    /// Records that the state machine of `group` has advanced and must be written.
+    /// Records that `group` has applied new entries, so that its applied state is included in the
+    /// next write to the database.
     pub(super) fn note(&self, group: &Arc<Group>) {
         let mut tables = lock(&self.tables);
         let noted = tables.groups.entry(group.id);
         noted.or_insert_with(|| Arc::clone(group));
     }
 
-    /// Looks up a row. Returns `Some(None)` if it was deleted, and `None` if it is not in memory.
+    /// Returns the buffered value of the key `row`. Returns `Some(None)` if the key was deleted,
+    /// and `None` if the key is not in memory.
     pub(super) fn get(&self, row: &[u8]) -> Option<Option<Bytes>> {
         let tables = lock(&self.tables);
         let frozen = || tables.frozen.as_ref()?.rows.get(row);
         tables.rows.get(row).or_else(frozen).cloned()
     }
 
-    /// Returns whether the rows should be written now.
+    /// Returns whether enough rows are buffered that they should be written to the database now.
     pub(super) fn is_full(&self) -> bool {
         lock(&self.tables).is_full(self.limit)
     }
@@ -166,7 +178,8 @@ impl MemTables {
         tables.groups.is_empty() && tables.frozen.is_none()
     }
 
-    /// Freezes the active table and returns it for writing. Returns the same table until
+    /// Returns the buffered rows as an immutable table to write to the database, and starts a new
+    /// table for later changes. Further calls return the same immutable table until
     /// [`Self::written`] is called.
     pub(super) fn freeze(&self) -> Arc<Frozen> {
         let mut tables = lock(&self.tables);
@@ -183,8 +196,11 @@ impl MemTables {
         frozen
     }
 
-    /// Returns a guard that excludes partial writes of the frozen table. Single-row reads do not
-    /// need it, because they find frozen rows in memory first.
+    /// Takes the lock that is held while buffered rows are written to the database in several
+    /// transactions. A reader that holds this lock never sees such a write half done.
+    ///
+    /// Reading a single key does not require the lock, because a row that is being written is still
+    /// found in memory first.
     pub(super) fn all_or_nothing(&self) -> MutexGuard<'_, ()> {
         lock(&self.partly)
     }
@@ -194,7 +210,8 @@ impl MemTables {
         lock(&self.tables).stored = rows;
     }
 
-    /// Discards the frozen table after it has been written.
+    /// Discards the table that [`Self::freeze`] returned. Call this after its rows have been
+    /// written to the database.
     pub(super) fn written(&self) {
         let written = lock(&self.tables).frozen.take();
         // Free the rows without holding the lock.

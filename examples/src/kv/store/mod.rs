@@ -88,10 +88,12 @@ pub use self::snapshot::check_snapshot;
 pub struct StoreOptions {
     /// The size of the database cache, in bytes. Defaults to 32 MiB.
     pub cache_bytes: usize,
-    /// The number of bytes of applied entries, including overhead, to buffer before writing them to
-    /// the database. Defaults to 16 MiB. A large database buffers up to four times as much, and the
-    /// same amount again may be in the process of being written. Applies only if the logs are in
-    /// files.
+    /// The size of the in-memory buffer for applied entries, in bytes, including overhead. When the
+    /// buffer is full, its contents are written to the database. Defaults to 16 MiB.
+    ///
+    /// If the database is large, the buffer may grow to four times this size. A second buffer may
+    /// be in memory while it is being written. This option only applies if the Raft logs are stored
+    /// in files.
     pub memtable_bytes: usize,
 }
 
@@ -113,7 +115,7 @@ pub struct StoreStats {
     /// The number of unsynced commits. These contain applied entries, which are already durable in
     /// the log.
     pub unsynced_commits: u64,
-    /// The number of durable appends, summed over all groups.
+    /// The number of log appends that have become durable, summed over all groups.
     pub appends: u64,
 }
 
@@ -127,8 +129,9 @@ fn open_logs(folder: &DataFolder) -> Result<LogStore, StoreError> {
 
 /// The storage of all groups on one node. Clones are cheap and share the same store.
 ///
-/// Once all clones and all groups' logs and state machines are dropped, the writer finishes its
-/// queue, exits and unlocks the data directory. Use [`Store::close`] to wait for the writer.
+/// The store has a writer thread. When all clones, logs and state machines have been dropped, that
+/// thread finishes its queued work, exits and unlocks the data directory. Use [`Store::close`] to
+/// wait for the thread to exit.
 #[derive(Debug, Clone)]
 pub struct Store {
     inner: Arc<Inner>,
@@ -290,7 +293,7 @@ impl Store {
         Ok(self.inner.group(group)?.cluster.clone())
     }
 
-    /// Returns the tracker that signals when `group` should build a snapshot.
+    /// Returns a [`Growth`], which lets a task wait until `group` should build a snapshot.
     ///
     /// # Errors
     ///
@@ -327,11 +330,12 @@ impl Store {
         }
     }
 
-    /// Waits until the store fails, and returns the error. Never completes for a healthy store.
+    /// Waits until the store fails, and returns the error. If the store stays healthy, the future
+    /// never completes.
     ///
-    /// Causes include a full or unwritable disk, a corrupt file, a panic and running out of file
-    /// descriptors. The affected groups acknowledge nothing afterwards, and a failed commit affects
-    /// all groups. The node must then be stopped.
+    /// Possible causes include a full or unwritable disk, a corrupt file, a panic and running out
+    /// of file descriptors. After a failure, the affected groups no longer acknowledge writes. A
+    /// failed commit affects all groups. The caller must stop the node.
     ///
     /// # Cancel safety
     ///
@@ -349,7 +353,7 @@ impl Store {
         }
     }
 
-    /// Returns where the logs are stored.
+    /// Returns whether the Raft logs are stored in the database or in separate files.
     pub fn layout(&self) -> Layout {
         match self.inner.logs {
             Some(_) => Layout::LogsInFiles,

@@ -1,7 +1,7 @@
-//! Migrates the logs from the database into files, before the node starts any group.
+//! Migrates the Raft logs from the database into files, before the node starts any group.
 //!
-//! The files are written in full before the directory's stamp is switched to the new layout. A
-//! crash before the switch leaves the old layout in effect.
+//! The new layout is recorded in the data directory only after all log files are complete. If the
+//! node crashes before that, it continues to use the logs in the database.
 
 use std::fs;
 use std::io;

@@ -15,8 +15,9 @@ use crate::kv::types::{Applied, Entry, LogId, TypeConfig, Vote};
 /// The channel on which an operation reports its result.
 pub(super) type Done<T> = oneshot::Sender<Result<T, StoreError>>;
 
-/// openraft's callback for an append. Dropping it reports an error, so that a group does not hang
-/// if the writer dies.
+/// Holds the callback that tells openraft that an append has finished. If this value is dropped
+/// unused, it reports an error to the callback, so that the group does not hang when the writer
+/// thread dies.
 pub(super) struct Flushed(Option<IOFlushed<TypeConfig>>);
 
 impl Flushed {
@@ -41,45 +42,49 @@ impl Drop for Flushed {
 
 /// A write operation for one group.
 pub(super) enum Operation {
-    /// Appends encoded entries to the log. Durable.
+    /// Appends encoded entries to the log, and syncs them to disk.
     Append {
         entries: Vec<(u64, Vec<u8>)>,
         mark: u64,
         flushed: Flushed,
     },
-    /// Removes the entries at and after the index `from`. Durable.
+    /// Removes the log entries at and after the index `from`, and syncs the change to disk.
     Truncate { from: u64, done: Done<()> },
-    /// Removes the entries up to and including `upto`. Durable, but the caller does not wait.
+    /// Removes the log entries up to and including `upto`. The change is synced to disk, but the
+    /// caller does not wait for it.
     Purge { upto: LogId },
-    /// Saves a vote. Durable.
+    /// Saves a vote, and syncs it to disk.
     Vote { vote: Vote, done: Done<()> },
-    /// Applies entries. The result is visible but not durable.
+    /// Applies entries to the state machine. Readers see the changes immediately, but the changes
+    /// are not synced to disk yet.
     Apply {
         entries: Vec<Entry>,
-        /// Whether a client is waiting for any of the entries. If not, no responses are produced.
+        /// Whether a client is waiting for the result of any of these entries. If `false`, no
+        /// responses are produced.
         is_awaited: bool,
         answers: Vec<Applied>,
         done: Done<Vec<Applied>>,
     },
-    /// Adds rows to a generation that is not visible yet. Not durable.
+    /// Adds rows from a snapshot to a new version (`generation`) of the group's data, which readers
+    /// do not see yet. The rows are not synced to disk.
     Load {
         generation: u64,
         rows: Vec<(Bytes, Bytes)>,
         done: Done<()>,
     },
-    /// Makes a loaded generation the current state. Durable.
+    /// Makes a fully loaded snapshot the group's current state, and syncs the change to disk.
     Switch { machine: Machine, done: Done<()> },
     /// Writes all previously applied entries to the database, and syncs them if `durable` is set.
     Flush { durable: bool, done: Done<()> },
-    /// Removes obsolete rows. The caller does not wait.
+    /// Deletes obsolete rows from the database. The caller does not wait for the result.
     Remove { garbage: Garbage },
-    /// Deletes the log, vote and state of a stopped group, and switches it to a new, empty
-    /// generation. Durable.
+    /// Deletes the log, vote and state of a stopped group, and syncs the change to disk. The group
+    /// is left with an empty version of its data, which is numbered `generation`.
     Erase { generation: u64, done: Done<()> },
 }
 
 impl Operation {
-    /// Returns whether the operation must survive a crash.
+    /// Returns whether the operation must be synced to disk before it is reported as complete.
     pub(super) const fn is_durable(&self) -> bool {
         match self {
             Self::Append { .. }
@@ -109,7 +114,8 @@ impl Operation {
         }
     }
 
-    /// Sends `result` to the waiting caller, if there still is one.
+    /// Reports `result` to the caller that submitted this operation, if that caller is still
+    /// waiting.
     pub(super) fn complete(self, result: Result<(), StoreError>) {
         match self {
             Self::Append { flushed, .. } => flushed.complete(result),
@@ -127,7 +133,8 @@ impl Operation {
     }
 }
 
-/// A queued operation with its share of the queue's byte budget.
+/// An operation in the writer's queue. It counts towards the queue's size limit until it is
+/// dropped.
 pub(super) struct Queued {
     pub(super) group: Arc<Group>,
     pub(super) operation: Operation,
@@ -137,7 +144,7 @@ pub(super) struct Queued {
 
 /// A message to the writer.
 pub(super) enum Message {
-    /// An operation.
+    /// An operation for the writer thread to execute.
     Work(Queued),
     /// Stops the writer after it has finished all earlier operations.
     Stop,

@@ -10,43 +10,50 @@ use super::error::StoreError;
 use super::limits::{KEY_BYTES, RECORD_BYTES};
 use crate::kv::types::{LogId, StoredMembership};
 
-/// The logs of all groups: (group, index) -> entry.
+/// The table that holds the Raft logs of all groups. It maps a group ID and a log index to an
+/// entry.
 pub(super) const LOG: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("log");
-/// The metadata records of all groups: (group, field) -> record.
+/// The table that holds the metadata of all groups. It maps a group ID and a field number, such as
+/// [`VOTE`], to a record.
 pub(super) const META: TableDefinition<'static, (u64, u8), &[u8]> = TableDefinition::new("meta");
-/// The keys and values of all groups: group, generation, key -> value.
+/// The table that holds the keys and values of all groups. Each table key consists of the group ID,
+/// the version number (generation) of the group's data, and the client's key.
 pub(super) const DATA: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("data");
 
-/// [`META`]: the last saved vote.
+/// The field number in [`META`] of the last saved vote.
 pub(super) const VOTE: u8 = 1;
-/// [`META`]: the log ID up to which the log was purged.
+/// The field number in [`META`] of the ID of the last purged log entry.
 pub(super) const PURGED: u8 = 2;
-/// [`META`]: the [`MachineState`].
+/// The field number in [`META`] of the [`MachineState`].
 pub(super) const MACHINE: u8 = 3;
-/// [`META`]: the last applied membership.
+/// The field number in [`META`] of the last applied membership.
 pub(super) const MEMBERSHIP: u8 = 4;
 
-/// A group's last applied log ID and its digest at that point.
+/// The ID of the last log entry that a group has applied, and a hash of all entries up to that
+/// entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AppliedState {
     /// The last applied log ID.
     pub applied: Option<LogId>,
-    /// The digest of all applied entries. Replicas with the same `applied` have the same digest.
+    /// A hash of all applied entries. Replicas that have applied the log up to the same entry have
+    /// the same hash.
     pub digest: [u8; 32],
 }
 
-/// A state machine's metadata, other than its membership. It is written in the same transaction as
-/// the applied rows, so the two are always consistent.
+/// The metadata of a state machine, except for its membership. It is written in the same
+/// transaction as the applied rows, so the metadata and the rows are always consistent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MachineState {
     pub(super) applied: Option<LogId>,
     pub(super) digest: [u8; 32],
-    /// The current generation of [`DATA`]. Installing a snapshot starts a new generation.
+    /// The number that identifies the current version of the group's rows in [`DATA`]. Installing a
+    /// snapshot creates a new version.
     pub(super) generation: u64,
 }
 
-/// All of a state machine except its keys and values.
+/// The metadata of a state machine, including its membership. The keys and values are stored
+/// separately.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Machine {
     pub(super) state: MachineState,
@@ -68,8 +75,10 @@ impl Machine {
     }
 }
 
-/// The key in [`DATA`] under which the `meta` group stores the cluster state. Clients cannot use
-/// the empty key. As an ordinary row, the cluster state is included in snapshots and generations.
+/// The key in [`DATA`] under which the `meta` group stores the cluster state.
+///
+/// The key is empty, so it cannot collide with a client's key. Because the cluster state is an
+/// ordinary row, it is included in snapshots and replaced along with the other rows.
 pub(super) const CLUSTER: &[u8] = &[];
 
 /// Builds the key of a row in [`DATA`].
@@ -86,15 +95,16 @@ pub(super) fn user_key(row: &[u8]) -> &[u8] {
     row.get(16..).unwrap_or_default()
 }
 
-/// Extracts the generation from a [`DATA`] key.
+/// Extracts the generation number, which identifies a version of the group's data, from a [`DATA`]
+/// key.
 pub(super) fn generation_of(row: &[u8]) -> u64 {
     row.get(8..16)
         .and_then(|bytes| bytes.try_into().ok())
         .map_or(0, u64::from_be_bytes)
 }
 
-/// Returns the exclusive upper bound of a generation's keys, or of the group's keys if `generation`
-/// is `None`.
+/// Returns the exclusive end of the range of [`DATA`] keys that belong to the given group and
+/// generation. If `generation` is `None`, the range covers all generations of the group.
 pub(super) fn data_end(group: u64, generation: Option<u64>) -> Vec<u8> {
     if let Some(next) = generation.and_then(|generation| generation.checked_add(1)) {
         return data_key(group, next, &[]);
@@ -106,7 +116,8 @@ pub(super) fn data_end(group: u64, generation: Option<u64>) -> Vec<u8> {
     }
 }
 
-/// Reads a record of `group` from [`META`], if it has one.
+/// Reads the record `field` of `group` from [`META`], or returns `None` if it does not exist.
+/// `what` names the record in error messages.
 pub(super) fn read_record<T: DeserializeOwned>(
     records: &ReadOnlyTable<(u64, u8), &'static [u8]>,
     group: u64,

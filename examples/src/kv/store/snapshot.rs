@@ -22,12 +22,13 @@ use super::schema::{decode, encode};
 use crate::kv::types::{LogId, SnapshotMeta, StoredMembership};
 
 const MAGIC: &[u8; 8] = b"QCKVSN01";
-/// The end marker, written in place of a key length. No key can be this long.
+/// The value that marks the end of the rows in a snapshot file. It is written in place of a key
+/// length, and no real key can be this long.
 const END: u32 = u32::MAX;
 const SUFFIX: &str = ".snapshot";
 const TEMPORARY: &str = ".part";
 
-/// The header that precedes the rows.
+/// The header of a snapshot file, which precedes the key-value rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) group: u64,
@@ -45,7 +46,7 @@ impl Header {
     }
 }
 
-/// A complete snapshot file under its final name.
+/// The path and metadata of a snapshot file that has been completely written.
 #[derive(Debug, Clone)]
 pub(super) struct SnapshotFile {
     pub(super) meta: SnapshotMeta,
@@ -60,13 +61,14 @@ impl SnapshotFile {
     }
 }
 
-/// Returns the final path of the snapshot of `group` at `applied`.
+/// Returns the path for a completed snapshot of `group` whose last included entry is `applied`.
 pub(super) fn final_path(folder: &Path, group: u64, applied: Option<LogId>) -> PathBuf {
     let (index, term) = applied.map_or((0, 0), |applied| (applied.index, applied.leader_id.term));
     folder.join(format!("group-{group}-index-{index}-term-{term}{SUFFIX}"))
 }
 
-/// Returns a temporary path. `number` makes it unique within this process.
+/// Returns the path for a snapshot that is still being written. The caller passes a different
+/// `number` for each snapshot, so that the path is unique within this process.
 pub(super) fn temporary_path(folder: &Path, group: u64, number: u64) -> PathBuf {
     folder.join(format!("group-{group}-{number}{TEMPORARY}"))
 }
@@ -80,7 +82,8 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
         .map_err(StoreError::file("sync", folder))
 }
 
-/// Keeps the newer of `current` and `new` in `current`, and deletes the other snapshot's file.
+/// Stores `new` in `current`, unless `current` already holds a newer snapshot. Deletes the file of
+/// the snapshot that is not kept.
 pub(super) fn replace(current: &mut Option<SnapshotFile>, new: SnapshotFile) {
     let old = match current.take() {
         Some(old) if old.meta.last_log_id > new.meta.last_log_id => {
@@ -99,7 +102,8 @@ pub(super) fn replace(current: &mut Option<SnapshotFile>, new: SnapshotFile) {
     }
 }
 
-/// Deletes a snapshot file. A failure is only logged, since it merely wastes space.
+/// Deletes a snapshot file. An error is logged but not returned, because a leftover file only
+/// wastes disk space.
 pub(super) fn remove(path: &Path) {
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
@@ -232,7 +236,8 @@ pub(super) enum WriteError {
 /// A key and its value.
 pub(super) type Row = (Vec<u8>, Vec<u8>);
 
-/// Reads a snapshot row by row. The rows are not verified until `next_row` has returned `None`.
+/// Reads a snapshot row by row. The checksum is at the end of the file, so the rows are only known
+/// to be intact after `next_row` has returned `None`.
 pub(super) struct SnapshotReader<R> {
     input: R,
     hasher: blake3::Hasher,

@@ -1,8 +1,9 @@
-//! Removes obsolete rows: purged log entries and replaced generations.
+//! Deletes obsolete rows from the database: purged log entries, and old versions (generations) of a
+//! group's data.
 //!
-//! The purged log ID and the current generation hide these rows immediately, and later commits
-//! remove them a few at a time. After a crash, the store finds the remaining rows when it is
-//! opened.
+//! Readers stop seeing these rows as soon as the purge or the new generation is recorded. Later
+//! commits then delete the rows a few at a time. After a crash, the store finds the remaining rows
+//! when it is opened.
 
 use std::collections::VecDeque;
 
@@ -12,18 +13,20 @@ use super::error::StoreError;
 use super::schema::{data_end, data_key};
 use super::tables::Tables;
 
-/// Rows to be removed.
+/// A range of obsolete database rows that should be deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Garbage {
-    /// The entries of a group up to this index, inclusive.
+    /// The purged log entries of a group, up to and including the index `upto`.
     Log { group: u64, upto: u64 },
-    /// The keys of a generation.
+    /// All keys and values in one obsolete version (`generation`) of a group's data.
     Generation { group: u64, generation: u64 },
 }
 
 impl Tables<'_> {
-    /// Removes at most `rows` rows, starting with the oldest garbage, and dequeues each item that
-    /// is finished. Does not read any values.
+    /// Deletes obsolete rows without reading their values. `rows` is the maximum number to delete.
+    ///
+    /// The ranges in `garbage` are processed oldest first. Each range is removed from the queue
+    /// once all its rows are deleted.
     pub(super) fn sweep(
         &mut self,
         garbage: &mut VecDeque<Garbage>,
@@ -45,8 +48,11 @@ impl Tables<'_> {
         Ok(())
     }
 
-    /// Removes up to `rows` purged entries and subtracts their number from `rows`. Returns whether
-    /// more remain.
+    /// Deletes purged log entries of `group` up to the index `upto`, and returns whether more
+    /// entries remain to be deleted.
+    ///
+    /// `rows` is the maximum number of entries to delete, and is reduced by the number that were
+    /// deleted.
     fn sweep_log(&mut self, group: u64, upto: u64, rows: &mut usize) -> Result<bool, StoreError> {
         let first = {
             let mut range = self
@@ -74,8 +80,11 @@ impl Tables<'_> {
         Ok(last < upto)
     }
 
-    /// Removes up to `rows` keys of a generation and subtracts their number from `rows`. Returns
-    /// whether more remain.
+    /// Deletes keys from an obsolete version (`generation`) of a group's data, and returns whether
+    /// more keys remain to be deleted.
+    ///
+    /// `rows` is the maximum number of keys to delete, and is reduced by the number that were
+    /// deleted.
     fn sweep_generation(
         &mut self,
         group: u64,
@@ -131,8 +140,8 @@ mod tests {
         db
     }
 
-    /// Sweeps until no garbage is left, and returns the number of rows that each transaction
-    /// removed.
+    /// Deletes all rows in `garbage`, using as many transactions as necessary. Returns the number
+    /// of rows that each transaction deleted.
     fn sweep_all<const N: usize>(db: &Database, garbage: [Garbage; N]) -> Vec<u64> {
         let mut garbage = VecDeque::from(garbage);
         let mut removed = Vec::new();

@@ -34,8 +34,8 @@ impl<'tx> Tables<'tx> {
         })
     }
 
-    /// Executes one operation. Purged and replaced rows are only added to `garbage`, for a later
-    /// sweep.
+    /// Executes one operation in this transaction. Rows that the operation makes obsolete are not
+    /// deleted immediately, but are added to `garbage` to be deleted later.
     pub(super) fn execute(
         &mut self,
         queued: &mut Queued,
@@ -99,7 +99,7 @@ impl<'tx> Tables<'tx> {
         Ok(())
     }
 
-    /// Sets or removes rows.
+    /// Writes `rows` to the key-value table. A row whose value is `None` is deleted.
     pub(super) fn put(&mut self, rows: &[Row<'_>]) -> Result<(), StoreError> {
         for (row, value) in rows {
             let changed = match value {
@@ -111,7 +111,8 @@ impl<'tx> Tables<'tx> {
         Ok(())
     }
 
-    /// Stores the groups' applied state. Call it after their rows have been written.
+    /// Stores the applied index, digest and membership of each group in `applied`. Call this after
+    /// the rows in `applied` have been written.
     pub(super) fn record_machines(&mut self, applied: &Frozen) -> Result<(), StoreError> {
         for (&group, machine) in &applied.machines {
             self.record_machine(group, machine)?;
@@ -126,7 +127,8 @@ impl<'tx> Tables<'tx> {
             .map_err(StoreError::database("count the data"))
     }
 
-    /// Deletes a group's log and records, keeping only the number of a new, empty generation.
+    /// Deletes a group's log and metadata. The group is left with an empty version of its data,
+    /// which is numbered `generation`.
     fn erase(&mut self, group: u64, generation: u64) -> Result<(), StoreError> {
         self.log
             .retain_in((group, 0)..=(group, u64::MAX), |_, _| false)

@@ -87,7 +87,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the next message, removing obsolete rows while the queue is empty.
+    /// Waits for the next message. While the queue is empty, uses the idle time to delete obsolete
+    /// rows from the database.
     fn next(&mut self) -> Option<Message> {
         while self.commits.has_garbage() {
             match self.receiver.try_recv() {
@@ -119,8 +120,8 @@ impl Writer {
         self.commit(batch.rest)
     }
 
-    /// Applies entries and notifies the callers. If `may_sync` is set, also syncs after a long run
-    /// of unsynced commits.
+    /// Applies the entries in `work` and notifies the callers. If `may_sync` is `true` and many
+    /// commits have accumulated without a sync, also syncs the database to disk.
     fn apply(&mut self, mut work: Vec<Queued>, may_sync: bool) -> Result<(), StoreError> {
         if work.is_empty() {
             return Ok(());
@@ -166,8 +167,9 @@ impl Writer {
         written
     }
 
-    /// Fails all further operations. After a failed commit or a panic the durable state is unknown,
-    /// so nothing more may be written.
+    /// Responds to every further operation with `error`, until the writer is told to stop. After a
+    /// failed commit or a panic, it is unknown which data is on disk, so nothing more may be
+    /// written.
     fn refuse_all(&mut self, error: &StoreError) {
         while let Some(message) = self.receiver.blocking_recv() {
             match message {
@@ -188,7 +190,8 @@ pub(super) fn complete_all(work: Vec<Queued>, result: &Result<(), StoreError>) {
     }
 }
 
-/// Makes a committed operation visible to readers. Must run before its caller is notified.
+/// Makes the result of a committed operation visible to readers. Call this before notifying the
+/// task that submitted the operation.
 fn publish(queued: &Queued) {
     match &queued.operation {
         Operation::Append { mark, .. } => queued.group.tail.durable(*mark),

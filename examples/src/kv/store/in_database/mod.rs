@@ -1,9 +1,10 @@
-//! A group's log stored in the database, as in release `25a1ee9`. Appends, truncations, purges and
-//! votes go through the writer.
+//! Stores a group's Raft log in the database, as release `25a1ee9` did. The writer thread performs
+//! all appends, truncations, purges and vote updates.
 //!
-//! Votes and truncations wait for their commit. An append is immediately readable from the
-//! in-memory tail, and its callback runs after the commit. A purge is visible immediately and is
-//! committed in order with the other operations.
+//! - Saving a vote or truncating the log returns only after the database commit.
+//! - Appended entries can be read from memory immediately. The append callback runs after the
+//!   commit.
+//! - A purge is visible immediately, and is committed in order with the other operations.
 
 pub(super) mod reader;
 pub(super) mod tail;

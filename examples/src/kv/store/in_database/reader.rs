@@ -1,4 +1,5 @@
-//! A group's log reader. It reads recent entries from the in-memory tail and older ones from disk.
+//! Reads a group's Raft log. Recent entries come from memory, and older entries come from the
+//! database.
 
 use std::fmt::Debug;
 use std::io;
@@ -19,7 +20,7 @@ use super::super::schema::{LOG, decode};
 use super::tail::Found;
 use crate::kv::types::{Entry, TypeConfig, Vote};
 
-/// Reads the log of one group; cheap to clone.
+/// Reads the log of one group. The reader is cheap to clone.
 #[derive(Debug, Clone)]
 pub(in crate::kv::store) struct DatabaseLogReader {
     store: Arc<Inner>,
@@ -31,8 +32,8 @@ impl DatabaseLogReader {
         Self { store, group }
     }
 
-    /// Reads the entries of `start..end` that the log contains, up to `limit` bytes but at least
-    /// one entry.
+    /// Reads the log entries whose indexes are in `start..end`. Stops before the total size would
+    /// exceed `limit` bytes, but always includes the first entry.
     async fn read(&self, start: u64, end: u64, limit: usize) -> Result<Vec<Entry>, StoreError> {
         let found = self.group.tail.find(start, end, limit);
         if !found.needs_disk() {
@@ -80,7 +81,8 @@ struct Taken {
 }
 
 impl Taken {
-    /// Collects the entries that are only on disk. Returns whether there is room for more.
+    /// Adds the requested entries that are no longer in memory, reading them from the database.
+    /// Returns `false` if the size limit was reached.
     fn take_disk(&mut self, tx: &ReadTransaction, found: &Found) -> Result<bool, StoreError> {
         let log = tx
             .open_table(LOG)
@@ -104,8 +106,8 @@ impl Taken {
         self.entries.is_empty() || self.bytes.saturating_add(bytes) <= self.limit
     }
 
-    /// Adds an entry if it fits, and returns whether it did. Fails if the indexes are not
-    /// consecutive.
+    /// Adds `entry` to the result, or returns `false` if that would exceed the size limit. Fails if
+    /// the entry's index does not directly follow the index of the previous entry.
     fn take(&mut self, entry: Entry, bytes: usize) -> Result<bool, StoreError> {
         if !self.has_room(bytes) {
             return Ok(false);
@@ -147,7 +149,8 @@ impl RaftLogReader<TypeConfig> for DatabaseLogReader {
         read.map_err(|error| self.store.fatal(error))
     }
 
-    /// Reads in chunks, so that applying a long log does not load all of it into memory.
+    /// Returns a stream of the log entries in `range`. The entries are read in chunks, so that a
+    /// long log is never loaded into memory in full.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

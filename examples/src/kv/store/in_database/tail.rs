@@ -1,8 +1,9 @@
-//! The newest entries of a group's log, kept in memory, and the log's first and last positions.
+//! Keeps the newest entries of a group's log in memory, and tracks where the log starts and ends.
 //!
-//! openraft may read an entry as soon as `append` returns, long before it is durable. Until then
-//! the entry exists only here. Entries are kept a while longer, so that replication and applying
-//! rarely read the disk. Each method takes a single lock, so its result is consistent.
+//! openraft may read an entry as soon as `append` returns, long before the entry is durable. Until
+//! then, the entry exists only in this buffer. Durable entries stay in the buffer for a while, so
+//! that replication and the state machine rarely have to read from disk. Each method holds a single
+//! lock while it runs, so its result is consistent.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,8 +16,8 @@ use crate::kv::types::{Entry, LogId};
 struct Held {
     entry: Entry,
     bytes: usize,
-    /// The sequence number of the append that added the entry. The entry can be evicted once that
-    /// append is durable.
+    /// The sequence number of the append operation that added this entry. The entry can be evicted
+    /// from memory once that operation is durable.
     mark: u64,
 }
 
@@ -27,12 +28,14 @@ struct Ends {
     last: Option<LogId>,
     purged: Option<LogId>,
     next_mark: u64,
-    /// All appends with a mark below this value are durable.
+    /// The sequence number of the first append operation that is not durable yet. All earlier
+    /// appends are durable.
     durable: u64,
     truncations: u64,
 }
 
-/// A group's newest entries and the bounds of its log.
+/// An in-memory buffer of a group's newest log entries. It also tracks where the log starts and
+/// ends.
 #[derive(Debug)]
 pub(in crate::kv::store) struct Tail {
     ends: Mutex<Ends>,
@@ -41,11 +44,14 @@ pub(in crate::kv::store) struct Tail {
 /// A range of the log, split into the part on disk and the part in memory.
 #[derive(Debug, Default)]
 pub(in crate::kv::store) struct Found {
-    /// The part of the range that is only on disk. Empty if `start >= end`.
+    /// The start (inclusive) and end (exclusive) of the indexes that must be read from disk. If the
+    /// start is not less than the end, nothing has to be read.
     pub(in crate::kv::store) disk: (u64, u64),
-    /// The in-memory entries that follow, each with its encoded length.
+    /// The requested entries that are in memory, each with its encoded length. They follow the
+    /// entries on disk.
     pub(in crate::kv::store) held: Vec<(Entry, usize)>,
-    /// The truncation count at the time of the lookup. See [`Tail::truncations`].
+    /// The number of times that the log had been truncated when this lookup was made. See
+    /// [`Tail::truncations`].
     pub(in crate::kv::store) truncations: u64,
 }
 
@@ -56,7 +62,7 @@ impl Found {
 }
 
 impl Tail {
-    /// Creates the tail of a newly opened log, whose entries are all on disk.
+    /// Creates an empty buffer for a newly opened log, whose entries are all on disk.
     pub(in crate::kv::store) fn new(last: Option<LogId>, purged: Option<LogId>) -> Self {
         let last = last.max(purged);
         Self {
@@ -68,8 +74,8 @@ impl Tail {
         }
     }
 
-    /// Adds entries, each with its encoded length, and returns the mark that identifies this
-    /// append.
+    /// Adds newly appended entries, each with its encoded length, to the buffer. Returns the
+    /// sequence number of this append, to be passed to [`Tail::durable`] later.
     pub(in crate::kv::store) fn push(&self, entries: Vec<(Entry, usize)>) -> u64 {
         let mut ends = lock(&self.ends);
         let mark = ends.next_mark;
@@ -85,8 +91,8 @@ impl Tail {
         mark
     }
 
-    /// Records that all appends up to and including `mark` are durable, and evicts entries over the
-    /// size limit.
+    /// Records that all appends with a sequence number up to and including `mark` are durable. Then
+    /// evicts the oldest durable entries while the buffer is over its size limit.
     pub(in crate::kv::store) fn durable(&self, mark: u64) {
         let mut ends = lock(&self.ends);
         let durable = ends.durable.max(mark + 1);
@@ -103,8 +109,8 @@ impl Tail {
         }
     }
 
-    /// Removes the entries after `last`, or all entries if it is `None`. A shorter log is
-    /// unchanged.
+    /// Removes the entries after the log ID `last`, or all entries if `last` is `None`. If the log
+    /// ends before `last`, it is unchanged.
     pub(in crate::kv::store) fn truncate(&self, last: Option<LogId>) {
         let mut ends = lock(&self.ends);
         ends.truncations += 1;
@@ -132,14 +138,20 @@ impl Tail {
         (ends.purged, ends.last)
     }
 
-    /// Returns the number of truncations since the log was opened. As long as it is unchanged, any
-    /// entry that [`Tail::find`] reported as on disk is visible to read transactions opened later.
+    /// Returns the number of times that the log has been truncated since it was opened.
+    ///
+    /// Readers use this count to detect a concurrent truncation. If the count has not changed since
+    /// a call to [`Tail::find`], a new read transaction sees every entry that the call reported as
+    /// being on disk.
     pub(in crate::kv::store) fn truncations(&self) -> u64 {
         lock(&self.ends).truncations
     }
 
-    /// Looks up the part of `start..end` that the log contains. Returns in-memory entries up to
-    /// `limit` bytes, but always includes the first.
+    /// Looks up the log entries whose indexes are in `start..end`.
+    ///
+    /// Returns the range of indexes that must be read from disk, and the entries that are in
+    /// memory. The in-memory entries total at most `limit` bytes, except that the first is always
+    /// included.
     pub(in crate::kv::store) fn find(&self, start: u64, end: u64, limit: usize) -> Found {
         let ends = lock(&self.ends);
         let start = start.max(ends.purged.map_or(0, |purged| purged.index + 1));
