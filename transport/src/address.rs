@@ -145,8 +145,9 @@ impl Resolver for SystemResolver {
     }
 }
 
-/// Orders dial targets so that address families alternate (RFC 8305, section 4). Keeps the order
-/// within each family and omits addresses that the socket cannot reach.
+/// Returns at most `limit` of the resolved addresses, in the order in which to dial them. IPv6 and
+/// IPv4 addresses alternate (RFC 8305, section 4), and the order within each family is preserved.
+/// Addresses that the local socket cannot reach are omitted.
 pub(crate) fn dial_order(
     found: &[SocketAddr],
     socket_is_v6: bool,

@@ -1,15 +1,16 @@
-//! The reasons a link can be closed, their numbers on the wire, and how the dialer reacts.
+//! The close codes of a link: what each code means, its number on the wire, and how the dialling
+//! node reacts to it.
 //!
 //! The numbers are QUIC application close codes (PROTOCOL.md, C clauses). Each code is specific, so
-//! that operators on both sides see the reason, while the accompanying text reveals no details.
-//! Only these codes can be fatal, because anyone on the path can forge a TLS alert or a transport
-//! error.
+//! that operators on both sides can see why a link was closed. The text sent with a code reveals no
+//! further details. Only these codes can be treated as fatal, because anyone on the network path
+//! can forge a TLS alert or a QUIC transport error.
 
 use std::fmt;
 
 use quinn::VarInt;
 
-/// The dialer's reaction to a refused connection or a lost link.
+/// Describes how the dialling node reacts when a connection is refused or a link is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CloseClass {
@@ -17,8 +18,8 @@ pub enum CloseClass {
     Retry,
     /// Dial again after the delay that the peer requested.
     RetryAfter,
-    /// Park the peer, which means retrying only rarely. A dial cannot succeed until an operator
-    /// changes something.
+    /// Dial the peer only rarely from now on (the peer is "parked"). A dial cannot succeed until an
+    /// operator fixes the cause.
     Fatal,
 }
 
@@ -61,9 +62,10 @@ macro_rules! close_codes {
 close_codes! {
     /// The process or the transport is shutting down gracefully.
     Shutdown = 0x100, Retry, "SHUTDOWN";
-    /// A higher-ranked connection exists between the same two incarnations.
+    /// Another connection between the same two processes takes priority over this connection.
     Superseded = 0x101, Retry, "SUPERSEDED";
-    /// This node did not respond to a probe and was replaced by a newer incarnation.
+    /// This node did not respond to a liveness probe, so the peer replaced it with a newer process
+    /// that has the same node ID.
     Replaced = 0x102, Fatal, "REPLACED";
     /// The connection was replaced and has finished draining.
     Retired = 0x103, Retry, "RETIRED";
@@ -80,7 +82,7 @@ close_codes! {
     /// The peer belongs to a cluster with a different name, or to a separately bootstrapped cluster
     /// with the same name.
     WrongCluster = 0x113, Fatal, "WRONG_CLUSTER";
-    /// The dialer reached a different node than it intended.
+    /// The node that answered is not the node that was dialled.
     WrongTarget = 0x114, RetryAfter, "WRONG_TARGET";
     /// The node ID in the handshake does not match the certificate.
     IdMismatch = 0x115, Fatal, "ID_MISMATCH";
@@ -88,7 +90,7 @@ close_codes! {
     CodecMismatch = 0x116, Fatal, "CODEC_MISMATCH";
     /// The two nodes use different versions of the Raft message format.
     RaftWireMismatch = 0x117, Fatal, "RAFT_WIRE_MISMATCH";
-    /// This node is not in the roster, or not yet.
+    /// This node is not in the peer's roster, possibly because it has not been added yet.
     NotMember = 0x120, RetryAfter, "NOT_MEMBER";
     /// This node was removed from the cluster.
     Removed = 0x121, Fatal, "REMOVED";
@@ -102,13 +104,13 @@ close_codes! {
     Untrusted = 0x125, Fatal, "UNTRUSTED";
     /// Another process with this node's identity is alive and responding.
     DuplicateNode = 0x130, RetryAfter, "DUPLICATE_NODE";
-    /// A newer incarnation of this node has already been seen.
+    /// The peer has already seen a newer incarnation (a later start) of this node.
     StaleIncarnation = 0x131, Fatal, "STALE_INCARNATION";
     /// The peer presented the local node's own identity.
     SelfId = 0x132, Fatal, "SELF_ID";
-    /// Another new connection from this node is being checked. Try again later.
+    /// The peer is still checking another new connection with this node's ID. Try again later.
     Busy = 0x133, RetryAfter, "BUSY";
-    /// A limit was reached, either on handshakes or on the data that one link may have buffered.
+    /// There are too many handshakes in progress, or the link has too much data buffered.
     Overloaded = 0x140, RetryAfter, "OVERLOADED";
     /// A message violated the protocol.
     ProtocolError = 0x150, RetryAfter, "PROTOCOL_ERROR";
@@ -135,7 +137,7 @@ impl fmt::Display for CloseCode {
 pub enum StreamCode {
     /// The caller dropped the call, or the receiver no longer needs the stream.
     Cancelled,
-    /// A frame or a body that the protocol does not allow on this stream.
+    /// The stream carried a frame or a body that the protocol does not allow there.
     Malformed,
     /// A frame exceeded the size limit.
     TooLarge,

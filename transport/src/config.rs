@@ -1,5 +1,5 @@
-//! Transport settings, with their defaults and validation. Anything that is not plain data, such as
-//! the resolver, is set on the builder.
+//! Transport settings, with their defaults and validation. Options that are not plain data, such as
+//! the DNS resolver, are set on the transport's builder instead.
 
 #![expect(deprecated, reason = "deprecated settings must keep working")]
 
@@ -21,9 +21,9 @@ use crate::openraft_010::limits::HEARTBEAT_WINDOW_MAX;
 #[non_exhaustive]
 #[must_use]
 pub struct TransportConfig {
-    /// The initial delay after a failed dial (default 50 ms). It doubles up to `dial_backoff_max`.
-    /// Each delay is randomized to between half and all of its value, so that peers do not retry in
-    /// lockstep.
+    /// The initial delay before retrying a failed dial (default 50 ms). The delay doubles after
+    /// each failure, up to `dial_backoff_max`. The actual wait is chosen randomly between half of
+    /// the delay and the full delay, so that peers do not retry in lockstep.
     pub dial_backoff_min: Duration,
     /// The maximum delay between two dials (default 500 ms, at most one day). Keep it below the
     /// election timeout, so that a restarted peer is reconnected before it triggers an election.
@@ -32,71 +32,77 @@ pub struct TransportConfig {
     /// The timeout for dialling one address, including TLS (default 1 s, at most one day).
     pub dial_limit: Duration,
     /// How long the node with the larger ID waits for the other node to dial first (default 250 ms,
-    /// at most one day). This makes simultaneous dials rare. If only the node with the larger ID
-    /// can reach the other, connecting takes this much longer.
+    /// at most one day). The wait makes it rare for both nodes to dial simultaneously. If only the
+    /// node with the larger ID can reach the other node, connecting is delayed by this duration.
     pub dial_grace: Duration,
     /// The maximum number of concurrent dials across all peers (default 32). Further dials wait.
     /// The default matches the number of handshakes that a node accepts without address validation.
     pub dials_max: usize,
-    /// How long a link may carry no calls before the node that dialled it closes it (default 5
-    /// minutes, at most one day). Applies only to peers that are dialled on demand
-    /// ([`Dial::ByNeed`](crate::Dial::ByNeed)). The link may be closed up to a quarter of this time
-    /// late. `None` keeps all links open.
+    /// How long a link may stay unused before it is closed (default 5 minutes, at most one day). A
+    /// link is unused while it carries no calls, and is closed by the node that dialled it. The
+    /// timeout applies only to peers that are dialled on demand
+    /// ([`Dial::ByNeed`](crate::Dial::ByNeed)). The close may be delayed by up to a quarter of the
+    /// timeout. `None` keeps all links open.
     pub idle_link_timeout: Option<Duration>,
-    /// Whether a link survives an address change of the node that dialled it (default `false`).
+    /// Whether a link stays open when the node that dialled it changes its address (default
+    /// `false`). This is QUIC connection migration.
     ///
     /// If enabled, an attacker who can deliver a copy of a packet faster than the original can
     /// redirect this node's responses for one round trip (RFC 9000, section 9.3). If disabled, the
     /// link is replaced after its idle timeout.
     pub migration: bool,
-    /// Whether to pin a node's key on its first admission, if the roster lists the node without a
-    /// pin (default `false`). Unlisted nodes that an [`open`](crate::Roster::open) roster admits
-    /// are not pinned.
+    /// Whether to pin the public key that a node presents when it first connects (default `false`).
+    /// This applies to nodes that the roster lists without a pinned key. It does not apply to
+    /// unlisted nodes that an [`open`](crate::Roster::open) roster admits.
     ///
     /// To keep pins across restarts, store the hash from
-    /// [`Event::KeyPinned`](crate::Event::KeyPinned). A pinned node that renews its certificate
-    /// with a new key is refused until the application inserts it with the new pin.
+    /// [`Event::KeyPinned`](crate::Event::KeyPinned). If a pinned node renews its certificate with
+    /// a new key, the node is refused until the application inserts it into the roster with the new
+    /// pin.
     pub pin_first_key: bool,
     /// How long a link may receive no packets before it is considered lost (default 3 s). Must be
-    /// at least three times `keep_alive` and at most one hour. If the two nodes differ, the shorter
-    /// timeout applies.
+    /// at least three times `keep_alive` and at most one hour. If the two nodes are configured with
+    /// different values, the shorter timeout applies.
     pub idle_timeout: Duration,
     /// The maximum interval between packets on a link (default 500 ms).
     pub keep_alive: Duration,
     /// The maximum number of concurrent handshakes with unauthenticated peers (default 128, from 1
     /// to 4,096). Further connection attempts get no response.
     ///
-    /// A stalled handshake uses about 60 KB (measured with `quicraft-bench handshake-flood`), or
-    /// 7.7 MB for 128. In the worst case, a peer fills quinn's and rustls's buffers with an
-    /// incomplete TLS message: 16 KiB out of order at each of two encryption levels, and 64 KiB in
-    /// order. By calculation, that is 160 KB per handshake, or 20 MB for 128.
+    /// A stalled handshake uses about 60 KB of memory (measured with
+    /// `quicraft-bench handshake-flood`), so 128 handshakes use 7.7 MB. In the worst case, a peer
+    /// fills the buffers of quinn and rustls with an incomplete TLS message: 16 KiB out of order at
+    /// each of two encryption levels, and 64 KiB in order. The calculated memory use is then 160 KB
+    /// per handshake, or 20 MB for 128 handshakes.
     ///
-    /// These related limits also apply:
+    /// Each handshake occupies one slot. These related limits also apply:
     ///
-    /// - 32 slots, or half if there are 32 or fewer, are reserved for known peers. A known peer has
-    ///   a validated IP address that the roster lists, that a name in the roster resolved to, or
-    ///   that a link came from. By default, this leaves 96 slots for unknown addresses.
+    /// - 32 slots are reserved for known peers. If there are 32 slots or fewer, half are reserved.
+    ///   A peer is known if its IP address has been validated, and the address is listed in the
+    ///   roster, was resolved from a name in the roster, or was the source of a link. By default,
+    ///   this leaves 96 slots for unknown addresses.
     /// - Once 32 handshakes are in progress, a new peer must validate its address with a retry
-    ///   token, which costs one extra round trip. Below that, any packet starts TLS, even from a
-    ///   spoofed address, and the response is up to four times its size (typically 3.1 times,
-    ///   compared with 0.1 for a retry).
+    ///   token, which costs one extra round trip. With fewer handshakes in progress, any first
+    ///   packet starts TLS, even from a spoofed address. The response is then up to four times the
+    ///   size of that packet (typically 3.1 times, compared with 0.1 times for a retry).
     /// - Each validated source gets at most 16 slots, and further attempts are refused. A source is
     ///   an IPv4 address, the address of a known peer, or otherwise an IPv6 /64. Filling the 96
     ///   unreserved slots therefore takes six sources.
-    /// - TLS may take 3 s, and each later handshake message 2 s. A slot is freed half a second
-    ///   after the timeout, so an attacker must start 96 / 3.5 s = 27 handshakes per second to hold
-    ///   all unreserved slots.
+    /// - The TLS handshake times out after 3 s, and each later handshake message after 2 s. A slot
+    ///   is freed half a second after the timeout, so an attacker must start 96 / 3.5 s = 27
+    ///   handshakes per second to hold all unreserved slots.
     /// - At most 256 connections, and 8 per node, may have presented a valid cluster certificate
-    ///   without yet sending their `Hello`. Each may have sent 64 KiB, so certificate holders can
-    ///   use up to 256 x (60 KB + 64 KiB) = 32 MB.
+    ///   without yet sending their `Hello`. Each connection may have sent 64 KiB, so certificate
+    ///   holders can use up to 256 x (60 KB + 64 KiB) = 32 MB.
     pub handshakes_max: usize,
-    /// The number of concurrent handshakes at which new peers must validate their address with a
-    /// retry token (default 32). 0 requires validation of every peer. The sum of this and
-    /// `handshakes_reserved` must not exceed `handshakes_max`.
+    /// Once this many handshakes are in progress, new peers must validate their address with a
+    /// retry token (default 32). A value of 0 requires every peer to validate its address. The sum
+    /// of this setting and `handshakes_reserved` must not exceed `handshakes_max`.
     #[deprecated(note = "derived from `handshakes_max`; set that instead")]
     pub handshakes_soft_max: usize,
-    /// The number of `handshakes_max` slots reserved for known peers (default 32). Must be less
-    /// than `handshakes_max`. 0 reserves none.
+    /// The number of handshake slots that are reserved for known peers (default 32). The slots
+    /// count towards `handshakes_max`, and this setting must be less than that limit. A value of 0
+    /// reserves no slots.
     #[deprecated(note = "derived from `handshakes_max`; set that instead")]
     pub handshakes_reserved: usize,
     /// The maximum number of concurrent handshakes from one validated source (default 16). Must be
@@ -123,8 +129,8 @@ pub struct TransportConfig {
     /// The initial round-trip time estimate (default 50 ms, at most one day). With quinn's own
     /// default of 333 ms, a lost first packet would be retransmitted only after a second.
     pub initial_rtt: Duration,
-    /// The initial congestion window in bytes (default 128 KiB). It is large so that slow start
-    /// does not hold back the first snapshot over a WAN.
+    /// The initial congestion window in bytes (default 128 KiB). The default is large so that slow
+    /// start does not delay the first snapshot over a WAN.
     pub initial_window_bytes: u64,
     /// The congestion controller (default CUBIC).
     pub congestion: Congestion,
@@ -141,42 +147,44 @@ pub struct TransportConfig {
     /// more bytes. The default is far above any heartbeat interval, because a slow path or disk
     /// does not mean that the peer is dead.
     pub append_stall_limit: Duration,
-    /// The window for batching the heartbeats of all groups to one peer (default 2 ms, at most 10
-    /// ms).
+    /// The time window within which the heartbeats of all groups to one peer are collected into a
+    /// batch (default 2 ms, at most 10 ms).
     ///
-    /// Heartbeats created within this time after the previous batch are sent together, as are their
-    /// responses. A heartbeat that a linearizable read is waiting for is sent as soon as no batch
-    /// is in flight. 0 batches only heartbeats that are ready at the same moment.
+    /// Heartbeats created within this time after the previous batch are sent together. Their
+    /// responses are batched in the same way. If a linearizable read is waiting for a heartbeat,
+    /// that heartbeat is sent as soon as no batch is in flight. With a window of 0, only heartbeats
+    /// that are ready at the same moment are batched.
     ///
-    /// A longer window saves datagrams and CPU time: with 1,000 groups that each send ten
-    /// heartbeats per second, 5 ms needs about a third of what 2 ms does (see
+    /// A longer window saves datagrams and CPU time. With 1,000 groups that each send ten
+    /// heartbeats per second, a 5 ms window costs about a third as much as a 2 ms window (see
     /// `quicraft-bench heartbeats`). However, on a busy node a read still waits for one window on
     /// each side, and 10 ms is long compared with a round trip inside a data centre.
     pub heartbeat_window: Duration,
-    /// How long a snapshot transfer may make no progress while waiting on the receiver before it is
-    /// aborted (default 10 s, at most one day). A transfer that waits this long for a free slot is
-    /// also aborted. Time spent waiting for this node's own rate limit does not count.
+    /// How long a snapshot transfer may wait for the receiver without progress before the transfer
+    /// is aborted (default 10 s, at most one day). A transfer is also aborted if it waits this long
+    /// for a free transfer slot. Time spent waiting for this node's own rate limit does not count.
     pub snapshot_stall_limit: Duration,
     /// The rate limit for outgoing snapshots in bytes per second, across all links. The default of
     /// 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
     /// The maximum number of snapshots that this node sends concurrently (default 8). Further
-    /// snapshots wait for up to `snapshot_stall_limit`. A snapshot stops counting once its receiver
-    /// has spent half of that time installing it.
+    /// snapshots wait for up to `snapshot_stall_limit`. A snapshot no longer counts towards this
+    /// limit once the receiver has been installing it for half of `snapshot_stall_limit`.
     pub snapshots_sent_max: usize,
     /// The size in bytes to request for each of the socket's send and receive buffers (default 4
     /// MiB). If the kernel grants less, the transport raises
     /// [`Event::SocketBufferSmall`](crate::Event::SocketBufferSmall).
     pub socket_buffer_bytes: usize,
-    /// The largest datagram in bytes that this node accepts and that path MTU discovery probes for
-    /// (default 8,952, which fits a jumbo frame). On paths with a smaller MTU, discovery finds the
-    /// smaller size.
+    /// The largest datagram that this node accepts, in bytes (default 8,952, which fits a jumbo
+    /// frame). This is also the upper bound for path MTU discovery, which selects a smaller size on
+    /// paths with a smaller MTU.
     pub datagram_bytes_max: u16,
     /// Whether the kernel or network card may split large sends into datagrams (default `true`).
     ///
-    /// Disabling this reduces the call rate by a third and bulk throughput to a third. A card that
-    /// rejects such sends is detected automatically. Disable it for a card that drops them
-    /// silently, which shows as small calls succeeding while large ones stall.
+    /// Disabling segmentation offload lowers the call rate by one third and bulk throughput by two
+    /// thirds. A network card that rejects such sends is detected automatically. Disable the
+    /// setting if a card drops them silently. The symptom is that small calls succeed while large
+    /// calls stall.
     pub segmentation_offload: bool,
     /// The cluster's unique ID, for applications that store it themselves. The default of 0 uses
     /// the ID stored with the incarnation.
@@ -281,8 +289,8 @@ impl TransportConfig {
         self.validate_sizes()
     }
 
-    /// Returns the limits on unauthenticated handshakes. Settings left at their defaults are
-    /// reduced to fit `handshakes_max`.
+    /// Returns the limits on unauthenticated handshakes. Any related setting that still has its
+    /// default value is lowered if necessary to fit within `handshakes_max`.
     pub(crate) fn places(&self) -> PlaceLimits {
         let fit = |set: usize, default: usize, most: usize| match set == default {
             true => set.min(most),
@@ -411,11 +419,11 @@ const SHORTEST: Duration = Duration::from_nanos(1);
 /// The maximum idle timeout. A longer one would effectively disable failure detection.
 const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 
-/// The maximum for the handshake limits. At 60 KB each, 4,096 handshakes already let
-/// unauthenticated peers use 246 MB.
+/// The largest value that may be configured for a limit on concurrent handshakes. At 60 KB each,
+/// 4,096 handshakes already let unauthenticated peers use 246 MB.
 const HANDSHAKES_CEILING: usize = 4_096;
 
-/// The maximum timeout for one step of a handshake.
+/// The largest timeout that may be configured for one step of a handshake.
 const UNPROVEN_TIME_CEILING: Duration = Duration::from_secs(30);
 
 /// A setting's name and value.
@@ -478,7 +486,8 @@ mod tests {
         );
     }
 
-    /// A duration too large for the clock would panic when first used, long after startup.
+    /// Validation must reject very long durations. A duration that overflows the clock would
+    /// otherwise cause a panic when first used, long after startup.
     #[test]
     fn durations_longer_than_a_day_are_rejected() {
         type Set = fn(&mut TransportConfig, Duration);
@@ -576,8 +585,8 @@ mod tests {
         }
     }
 
-    /// Setting only `handshakes_max` yields valid limits, and values that already fit are
-    /// unchanged.
+    /// Setting only `handshakes_max` produces a valid configuration. Default limits that already
+    /// fit within `handshakes_max` are not changed.
     #[test]
     fn default_handshake_limits_shrink_to_fit_handshakes_max() {
         let places = |max| {

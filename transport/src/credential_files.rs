@@ -46,7 +46,7 @@ pub(crate) async fn read(
     reading.await.map_err(|_| ReloadError::Stopped)?
 }
 
-/// Loads the files, then polls them and reloads them whenever one changes.
+/// Loads the credential files, then polls them and reloads them whenever a file changes.
 ///
 /// Rejected files are retried on every poll, because a certificate can become valid as time passes.
 #[expect(clippy::infinite_loop, reason = "the task ends with the transport")]
@@ -116,7 +116,8 @@ mod tests {
         UnixTime::since_unix_epoch(Duration::from_secs(seconds))
     }
 
-    /// A node whose files hold a newer certificate than the one it started with.
+    /// A test fixture for a node whose credential files hold a newer certificate than the
+    /// certificate that the node is using.
     struct Rotation {
         clock: WallClock,
         files: CredentialFiles,
@@ -143,7 +144,8 @@ mod tests {
             }
         }
 
-        /// Watches the files until the test ends, and returns the resulting events.
+        /// Starts watching the credential files until the test ends. Returns a receiver for the
+        /// resulting events.
         fn follow(&self) -> Receiver<Event> {
             let events = Events::new(NodeId::new(1).unwrap());
             let receiver = events.subscribe();
@@ -164,7 +166,8 @@ mod tests {
         }
     }
 
-    /// The suggested `chmod` changes neither the file's size nor its modification time.
+    /// A key file must be reloaded after its permissions are fixed, even though `chmod` changes
+    /// neither the file's size nor its modification time.
     #[cfg(unix)]
     #[tokio::test(start_paused = true)]
     async fn key_is_loaded_once_its_permissions_are_fixed() {
@@ -182,8 +185,8 @@ mod tests {
         assert_eq!(rotation.store.generation(), 2);
     }
 
-    /// The CA's clock is ahead of ours. The error is reported only once, even though its message
-    /// includes the current time.
+    /// A certificate is not valid yet, because the CA's clock is ahead of the local clock. The
+    /// error must be reported only once, even though its message includes the current time.
     #[tokio::test(start_paused = true)]
     async fn certificate_is_loaded_once_it_becomes_valid() {
         let rotation = Rotation::to_certificate_from(NOW + 10);

@@ -28,7 +28,8 @@ use crate::link::{
 use crate::socket;
 use crate::{Incarnation, Resolver, Roster, SystemResolver, TransportHandle};
 
-/// An error from starting a transport. No socket is left bound and no task is left running.
+/// An error from starting a transport. After this error, no socket is left bound and no task is
+/// left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -73,8 +74,8 @@ pub struct ShutdownReport {
     pub calls_cut: usize,
     /// The number of links that were closed.
     pub links_closed: usize,
-    /// Whether the socket was closed and all tasks ended in time. Tasks get the shutdown limit or
-    /// [`TASKS_END_LIMIT`], whichever is longer.
+    /// Whether the socket was closed and all background tasks ended before the timeout. The timeout
+    /// is the limit that was passed to `shutdown` or [`TASKS_END_LIMIT`], whichever is longer.
     pub tasks_ended: bool,
 }
 
@@ -107,8 +108,9 @@ impl std::fmt::Debug for TransportBuilder {
 }
 
 impl TransportBuilder {
-    /// Sets the incarnation, which lets peers distinguish a restart from an outdated copy of this
-    /// node. Defaults to [`Incarnation::unordered`].
+    /// Sets the incarnation, which identifies this run of the node. Peers use the incarnation to
+    /// distinguish a restart from an outdated copy of the node. Defaults to
+    /// [`Incarnation::unordered`].
     pub fn incarnation(mut self, incarnation: Incarnation) -> Self {
         self.incarnation = Some(incarnation);
         self
@@ -157,8 +159,9 @@ impl TransportBuilder {
         self
     }
 
-    /// Sets the tokio runtime for all tasks. Defaults to the current runtime. If the application's
-    /// runtime can be busy, use a dedicated one so that heartbeats are not delayed.
+    /// Sets the tokio runtime on which all of the transport's tasks run. Defaults to the current
+    /// runtime. If the application's runtime can be busy, use a dedicated runtime so that
+    /// heartbeats are not delayed.
     pub fn runtime(mut self, runtime: tokio::runtime::Handle) -> Self {
         self.runtime = Some(runtime);
         self
@@ -167,16 +170,16 @@ impl TransportBuilder {
     /// Sets the application's release number. Defaults to 0. The number is sent to peers in every
     /// handshake and never causes a connection to be refused.
     ///
-    /// Give each release a higher number than the last.
-    /// [`lowest_release`](TransportHandle::lowest_release) then shows when an upgrade is complete,
-    /// and when it is safe to write commands that older releases cannot read.
+    /// Give each release a higher number than the previous release. You can then use
+    /// [`lowest_release`](TransportHandle::lowest_release) to find out when all nodes have been
+    /// upgraded, and therefore when it is safe to write commands that older releases cannot read.
     pub const fn release(mut self, release: u64) -> Self {
         self.release = release;
         self
     }
 
     /// Overrides the supported protocol versions, so that this repository's tests can simulate
-    /// older and newer nodes. Future versions use the current wire format.
+    /// older and newer nodes. A version that does not exist yet uses the current wire format.
     #[cfg(feature = "fuzzing")]
     #[doc(hidden)]
     pub const fn speaking(mut self, versions: Versions) -> Self {
@@ -269,10 +272,10 @@ fn open_socket(choice: SocketChoice, config: &TransportConfig) -> Result<OpenedS
 
 /// A running transport.
 ///
-/// The transport owns every task that it starts. Dropping it stops all tasks immediately and closes
-/// the links with `SHUTDOWN`, while [`Transport::shutdown`] stops gracefully. If the runtime is
-/// about to exit, use `shutdown`: only it waits until the peers have been notified. Otherwise peers
-/// may notice only after their idle timeout.
+/// The transport owns every task that it starts. Dropping the transport stops all tasks immediately
+/// and closes the links with `SHUTDOWN`. To stop gracefully, call [`Transport::shutdown`] instead.
+/// Always call `shutdown` if the runtime is about to exit, because dropping does not wait until the
+/// peers have been notified. A peer that is not notified may notice only after its idle timeout.
 ///
 /// Most methods are on [`TransportHandle`], to which this type dereferences.
 #[derive(Debug)]
@@ -303,13 +306,13 @@ impl Transport {
 
     /// Shuts the transport down gracefully.
     ///
-    /// New outgoing calls are refused, peers are notified, and outgoing calls in flight get up to
-    /// `limit` (at most one day) to finish. As soon as none is left, the links are closed, which
-    /// aborts any incoming calls still being served. Finally, all tasks are joined and the port is
-    /// released. The next [`Incarnation`] can then use the data directory, even in the same
-    /// process.
+    /// The transport refuses new outgoing calls and notifies its peers. It then waits for up to
+    /// `limit` (at most one day) for outgoing calls in flight to finish. As soon as no outgoing
+    /// call is left, the links are closed, which aborts any incoming calls still being served.
+    /// Finally, all tasks are joined and the port is released. The next [`Incarnation`] can then
+    /// use the data directory, even in the same process.
     ///
-    /// If peers or tasks are slow to finish, this can exceed `limit` by at most
+    /// If peers or tasks are slow to finish, the shutdown can exceed `limit` by at most
     /// [`LAST_PACKETS_LIMIT`](crate::limits::LAST_PACKETS_LIMIT) plus [`TASKS_END_LIMIT`].
     ///
     /// # Cancel safety
@@ -356,12 +359,12 @@ impl Drop for Transport {
 
 /// Methods for changing the socket of a running transport.
 impl TransportHandle {
-    /// Switches to another UDP socket and establishes a new link to each peer from it. Use this to
-    /// fail over to another network path.
+    /// Switches to another UDP socket and uses it to establish a new link to each peer. Call this
+    /// to fail over to another network path.
     ///
-    /// The old link stays in use until the new one is up. A peer that does not allow
-    /// [`migration`](TransportConfig::migration) drops the old link's packets from the new address,
-    /// so calls in flight may be aborted.
+    /// Each old link stays in use until its replacement is established. A peer that does not allow
+    /// [`migration`](TransportConfig::migration) drops packets of the old link that come from the
+    /// new address, so calls in flight may be aborted.
     ///
     /// # Errors
     ///

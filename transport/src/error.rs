@@ -31,7 +31,8 @@ pub enum CallError {
         reason: UnreachableReason,
     },
     /// The link or stream ended after the call was at least partly sent, so the peer may or may not
-    /// have run it. If the call is safe to repeat, `end` indicates whether to retry immediately.
+    /// have run the call. If the call is safe to repeat, check the `end` field to decide whether to
+    /// retry immediately or back off.
     #[error(
         "a call for group {group} to node {peer}{} was interrupted ({end}): {reason}",
         at(address)
@@ -86,7 +87,8 @@ pub enum CallError {
         /// The maximum size in bytes.
         limit: usize,
     },
-    /// The local source of a transfer could not be read. Nothing is wrong with the peer.
+    /// The data for a snapshot transfer could not be read locally. The failure was not caused by
+    /// the peer.
     #[error("the source of a transfer to node {peer}, group {group}, could not be read: {reason}")]
     Source {
         /// The peer that the transfer was addressed to.
@@ -102,8 +104,9 @@ pub enum CallError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LinkEnd {
-    /// The link was lost and there is no replacement: the peer shut down, refused the connection,
-    /// timed out or reset it. Retries fail until the peer is reconnected, so back off.
+    /// The link was lost, and no other connection replaced it. The peer shut down, refused the
+    /// connection or reset it, or the connection timed out. Retries fail until the peer is
+    /// reconnected, so back off.
     Lost,
     /// A newer connection replaced the link, or the link was closed gracefully because it was idle.
     /// The peer is healthy, so retry immediately.
@@ -126,25 +129,27 @@ impl fmt::Display for LinkEnd {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnreachableReason {
-    /// The peer is not in the roster. This variant is currently unused: an unknown or barred peer
-    /// is reported as [`Down`](UnreachableReason::Down), with the reason in its text.
+    /// The peer is not in the roster. This variant is currently unused. A peer that the roster does
+    /// not admit is reported as [`Down`](UnreachableReason::Down) instead, with the reason in the
+    /// message.
     #[error("it is not in the roster")]
     Unknown,
-    /// There is no link, and the call does not wait for one: the next dial is not due yet, the peer
-    /// is parked after a fatal error or is shutting down, or the roster does not admit it.
+    /// There is no link to the peer, so the call failed without waiting. This happens if the next
+    /// dial is not due yet, the peer sent a fatal close code, the peer is shutting down, or the
+    /// roster does not admit the peer.
     #[error("the link is down: {0}")]
     Down(String),
     /// No link was established before the deadline of the call.
     #[error("no link was established before the deadline")]
     Dialling,
-    /// A local queue or limit of the lane is full.
+    /// This node has reached a limit on queued or in-flight traffic for the call's lane.
     #[error("the {lane} lane is full ({limit} {unit})")]
     LaneFull {
         /// The lane's name.
         lane: &'static str,
         /// The limit that was reached.
         limit: usize,
-        /// The unit of `limit`.
+        /// The unit in which `limit` is measured, such as "bytes" or "calls".
         unit: &'static str,
     },
     /// The peer was suspended by `suspend_peer`. This variant is currently unused: a suspended peer

@@ -36,7 +36,7 @@ pub enum Event {
         took: Duration,
     },
     /// A connection was lost or closed, and there is now no link to the peer. If another connection
-    /// is still draining, its end is also reported.
+    /// to the peer is still draining, this event is raised again when that connection ends.
     LinkDown {
         /// The peer.
         peer: NodeId,
@@ -47,14 +47,14 @@ pub enum Event {
         /// The close code, if either side sent one.
         code: Option<CloseCode>,
     },
-    /// A connection accepts no new calls and is finishing those in flight, because a newer
-    /// connection replaced it or its dialer no longer needs it.
+    /// A connection has stopped accepting new calls and is finishing its in-flight calls. Either a
+    /// newer connection replaced it, or the node that dialled it no longer needs it.
     LinkDraining {
         /// The peer.
         peer: NodeId,
     },
-    /// A dial failed. If the link to this peer is kept open permanently, another dial follows.
-    /// Otherwise, the first call after the backoff triggers the next dial.
+    /// A dial failed. If this node keeps a permanent link to the peer, it dials again
+    /// automatically. Otherwise, the first call after the backoff delay triggers the next dial.
     DialFailed {
         /// The peer.
         peer: NodeId,
@@ -65,7 +65,8 @@ pub enum Event {
         /// The delay before the next dial.
         retry_in: Duration,
     },
-    /// The peer closed the connection with a fatal code, so it is dialled only rarely from now on.
+    /// The peer closed the connection with a fatal close code. From now on, this node retries
+    /// dialling the peer only rarely.
     Parked {
         /// The peer.
         peer: NodeId,
@@ -74,13 +75,14 @@ pub enum Event {
     },
     /// This node refused a peer's connection.
     Refused {
-        /// The node named in the peer's certificate or, if this node dialled, the intended node.
+        /// The peer's node ID. For an incoming connection, this is the ID in the peer's
+        /// certificate. For an outgoing connection, this is the node that was dialled.
         peer: NodeId,
         /// The peer's address.
         address: SocketAddr,
         /// The close code sent to the peer.
         code: CloseCode,
-        /// Details that are not sent to the peer.
+        /// An explanation of the refusal for local diagnosis. It is not sent to the peer.
         detail: String,
     },
     /// An established link was closed because the peer is no longer allowed to connect.
@@ -91,7 +93,8 @@ pub enum Event {
         address: SocketAddr,
         /// The close code sent to the peer.
         code: CloseCode,
-        /// Details that are not sent to the peer.
+        /// An explanation of why the link was closed, for local diagnosis. It is not sent to the
+        /// peer.
         detail: String,
     },
     /// A peer's key was pinned on first use. No other key is accepted for this peer from now on.
@@ -101,30 +104,32 @@ pub enum Event {
         /// The SHA-256 hash of the peer's subject public key info, as now stored in the roster.
         key_hash: [u8; 32],
     },
-    /// This node's credential files changed and were reloaded. If they were rejected, the previous
-    /// credentials stay in use.
+    /// This node's credential files changed and were reloaded. If the new files were rejected, the
+    /// previous credentials stay in use.
     CredentialsRead {
         /// The reason the files were rejected, or `None` on success.
         problem: Option<String>,
     },
-    /// The certificate revocation list (CRL) that expires first is close to or past its expiry.
-    /// Once its grace period ends, new connections are refused.
+    /// A certificate revocation list (CRL) will expire soon or has already expired. The event
+    /// describes the CRL with the earliest expiry. Once the grace period after its expiry ends, new
+    /// connections are refused.
     CrlDue {
         /// The name of the CA that issued the CRL, quoted and escaped.
         issuer: String,
         /// The time at which the next CRL is due, in seconds since the Unix epoch.
         next_update: u64,
-        /// The stage of expiry that the CRL has reached.
+        /// Whether the CRL is about to expire, has expired, or is also past its grace period.
         stage: CrlStage,
     },
-    /// A remote certificate was rejected during TLS. The remote side is unauthenticated, so this
-    /// says nothing about the node that the certificate names.
+    /// This node rejected a remote certificate during the TLS handshake. The remote side is
+    /// unauthenticated, so it may not be the node that the certificate names.
     CertificateRefused {
         /// The remote address.
         address: SocketAddr,
-        /// Whether the remote side was the dialer or the acceptor.
+        /// Whether the remote side dialled or accepted the connection.
         role: PeerRole,
-        /// The reason for the rejection, as labelled in metrics.
+        /// A short name for the reason of the rejection. The same name is used as a label in
+        /// metrics.
         reason: &'static str,
         /// A description of the reason, with the values involved. It is not sent to the remote
         /// side.
@@ -132,7 +137,7 @@ pub enum Event {
     },
     /// A peer refused a connection with this node.
     RefusedByPeer {
-        /// The peer, regardless of which side dialled.
+        /// The peer that refused the connection. Either side may have dialled.
         peer: NodeId,
         /// The close code that the peer sent.
         code: CloseCode,
@@ -165,7 +170,8 @@ pub enum Event {
         /// The lane that is full.
         lane: Lane,
     },
-    /// A Raft message was refused because it named a node other than its sender.
+    /// A Raft message was refused because the sender ID in the message differs from the ID of the
+    /// authenticated peer that sent it.
     OriginMismatch {
         /// The authenticated sender.
         peer: NodeId,
@@ -174,8 +180,8 @@ pub enum Event {
         /// The node ID in the message.
         named: u64,
     },
-    /// A Raft instance served on this node was created with a different node ID. It responds to no
-    /// peer.
+    /// A Raft instance on this node was created with a node ID that differs from the ID in this
+    /// node's certificate. The instance does not respond to any peer.
     RaftIdMismatch {
         /// The group.
         group: GroupId,
@@ -184,7 +190,8 @@ pub enum Event {
         /// This node's ID according to its certificate.
         node: NodeId,
     },
-    /// A log entry is too large for a frame to the peer, so the group cannot replicate past it.
+    /// A log entry is too large to be sent to the peer in one frame. The group cannot replicate
+    /// this entry or any later entry to that peer.
     EntryTooLarge {
         /// The peer.
         peer: NodeId,
@@ -197,9 +204,9 @@ pub enum Event {
         /// The peer's limit in bytes.
         limit: usize,
     },
-    /// One node cannot decode a log entry, because the entry was written by a different release of
-    /// the application. The group is stalled on that node until it is upgraded. Raised on both
-    /// sides for every attempt.
+    /// A node cannot decode a log entry, because the entry was written by a different release of
+    /// the application. The group is stalled on that node until the node is upgraded. The sender
+    /// and the receiver both raise this event for every attempt to replicate the entry.
     EntryUndecodable {
         /// The peer at the other end.
         peer: NodeId,
@@ -220,8 +227,8 @@ pub enum Event {
         /// The group that the call was addressed to.
         group: GroupId,
     },
-    /// A snapshot transfer started or resumed. Like the progress and failure events, this is raised
-    /// on both sides.
+    /// A snapshot transfer started or resumed. The sender and the receiver both raise this event,
+    /// as they do the progress and failure events.
     SnapshotBegun {
         /// The peer at the other end.
         peer: NodeId,
@@ -229,7 +236,8 @@ pub enum Event {
         group: GroupId,
         /// Whether this node is the sender or the receiver.
         direction: SnapshotDirection,
-        /// Bytes that the receiver kept from an earlier attempt, which are not sent again.
+        /// The number of bytes that the receiver kept from an earlier attempt. These bytes are not
+        /// sent again.
         offset: u64,
         /// The total size of the snapshot in bytes.
         length: u64,
@@ -242,8 +250,8 @@ pub enum Event {
         group: GroupId,
         /// Whether this node is the sender or the receiver.
         direction: SnapshotDirection,
-        /// Bytes read from the source or received from the link so far, including any kept from an
-        /// earlier attempt.
+        /// The number of bytes of the snapshot that have been read for sending, or received, so
+        /// far. This includes bytes that the receiver kept from an earlier attempt.
         bytes: u64,
         /// The total size of the snapshot in bytes.
         length: u64,
@@ -257,7 +265,8 @@ pub enum Event {
         group: GroupId,
         /// Whether this node is the sender or the receiver.
         direction: SnapshotDirection,
-        /// Bytes transferred, including any kept from an earlier attempt.
+        /// The number of bytes transferred, including bytes that the receiver kept from an earlier
+        /// attempt.
         bytes: u64,
         /// The total size of the snapshot in bytes.
         length: u64,
@@ -282,32 +291,35 @@ pub enum Event {
         /// The size of the snapshot in bytes.
         bytes: u64,
     },
-    /// A snapshot transfer resumed where an interrupted one stopped. Raised on both sides.
+    /// A snapshot transfer resumed from the point at which an earlier attempt was interrupted. The
+    /// sender and the receiver both raise this event.
     SnapshotResumed {
         /// The peer at the other end.
         peer: NodeId,
         /// The group.
         group: GroupId,
-        /// Bytes that the receiver kept from an earlier attempt, which are not sent again.
+        /// The number of bytes that the receiver kept from an earlier attempt. These bytes are not
+        /// sent again.
         offset: u64,
         /// The total size of the snapshot in bytes.
         length: u64,
     },
-    /// The kernel granted a smaller socket buffer than requested. For the first socket, this is
-    /// raised before anyone can subscribe, but it is counted in `quicraft_events_total` and logged
-    /// at `warn`.
+    /// The kernel granted a smaller socket buffer than requested. At startup, this event is raised
+    /// before the application can subscribe to events. It is still counted in
+    /// `quicraft_events_total` and logged at `warn` level.
     SocketBufferSmall {
         /// The requested size in bytes.
         wanted: usize,
         /// The granted size in bytes.
         granted: usize,
     },
-    /// The lowest application release in the cluster changed. See
-    /// [`lowest_release`](crate::TransportHandle::lowest_release) for what an increase allows.
+    /// The lowest application release number in the cluster changed. See
+    /// [`lowest_release`](crate::TransportHandle::lowest_release) for how to use this number during
+    /// an upgrade.
     LowestReleaseChanged {
-        /// The previous value, or `None` if it was unknown.
+        /// The previous lowest release number, or `None` if it was unknown.
         from: Option<u64>,
-        /// The new value, or `None` if it is no longer known.
+        /// The new lowest release number, or `None` if it is no longer known.
         to: Option<u64>,
     },
     /// The peer cannot be dialled, because it has only IPv6 addresses and the local socket is IPv4.
@@ -402,9 +414,10 @@ impl Event {
         }
     }
 
-    /// Returns whether the problem persists until someone intervenes, and so deserves a warning.
-    /// Refusals that an ordinary retry fixes do not. Rejected certificates are logged, with rate
-    /// limiting, by the certificate verifier.
+    /// Returns whether the event should be logged as a warning, because it reports a problem that
+    /// persists until someone intervenes. Returns `false` for a refusal that an ordinary retry can
+    /// fix. Also returns `false` for a rejected certificate, which the certificate verifier logs
+    /// with its own rate limit.
     const fn lasts(&self) -> bool {
         match self {
             Self::Refused { code, .. } | Self::RefusedByPeer { code, .. } => {
@@ -415,8 +428,9 @@ impl Event {
         }
     }
 
-    /// Returns whether a peer sent no certificate or broke the protocol. The certificate verifier
-    /// never sees the first case, and so does not log it.
+    /// Returns whether the event reports that a peer sent no certificate or violated the protocol.
+    /// A missing certificate is included because it never reaches the certificate verifier, which
+    /// logs all other certificate problems.
     fn is_peer_error(&self) -> bool {
         match self {
             Self::CertificateRefused { reason, .. } => {
@@ -495,8 +509,8 @@ impl Events {
         self.dispatch(event, is_peer_error);
     }
 
-    /// Raises an event that a misbehaving peer has caused. It is logged as a warning, with a rate
-    /// limit because anyone who can reach the socket can cause one.
+    /// Raises an event that a misbehaving peer has caused, and logs it as a warning. The warnings
+    /// are rate limited, because anyone who can reach the socket can cause such an event.
     pub(crate) fn raise_peer_error(&self, event: Event) {
         self.dispatch(event, true);
     }
@@ -529,8 +543,8 @@ impl Events {
 mod tests {
     use super::*;
 
-    /// Protocol rule A7: a duplicate node is an error on both sides, and every persistent refusal
-    /// is logged.
+    /// Protocol rule A7: both nodes log a duplicate node ID as an error, and both log every refusal
+    /// that a retry cannot fix.
     #[test]
     fn persistent_refusals_are_logged_on_both_sides() {
         let peer = NodeId::new(2).unwrap();
@@ -576,7 +590,8 @@ mod tests {
         }
     }
 
-    /// The event raised at startup has no subscribers, so only the log can show it.
+    /// A small socket buffer must be logged as a warning, because the event is raised at startup
+    /// before anyone can subscribe to it.
     #[test]
     fn small_socket_buffers_are_a_warning() {
         let (wanted, granted) = (4 << 20, 212_992);

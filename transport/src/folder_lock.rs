@@ -1,5 +1,6 @@
-//! An exclusive lock on a directory. Without it, two processes sharing a data directory would each
-//! take the other for a duplicate, and two log stores would corrupt each other.
+//! An exclusive lock on a directory. Without the lock, two processes could share a data directory.
+//! Each would then treat the other as a duplicate node, and their log stores would corrupt each
+//! other's files.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,8 +14,8 @@ use fs4::{FileExt, TryLockError};
 /// The name of the lock file in a node's data directory.
 pub(crate) const INCARNATION: &str = "incarnation.lock";
 
-/// The files that this process has locked. A file lock does not reveal its holder, so error
-/// messages use this set to say whether it is this process.
+/// The files that this process has locked. A file lock does not reveal which process holds it, so
+/// error messages use this set to report whether the current process is the holder.
 static HELD: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 fn held() -> MutexGuard<'static, BTreeSet<PathBuf>> {

@@ -29,7 +29,8 @@ pub fn handshake_fields(
     Ok(rest.get(..size))
 }
 
-/// Splits the first frame body of a transfer into the transfer's length and the service's header.
+/// Splits the body of a snapshot transfer's first frame into the transfer's length and the header
+/// that is passed to the service.
 pub fn transfer_head(body: Bytes) -> Option<(u64, Bytes)> {
     crate::link::split_head(body)
 }

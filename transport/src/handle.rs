@@ -87,9 +87,10 @@ impl TransportHandle {
         &self.local.roster
     }
 
-    /// Returns the lowest protocol version used by any node of the cluster that this node has seen,
-    /// including before a restart. Data that every node must read has to be encodable in this
-    /// version. This method is lock-free.
+    /// Returns the lowest protocol version in use among the cluster's nodes, as far as this node
+    /// knows. This includes versions that this node saw before its last restart. Data that every
+    /// node must be able to read has to be encodable in the returned version. This method is
+    /// lock-free.
     pub fn lowest_version(&self) -> u16 {
         self.local.lowest_version.load(Ordering::Acquire)
     }
@@ -99,14 +100,14 @@ impl TransportHandle {
         &self.local.config
     }
 
-    /// Returns the credential store. Credentials can be replaced at any time, and new handshakes
-    /// use the new ones.
+    /// Returns the credential store. The credentials can be replaced at any time, and later
+    /// handshakes use the new credentials.
     pub fn credentials(&self) -> &Arc<CredentialStore> {
         &self.local.credentials
     }
 
-    /// Loads credentials from files, validates them completely, and uses them from now on,
-    /// including for established links.
+    /// Loads credentials from files, validates them completely, and replaces the current
+    /// credentials. The new credentials also apply to established links.
     ///
     /// # Errors
     ///
@@ -114,7 +115,8 @@ impl TransportHandle {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future does not cancel the reload. The files are still read, and used if valid.
+    /// Dropping the future does not cancel the reload. The files are still read, and the
+    /// credentials are used if they are valid.
     pub async fn reload_credentials(
         &self,
         files: &CredentialFiles,
@@ -159,28 +161,29 @@ impl TransportHandle {
         self.local.release
     }
 
-    /// Returns the lowest application release in the cluster, including this node.
+    /// Returns the lowest application release number in the cluster, including this node's release.
     ///
-    /// Every node in the roster was running this release or a later one when it last connected. An
-    /// event is raised when the value [changes](Event::LowestReleaseChanged).
+    /// Every node in the roster was running the returned release or a later release when it last
+    /// connected. An event is raised when the value [changes](Event::LowestReleaseChanged).
     ///
-    /// Write a new kind of command only once this value has reached the first release that can read
-    /// it. A node that cannot decode a log entry stalls.
+    /// Use this value during a rolling upgrade. Do not write a new kind of command until the value
+    /// has reached the first release that can read that command. A node that cannot decode a log
+    /// entry stalls.
     ///
     /// Returns `None` if the value is unknown, which happens in these cases:
     ///
     /// - A node in the roster has not connected to this process yet, for example because it is down
     ///   or is only dialled [on demand](crate::Dial::ByNeed). Start the node or remove it.
-    /// - The roster is empty, or is open and so may not list every node. Ask about [the members of
-    ///   the group](Self::lowest_release_of) instead.
+    /// - The roster is empty, or it admits unlisted nodes and so may not list every node. Pass the
+    ///   group's members to [`lowest_release_of`](Self::lowest_release_of) instead.
     ///
-    /// Suspended nodes count, because they will return. Nodes that were removed, withdrawn or not
-    /// yet inserted do not count, so fill the roster first.
+    /// Suspended nodes are included, because they will reconnect. Nodes that were removed,
+    /// withdrawn or not yet inserted are not included, so fill the roster first.
     ///
-    /// **Do not downgrade after writing a new kind of command.** A node that is down counts with
-    /// the release that it last reported. If it restarts with an older release, or if a node with
-    /// an older release is added, this value drops when that node connects, but the node still
-    /// cannot read what was written in the meantime.
+    /// **Do not downgrade after writing a new kind of command.** For a node that is down, the
+    /// release that it last reported is used. If that node restarts with an older release, or if a
+    /// node with an older release is added, the value drops when the node connects. However, the
+    /// node still cannot read the commands that were written in the meantime.
     pub fn lowest_release(&self) -> Option<u64> {
         self.local.lowest_release()
     }
@@ -219,7 +222,7 @@ impl TransportHandle {
     }
 
     /// Subscribes to future events. A subscriber that falls more than [`EVENTS_KEPT_MAX`] events
-    /// behind loses the oldest ones.
+    /// behind loses the oldest events.
     pub fn events(&self) -> broadcast::Receiver<Event> {
         const { assert!(EVENTS_KEPT_MAX > 0) };
         self.local.events.subscribe()
@@ -247,9 +250,9 @@ impl TransportHandle {
         self.local.cluster_uid()
     }
 
-    /// Stores the cluster's unique ID. Later handshakes send it, unless the configuration [sets its
-    /// own](TransportConfig::cluster_uid). Like [`Incarnation::set_cluster_uid`], this blocks on
-    /// disk I/O.
+    /// Stores the cluster's unique ID. Later handshakes send this ID, unless
+    /// [`TransportConfig::cluster_uid`] overrides it. Like [`Incarnation::set_cluster_uid`], this
+    /// blocks on disk I/O.
     ///
     /// # Errors
     ///
@@ -303,7 +306,8 @@ impl TransportHandle {
         self.local.roster.resume(node)
     }
 
-    /// Immediately redials a peer that was parked after a fatal error.
+    /// Immediately redials a peer that this node is backing off from because the peer sent a fatal
+    /// close code.
     pub fn unpark(&self, node: NodeId) {
         if let Some(peer) = self.local.known_peer(node) {
             peer.feed(ConnectionEvent::Changed);
@@ -330,7 +334,7 @@ impl TransportHandle {
         }
     }
 
-    /// Raises an event on behalf of a layer above the link.
+    /// Raises an event on behalf of higher-level code, such as the openraft integration.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
     pub(crate) fn raise(&self, event: Event) {
         if let Event::EntryUndecodable {

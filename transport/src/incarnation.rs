@@ -1,4 +1,5 @@
-//! The identity of one start of a node: its boot ID, its epoch, and the state kept across restarts.
+//! An incarnation is one run of a node, from start to stop. This module provides its boot ID, its
+//! epoch, and the state that is kept across restarts.
 //!
 //! This module only manages the files. The `admission` module interprets boot IDs and epochs.
 
@@ -17,7 +18,8 @@ const UID_FILE: &str = "cluster.uid";
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IncarnationError {
-    /// The directory is in use, by another process or by this one.
+    /// The data directory is already in use, either by another process or by another transport in
+    /// this process.
     #[error("{}", InUse(.0))]
     Locked(PathBuf),
     /// The transport has been shut down, so the directory may now belong to another incarnation.
@@ -64,10 +66,11 @@ pub struct Incarnation {
 }
 
 impl Incarnation {
-    /// Creates an incarnation that persists nothing. It has epoch 0 and fresh random keys.
+    /// Creates an incarnation that stores nothing on disk. It has epoch 0 and fresh random keys.
     ///
-    /// Peers then detect a crash only by their idle timeout, and cannot distinguish an old
-    /// incarnation from a new one. Intended for tests and for applications without a disk.
+    /// Peers can then detect a crash of this node only through their idle timeout, and cannot tell
+    /// which of two incarnations is newer. This is intended for tests and for applications without
+    /// a disk.
     pub fn unordered() -> Self {
         Self {
             boot: chance::random(),
@@ -79,12 +82,13 @@ impl Incarnation {
         }
     }
 
-    /// Starts the next incarnation of the node that owns `folder`. Locks the directory, increments
-    /// the epoch and syncs it to disk before returning, and therefore before any socket is bound.
+    /// Starts the next incarnation of the node whose data directory is `folder`. This locks the
+    /// directory, increments the stored epoch and syncs the epoch to disk. The new epoch is
+    /// therefore durable before any socket is bound.
     ///
     /// The directory is created if necessary, and a new directory starts at epoch 1. Do not lose
-    /// it: peers that have seen a higher epoch refuse the node with `STALE_INCARNATION` until they
-    /// restart or are told to [forget](crate::TransportHandle::forget_peer) it.
+    /// the directory. Peers that have seen a higher epoch refuse the node with `STALE_INCARNATION`
+    /// until they restart or are told to [forget](crate::TransportHandle::forget_peer) that epoch.
     ///
     /// # Errors
     ///

@@ -12,26 +12,27 @@ const MIB: usize = 1024 * KIB;
 
 // --- Frames -------------------------------------------------------------------------------------
 
-/// Maximum size of a frame body on the Append and Call lanes (8 MiB). It is announced in the
-/// handshake, and the smaller of the two nodes' limits applies. A larger body fails locally with
-/// `CallError::TooLarge`, and a receiver refuses it with `TooLarge`.
+/// Maximum size of a frame body on the Append and Call lanes (8 MiB). Each node announces its limit
+/// in the handshake, and the smaller limit applies. Sending a larger body fails with
+/// `CallError::TooLarge`. A node that receives a larger body refuses it with `TooLarge`.
 pub const FRAME_BODY_BYTES_MAX: usize = 8 * MIB;
 
-/// Maximum size of a frame body on the Control lane (64 KiB), so that one frame delays later
-/// heartbeats by at most half a millisecond at 1 Gbit/s. A larger body fails locally with
-/// `CallError::TooLarge`, and a receiver closes the link.
+/// Maximum size of a frame body on the Control lane (64 KiB). At 1 Gbit/s, a frame of this size
+/// delays later heartbeats by at most half a millisecond. Sending a larger body fails with
+/// `CallError::TooLarge`. A node that receives a larger body closes the link.
 pub const CONTROL_BODY_BYTES_MAX: usize = 64 * KIB;
 
-/// Maximum encoded size of a proposed log entry (4 MiB). This is half a frame, so an entry always
-/// fits. A log may still contain a larger entry, which is sent if it fits in a frame and otherwise
-/// raises an `EntryTooLarge` event.
+/// Maximum encoded size of a proposed log entry (4 MiB). This is half of the maximum frame size, so
+/// a proposed entry always fits in a frame. A log may still contain a larger entry. Such an entry
+/// is sent if it fits in a frame, and otherwise causes an `EntryTooLarge` event.
 pub const ENTRY_BYTES_MAX: usize = 4 * MIB;
 
 /// Maximum size of a handshake message (4 KiB), enough for the cluster name, the fixed fields and
 /// future additions. A larger message closes the connection with `BAD_HELLO`.
 pub const HELLO_BYTES_MAX: usize = 4 * KIB;
 
-/// Maximum size in bytes of the text of a refusal or close. Longer texts are truncated.
+/// Maximum size in bytes of the message that accompanies a refusal or a close code. Longer messages
+/// are truncated.
 pub const REFUSAL_TEXT_BYTES_MAX: usize = 256;
 
 /// Maximum number of bytes that a frame reader requests from quinn in one read. This also bounds
@@ -40,54 +41,62 @@ pub const READ_CHUNK_BYTES_MAX: usize = 64 * KIB;
 
 // --- Windows and byte budgets -------------------------------------------------------------------
 
-/// The receive and send window across all streams of a link (32 MiB). 1 Gbit/s at a round-trip time
-/// of 200 ms needs 25 MB in flight.
+/// The size of a link's QUIC receive window and send window, shared by all of its streams (32 MiB).
+/// A 1 Gbit/s path with a round-trip time of 200 ms needs 25 MB in flight.
 pub const LINK_WINDOW_BYTES: usize = 32 * MIB;
 
-/// Maximum bytes of incomplete frames buffered for one link. Exceeding it closes the link with
-/// `OVERLOADED`. It is twice the link window, because the largest bodies are charged less than
-/// their full size, so a correct peer can have slightly more than one window in flight.
+/// Maximum bytes of incomplete frames buffered for one link. If a peer exceeds the limit, the link
+/// is closed with `OVERLOADED`.
+///
+/// The limit is twice the link's flow control window, because a correct peer can have slightly more
+/// than one window in flight. The reason is that the largest bodies count for less than their full
+/// size against the sender's byte budgets.
 pub const UNFINISHED_BYTES_MAX: usize = 2 * LINK_WINDOW_BYTES;
 
-/// The receive window of a single stream (8 MiB). It is smaller than the link window, so that one
-/// unread stream cannot use up the flow control credit of all the others.
+/// The receive window of a single stream (8 MiB). It is smaller than the window of the whole link,
+/// so that one unread stream cannot use up the flow control credit that the other streams need.
 pub const STREAM_WINDOW_BYTES: usize = 8 * MIB;
 
 /// The receive window across all streams before the peer is authenticated (64 KiB).
 pub const UNPROVEN_WINDOW_BYTES: usize = 64 * KIB;
 
-/// Maximum bytes of appends in flight on a link. Each acknowledgement releases its bytes. At the
-/// limit, the lane stops polling openraft's stream. It is 256 KiB more than one append stream may
-/// use, so that a group with an unresponsive follower leaves room for the others.
+/// Maximum bytes of unacknowledged append requests on a link. At the limit, the Append lane stops
+/// taking requests from openraft until acknowledgements arrive. The limit is 256 KiB more than one
+/// append stream may use, so that a group with an unresponsive follower leaves room for other
+/// groups.
 pub const APPEND_BUDGET_BYTES: usize = 16 * MIB + 256 * KIB;
 
-/// Maximum bytes of calls in flight on a link. At the limit, a call waits until its deadline.
+/// Maximum total size in bytes of the calls in flight on a link. At the limit, a new call waits for
+/// room until its deadline.
 pub const CALL_BUDGET_BYTES: usize = 7 * MIB + 512 * KIB;
 
-/// Maximum bytes in flight of calls larger than [`CALL_SHARED_BYTES_MAX`] (7 MiB). At the limit,
-/// large calls wait without delaying small ones. Otherwise, two maximum-size entries forwarded to a
-/// stalled group would block the calls of all groups.
+/// Maximum total size of the large calls in flight on a link (7 MiB). A call is large if it exceeds
+/// [`CALL_SHARED_BYTES_MAX`]. At the limit, further large calls wait, but small calls are not
+/// delayed. Without this limit, two maximum-size entries forwarded to a stalled group would block
+/// the calls of all groups.
 pub const LARGE_CALLS_BYTES_MAX: usize = 7 * MIB;
 
-/// Maximum bytes in flight on a link of replies larger than `REPLY_FREE_BYTES_MAX`. The bytes are
-/// released when the caller confirms receipt. At the limit, a reply waits.
+/// Maximum total size in bytes of the large replies in flight on a link. A reply is large if it
+/// exceeds `REPLY_FREE_BYTES_MAX`, and is in flight until the caller confirms receipt. At the
+/// limit, further large replies wait.
 ///
-/// Replies have their own budget because a call holds its bytes until it gets a reply. With a
-/// shared budget, each side's calls could block the replies that the other side is waiting for.
+/// Replies have a separate budget, because a call counts against the call budget until its reply
+/// arrives. With a shared budget, each node's calls could block the replies that the other node is
+/// waiting for.
 pub const REPLY_BUDGET_BYTES: usize = 4 * MIB;
 
-/// Maximum bytes of snapshots in flight on a link, released as the receiver stores them. 4 MiB
-/// allows 160 Mbit/s at a round-trip time of 200 ms. With 8 MiB, a snapshot's initial burst would
-/// fill the queue of a slow path for long enough to delay more than 1% of heartbeats.
+/// Maximum bytes of snapshot data on a link that have been sent but not yet stored by the receiver
+/// (4 MiB). This allows 160 Mbit/s at a round-trip time of 200 ms. With 8 MiB, a snapshot's initial
+/// burst would fill the queue of a slow path for long enough to delay more than 1% of heartbeats.
 pub const SNAPSHOT_BUDGET_BYTES: usize = 4 * MIB;
 
-/// Bytes of the link window reserved for the Control lane, which is bounded by its queue rather
-/// than by a budget.
+/// The number of bytes of a link's flow control window that are reserved for the Control lane. That
+/// lane has no limit on bytes in flight, and is bounded by the size of its send queue instead.
 pub const CONTROL_RESERVE_BYTES: usize = 256 * KIB;
 
-/// Maximum size in bytes of a reply that is sent without using a budget. The limit on calls in
-/// flight bounds the number of such replies. A larger reply counts against `REPLY_BUDGET_BYTES`
-/// until the caller confirms receipt.
+/// Maximum size in bytes of a reply that does not count against `REPLY_BUDGET_BYTES`. The number of
+/// such small replies is already bounded by the limit on calls in flight. A larger reply counts
+/// against that budget until the caller confirms receipt.
 pub const REPLY_FREE_BYTES_MAX: usize = 4 * KIB;
 
 // --- Waits --------------------------------------------------------------------------------------
@@ -108,10 +117,12 @@ pub const CONTROL_QUEUE_FRAMES_MAX: usize = 16_384;
 /// bytes.
 pub const CONTROL_QUEUE_BYTES_MAX: usize = 4 * MIB;
 
-/// Maximum number of calls awaiting a response on a link's Control lane, and on the Call lane's
-/// shared stream (where a lower limit also applies). At the limit, a call fails immediately with
-/// `LaneFull`. It is four times [`CONTROL_QUEUE_FRAMES_MAX`], and must be a power of two because a
-/// call's slot index forms part of its ID.
+/// Maximum number of calls that may be waiting for a response on a link's Control lane. The same
+/// limit applies to the Call lane's shared stream, although that lane also has a lower limit. At
+/// the limit, a call fails immediately with `LaneFull`.
+///
+/// The value is four times [`CONTROL_QUEUE_FRAMES_MAX`]. It must be a power of two, because the low
+/// bits of a call's ID hold the call's index in the table of pending calls.
 pub const CALLS_WAITING_MAX: usize = 65_536;
 
 /// Maximum number of one peer's Control calls that may run concurrently. Further calls are refused
@@ -138,8 +149,9 @@ pub const CONTROL_WRITE_FRAMES_MAX: usize = 256;
 pub const CALLS_IN_FLIGHT_MAX: usize = 1_024;
 
 /// Maximum number of calls in flight for one group on a link's Call lane. At the limit, a call
-/// fails immediately with `LaneFull`, so that an unresponsive group leaves a quarter of the lane to
-/// the others. Groups are hashed into 64 buckets, and groups in the same bucket share this limit.
+/// fails immediately with `LaneFull`. An unresponsive group therefore leaves a quarter of the
+/// lane's capacity to other groups. Groups are hashed into 64 buckets, and groups in the same
+/// bucket share this limit.
 pub const GROUP_CALLS_MAX: usize = 768;
 
 /// Maximum size of a request that shares a stream with other calls (16 KiB). A larger request gets
@@ -152,8 +164,9 @@ pub const CALL_SHARED_BYTES_MAX: usize = 16 * KIB;
 /// flight, so only a stalled stream reaches it.
 pub const CALL_QUEUE_FRAMES_MAX: usize = 2 * CALLS_IN_FLIGHT_MAX;
 
-/// Maximum bytes of bodies queued on the shared Call stream (16 MiB), enough for every call in
-/// flight to have the largest shared body. At the limit, a call fails immediately with `LaneFull`.
+/// Maximum total size of the bodies queued on the stream that small calls share (16 MiB). This is
+/// enough for the maximum number of calls in flight, even if each has the largest body allowed on
+/// that stream. At the limit, a call fails immediately with `LaneFull`.
 pub const CALL_QUEUE_BYTES_MAX: usize = CALLS_IN_FLIGHT_MAX * CALL_SHARED_BYTES_MAX;
 
 /// Maximum number of frames batched into one write on the Call lane, which is about 64 KiB of small
@@ -169,8 +182,8 @@ pub const CALL_ANSWERS_MAX: usize = 2 * CALLS_IN_FLIGHT_MAX;
 /// cancelled.
 pub const CALL_DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
 
-/// How long a caller has to confirm receipt of a large reply (60 s). The reply counts against the
-/// budget until then. On timeout, the stream is aborted.
+/// How long a caller has to confirm receipt of a large reply (60 s). Until then, the reply counts
+/// against `REPLY_BUDGET_BYTES`. On timeout, the stream is aborted.
 pub const REPLY_TAKEN_LIMIT: Duration = Duration::from_secs(60);
 
 /// Maximum number of idle streams kept for reuse by later calls. Additional streams are closed.
@@ -192,9 +205,10 @@ pub const SESSION_REQUESTS_MAX: usize = 256;
 /// accepting requests.
 pub const SESSION_BYTES_MAX: usize = 16 * MIB;
 
-/// How long a Raft append stream may have no request in flight before it releases its QUIC stream.
-/// An application's own append stream releases it when
-/// [`AppendStreamSender::release_idle`](crate::link::AppendStreamSender::release_idle) is called.
+/// How long a Raft append stream may be idle, with no request in flight, before its underlying QUIC
+/// stream is closed. For an append stream that the application creates, call
+/// [`AppendStreamSender::release_idle`](crate::link::AppendStreamSender::release_idle) to close the
+/// QUIC stream.
 pub const SESSION_IDLE: Duration = Duration::from_secs(10);
 
 /// Minimum interval between progress reports for a partly received request or snapshot. Half a
@@ -204,36 +218,37 @@ pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 // --- Snapshot lane ------------------------------------------------------------------------------
 
 /// Maximum number of concurrent snapshot transfers on a link, in each direction. Further transfers
-/// wait for up to their stall limit. A transfer stops counting once its receiver has spent half of
-/// that limit installing it.
+/// wait for a free slot until their stall timeout expires. A transfer no longer counts towards this
+/// limit once the receiver has been installing the snapshot for half of the stall timeout.
 pub const SNAPSHOT_STREAMS_MAX: usize = 4;
 
-/// Size of one write of a snapshot transfer, equal to the budget that one progress report releases.
-/// Writes are large because each one blocks its thread on quinn's connection lock, which quinn
-/// holds while sending.
+/// The size in bytes of each write during a snapshot transfer. It equals the number of bytes that
+/// one progress report acknowledges. Writes are large because each write must wait for quinn's
+/// connection lock, which quinn holds while sending.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * KIB;
 
-/// Size of one write when the snapshot rate is limited. Transfers take turns in chunks of this
-/// size, so that a slow path does not receive large bursts.
+/// The size in bytes of each snapshot write when a snapshot rate limit is configured. Transfers
+/// take turns sending chunks of this size, so that a slow path does not receive large bursts.
 pub const SNAPSHOT_TURN_BYTES: usize = 64 * KIB;
 
 /// The number of bytes after which the receiver of a transfer reports progress.
 pub const SNAPSHOT_PROGRESS_BYTES: u64 = 256 * 1024;
 
-/// Maximum number of snapshots that a node sends concurrently across all links. They are counted as
-/// for [`SNAPSHOT_STREAMS_MAX`].
+/// Maximum number of snapshots that a node sends concurrently across all links. As with
+/// [`SNAPSHOT_STREAMS_MAX`], a snapshot that is slow to install stops counting towards the limit.
 pub const SNAPSHOTS_SENT_MAX: usize = 8;
 
 // --- Admission ----------------------------------------------------------------------------------
 
-/// The TLS timeout. A slower peer is dropped, and no state is kept for it.
+/// The timeout for the TLS handshake. If a peer takes longer, its connection is dropped and no
+/// state is kept for it.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(3);
 
 /// The timeout for each of `Hello`, `Welcome` and `Confirm`, after which the connection is closed
 /// with `HELLO_TIMEOUT`. A stream whose first frame header takes longer than this is aborted.
 pub const HELLO_LIMIT: Duration = Duration::from_secs(2);
 
-/// The number of concurrent unauthenticated handshakes at which new peers must first validate their
+/// Once this many unauthenticated handshakes are in progress, new peers must first validate their
 /// address with a QUIC Retry.
 pub const HANDSHAKES_SOFT_MAX: usize = 32;
 
@@ -242,9 +257,9 @@ pub const HANDSHAKES_SOFT_MAX: usize = 32;
 /// can use.
 pub const HANDSHAKES_HARD_MAX: usize = 128;
 
-/// The number of [`HANDSHAKES_HARD_MAX`] slots reserved for known peers at validated addresses. It
-/// equals a node's limit on concurrent dials, so that a restarting cluster can reconnect even
-/// during a flood.
+/// The number of handshake slots, out of [`HANDSHAKES_HARD_MAX`], that are reserved for known peers
+/// whose address has been validated. The value equals a node's limit on concurrent dials, so that a
+/// restarting cluster can reconnect even during a flood of connection attempts.
 pub const HANDSHAKES_RESERVED: usize = 32;
 
 /// Maximum number of concurrent unauthenticated handshakes from one validated source. Further
@@ -255,15 +270,15 @@ pub const HANDSHAKES_PER_SOURCE_MAX: usize = 16;
 /// has not been checked yet. Further connections are closed with `OVERLOADED`.
 pub const HELLOS_PENDING_MAX: usize = 256;
 
-/// Maximum number of pending `Hello`s from one node. Further connections are closed with
-/// `OVERLOADED`. A correct node has one dial in progress, plus any abandoned dials that have not
-/// been checked yet.
+/// Maximum number of connections from one node whose `Hello` has not been checked yet. Further
+/// connections are closed with `OVERLOADED`. A correct node needs only a few: one for its current
+/// dial, and one for each recently abandoned dial.
 pub const HELLOS_PER_NODE_MAX: usize = 8;
 
-/// Minimum time that a connected peer has to respond to a liveness probe. The timeout is 8 round
-/// trips, clamped between this and [`PROBE_LIMIT_MAX`].
+/// The lower bound of the timeout for a liveness probe. The timeout is 8 times the round-trip time,
+/// clamped between this value and [`PROBE_LIMIT_MAX`].
 pub const PROBE_LIMIT_MIN: Duration = Duration::from_secs(1);
-/// Maximum time that a connected peer has to respond to a liveness probe. See [`PROBE_LIMIT_MIN`].
+/// The upper bound of the timeout for a liveness probe. See [`PROBE_LIMIT_MIN`].
 pub const PROBE_LIMIT_MAX: Duration = Duration::from_secs(3);
 
 /// Minimum interval between probes of one connected peer, however many other processes claim its
@@ -289,12 +304,13 @@ pub const CREDENTIAL_FILES_POLL: Duration = Duration::from_millis(500);
 /// a random time within it.
 pub const RENEWAL_SPREAD: Duration = Duration::from_secs(5);
 
-/// How long to keep using a link after the peer sends `Done`, while its replacement may still be
-/// arriving. The peer sends its last handshake message and `Done` together, so this only has to
-/// cover packet loss.
+/// How long to keep using a link after the peer sends `Done` on it, to give a replacement
+/// connection time to complete its handshake. The peer sends `Done` together with the last
+/// handshake message of the new connection, so the delay only has to allow for packet loss.
 pub const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
 
-/// Maximum number of draining connections to one peer. Exceeding it closes the oldest.
+/// Maximum number of draining connections to one peer. If the limit is exceeded, the oldest
+/// draining connection is closed.
 pub const DRAINING_MAX: usize = 4;
 
 /// Maximum number of nodes in the roster, excluding removed ones. Further entries are rejected.
@@ -309,51 +325,56 @@ pub const DIAL_TARGETS_MAX: usize = 32;
 /// The timeout for resolving one name.
 pub const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 
-/// The delay before redialling a peer that was parked by a fatal close code.
+/// The delay before redialling a peer that sent a fatal close code.
 pub const PARKED_RETRY: Duration = Duration::from_secs(300);
 
-/// Maximum retry delay after a TLS alert or a transport error, which anyone on the path can forge.
-/// Also caps the delay that a peer can request with a retry-after code.
+/// Maximum delay before redialling after a TLS alert or a QUIC transport error. The delay is
+/// limited because anyone on the network path can forge these errors. The same limit applies to a
+/// retry delay that a peer requests.
 pub const FORGEABLE_RETRY: Duration = Duration::from_secs(30);
 
-/// The retry delay after a retry-after code that does not specify one.
+/// The delay before redialling when a peer's close code asks for a later retry but gives no
+/// duration.
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Maximum number of events buffered for a slow subscriber. Older events are dropped, and the
 /// subscriber is told how many.
 pub const EVENTS_KEPT_MAX: usize = 1_024;
 
-/// Minimum interval between stateless resets. With quinn's default of 20 ms, some of many peers
-/// would have to send a second packet to learn of a restart. A reset is smaller than the packet
-/// that triggered it, so it cannot be used for amplification.
+/// Minimum interval between two QUIC stateless resets. After a restart, many peers may need a reset
+/// at the same time. With quinn's default of 20 ms, some of them would have to send a second packet
+/// to get their reset. A reset is smaller than the packet that triggered it, so it cannot be used
+/// for amplification.
 pub const RESET_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Maximum number of streams that an authenticated peer may open, which is the sum of the lanes'
 /// limits.
 pub const STREAMS_MAX: usize = APPEND_STREAMS_MAX + CALLS_IN_FLIGHT_MAX + SNAPSHOT_STREAMS_MAX;
 
-/// The number of streams, out of [`STREAMS_MAX`], that a peer is granted initially.
+/// The number of streams that a peer may have open on a new link. The limit grows on demand, up to
+/// [`STREAMS_MAX`].
 ///
-/// quinn allocates an entry for every granted stream, even if it is never opened. 512 entries take
-/// 58 KiB on each side of each link, and 5,124 would take eight times as much. The grant is
-/// quadrupled whenever more than half of it is in use, so a peer that opens thousands of streams in
-/// a burst waits two round trips, once per link.
+/// quinn allocates an entry for every allowed stream, even if the stream is never opened. 512
+/// entries take 58 KiB on each side of each link, and 5,124 would take eight times as much. The
+/// limit is quadrupled whenever more than half of the allowed streams are open. A peer that opens
+/// thousands of streams in a burst therefore waits for two round trips, but only once per link.
 pub const STREAMS_GRANTED_FIRST: usize = 512;
 
-/// How long a shutdown waits for the final packets, so that an unresponsive peer cannot delay it.
-/// The packets that close the links are sent immediately. On timeout, the socket is taken away from
-/// quinn.
+/// How long a shutdown waits for the final exchange of packets with its peers, so that an
+/// unresponsive peer cannot delay the shutdown indefinitely. The packets that close the links are
+/// sent immediately. On timeout, the socket is closed even though quinn still refers to it.
 pub const LAST_PACKETS_LIMIT: Duration = Duration::from_secs(2);
 
-/// Minimum time that tasks get to end after being stopped, however short the shutdown limit is. If
-/// they take longer, `ShutdownReport::tasks_ended` is `false`.
+/// Minimum time that a shutdown waits for stopped tasks to end, even if the shutdown was given a
+/// shorter timeout. If the tasks do not end in time, `ShutdownReport::tasks_ended` is `false`.
 pub const TASKS_END_LIMIT: Duration = Duration::from_secs(2);
 
 /// The size in bytes requested for the socket's send and receive buffers.
 pub const SOCKET_BUFFER_BYTES: usize = 4 * MIB;
 
-/// Maximum size of a UDP payload. All datagrams sent in one system call must fit within it
-/// together. Otherwise the send fails, and quinn concludes that the path drops large packets.
+/// Maximum size of a UDP payload in bytes. The combined size of all datagrams sent in one system
+/// call must not exceed this value. Otherwise the send fails, and quinn concludes that the path
+/// drops large packets.
 pub const UDP_PAYLOAD_BYTES_MAX: usize = 65_507;
 
 const _: () = {

@@ -1,19 +1,21 @@
-//! A node's roster entry, and the order in which its addresses are tried:
+//! A node's roster entry, which keeps the node's addresses in the order in which they are dialled:
 //!
-//! 1. The latest explicit addresses, from an operator, a discovery service or an address change in
-//!    the cluster.
-//! 2. Remembered addresses, from a membership, stored state or another node, newest first.
+//! 1. Explicit addresses. These are the latest addresses given by an operator, a discovery service
+//!    or an address change in the cluster.
+//! 2. Remembered addresses, newest first. These may be outdated, and come from a Raft membership,
+//!    stored state or another node.
 //! 3. The address at which the peer last authenticated, if none of the above responds (see
 //!    [`dial`](crate::link)).
 //!
-//! Every dial round tries all of them, so an outdated address costs time but does not prevent a
-//! link. Two nodes connect within one round as long as either knows a working address of the other.
+//! Every dial tries all of these addresses, so an outdated address costs time but does not prevent
+//! a link. A single dial is enough to connect two nodes, as long as either node knows a working
+//! address of the other.
 
 use crate::limits::ADDRESSES_MAX;
 use crate::{PeerAddress, RosterEntry};
 
-/// Maximum number of remembered addresses. Each one can add up to
-/// [`dial_limit`](crate::TransportConfig::dial_limit) to a dial round.
+/// The maximum number of remembered (possibly outdated) addresses that are kept for a node. Each
+/// such address can prolong a dial by up to [`dial_limit`](crate::TransportConfig::dial_limit).
 const REMEMBERED_MAX: usize = 4;
 
 /// A roster entry, together with where its addresses came from.
@@ -21,14 +23,15 @@ const REMEMBERED_MAX: usize = 4;
 pub(crate) struct Listed {
     /// The entry, with its addresses in dial order.
     entry: RosterEntry,
-    /// The number of explicit addresses. The addresses after them are remembered ones.
+    /// The number of addresses at the start of the list that were set explicitly. The remaining
+    /// addresses are possibly outdated fallbacks.
     explicit: usize,
     /// Whether the node is suspended for failure testing.
     pub(crate) suspended: bool,
 }
 
 impl Listed {
-    /// Creates an entry whose addresses are all explicit.
+    /// Wraps a roster entry, treating all of its addresses as explicitly set and none as fallbacks.
     pub(crate) const fn new(entry: RosterEntry) -> Self {
         Self {
             explicit: entry.addresses.len(),
@@ -48,8 +51,9 @@ impl Listed {
             && (known.pin, known.dial) == (entry.pin, entry.dial)
     }
 
-    /// Adds remembered addresses. Known addresses keep their position, because two groups may
-    /// remember different addresses and report them alternately.
+    /// Adds possibly outdated addresses, which are dialled after the explicitly set addresses. An
+    /// address that is already in the list keeps its position. Otherwise, two groups that report
+    /// different addresses for the node would keep reordering the list.
     pub(crate) fn remember(&mut self, addresses: Vec<PeerAddress>) {
         let known = &mut self.entry.addresses;
         let mut place = self.explicit;
@@ -72,8 +76,8 @@ impl Listed {
         }
     }
 
-    /// Replaces the explicit addresses. The old ones are kept as remembered addresses, because the
-    /// update may itself be outdated.
+    /// Replaces the explicitly set addresses. The previous addresses are kept as fallbacks, because
+    /// the new addresses may themselves be outdated.
     pub(crate) fn learn(&mut self, addresses: Vec<PeerAddress>) {
         self.explicit = addresses.len();
         let before = std::mem::replace(&mut self.entry.addresses, addresses);
@@ -127,8 +131,8 @@ mod tests {
     }
 
     proptest! {
-        /// Explicit addresses are always dialled, and so are the most recently remembered ones as
-        /// long as there is room.
+        /// The dial list always contains the explicitly set addresses. It also contains the most
+        /// recently remembered addresses, as long as the list has room for them.
         #[test]
         fn explicit_and_latest_remembered_addresses_are_always_dialled(
             explicit in prop::collection::btree_set(1..40_u16, 0..ADDRESSES_MAX - REMEMBERED_MAX),

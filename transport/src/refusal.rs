@@ -9,8 +9,8 @@ use crate::limits::REFUSAL_TEXT_BYTES_MAX;
 /// The reason a peer refused a call.
 ///
 /// The peer may have run the call if the code is `HandlerPanicked`, `DeadlinePassed`, `Stopped`,
-/// `Internal` or `Application`, or if it is `TooLarge` because of the reply. With any other code,
-/// the call did not run.
+/// `Internal` or `Application`. The same is true for `TooLarge` if it was the reply that exceeded
+/// the limit. With any other code, the call did not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RefusalCode {
@@ -20,13 +20,15 @@ pub enum RefusalCode {
     UnknownMethod,
     /// The body cannot be decoded, or contains something that no correct node sends.
     Undecodable,
-    /// A frame or entry exceeds the peer's size limit, or the reply exceeds the caller's.
+    /// A frame or log entry exceeds the peer's size limit, or the reply exceeds the caller's size
+    /// limit.
     TooLarge,
     /// The peer has reached one of its limits. Try again later.
     Busy,
     /// The deadline passed before the call completed.
     DeadlinePassed,
-    /// The message names a node other than its sender.
+    /// The sender ID in the message differs from the ID of the authenticated node that sent the
+    /// message.
     OriginMismatch,
     /// The handler panicked; the call may have had effects.
     HandlerPanicked,

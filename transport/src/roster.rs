@@ -37,15 +37,16 @@ pub struct RosterEntry {
     pub node: NodeId,
     /// The addresses to dial, in order. Empty for a node that only makes outgoing connections.
     pub addresses: Vec<PeerAddress>,
-    /// The pinned key, if any: the SHA-256 hash of the subject public key info that the node's
-    /// certificate must have.
+    /// The public key that the node must present, given as the SHA-256 hash of the certificate's
+    /// subject public key info. If this is `None`, the node's key is not pinned.
     pub pin: Option<[u8; 32]>,
     /// When to dial the node. Defaults to [`Dial::Eager`].
     pub dial: Dial,
 }
 
 impl RosterEntry {
-    /// Creates an entry that is dialled eagerly and has no pinned key.
+    /// Creates an entry without a pinned key. The node is dialled immediately, and again whenever
+    /// the link is lost ([`Dial::Eager`]).
     pub const fn new(node: NodeId, addresses: Vec<PeerAddress>) -> Self {
         Self {
             node,
@@ -193,8 +194,9 @@ impl Roster {
         self.change(node, |entry| entry.pin = Some(key_hash))
     }
 
-    /// Atomically replaces a node's entry with the result of `make`, so that a concurrent change
-    /// such as a new pin is not lost. `count` is the number of addresses being set.
+    /// Atomically replaces a node's entry with the result of the `make` closure, so that a
+    /// concurrent change such as a new pin is not lost. `count` is the number of addresses being
+    /// set, which is checked against the limit.
     fn put(
         &self,
         node: NodeId,
@@ -245,8 +247,8 @@ impl Roster {
         self.with_listed(node, |listed| listed.change(change))
     }
 
-    /// Applies `change` to a node and notifies watchers if it returns `true`. Returns whether the
-    /// node is in the roster.
+    /// Calls the `change` closure on a node's entry, and notifies watchers of the roster if the
+    /// closure returns `true`. Returns whether the node is in the roster.
     fn with_listed(&self, node: NodeId, change: impl FnOnce(&mut Listed) -> bool) -> bool {
         let mut known = false;
         self.nodes.send_if_modified(|nodes| {
@@ -265,9 +267,11 @@ impl Roster {
             .send_modify(|nodes| drop(nodes.insert(node, None)));
     }
 
-    /// Deletes a node's entry without banning its ID. A closed roster closes the node's links and
-    /// refuses it until it is inserted again, while an open roster still admits it. A removed node
-    /// stays removed.
+    /// Deletes a node's entry without banning its ID, so the node can be inserted again later.
+    ///
+    /// If the roster admits only listed nodes, the node's links are closed and it is refused until
+    /// it is inserted again. A roster created with [`Roster::open`] still admits the node. A node
+    /// that was permanently removed stays removed.
     pub fn withdraw(&self, node: NodeId) {
         self.nodes.send_if_modified(|nodes| {
             let listed = nodes.get(&node).is_some_and(Option::is_some);
@@ -302,8 +306,8 @@ impl Roster {
         members.copied().collect()
     }
 
-    /// Returns all nodes of the cluster, including suspended ones. Returns `None` if the roster is
-    /// open or empty, and so does not define the set of nodes.
+    /// Returns all nodes of the cluster, including suspended nodes. Returns `None` if the roster is
+    /// empty or admits unlisted nodes, because the full set of nodes is then unknown.
     pub(crate) fn nodes(&self) -> Option<Vec<NodeId>> {
         let nodes = self.nodes.borrow();
         let there = nodes.iter().filter(|(_, listed)| listed.is_some());
@@ -329,7 +333,8 @@ impl Roster {
         self.nodes.subscribe()
     }
 
-    /// Waits until the node's first address is no longer `first`. Cancel safe.
+    /// Waits until the first address in the node's roster entry differs from the given address.
+    /// This method is cancel safe.
     pub(crate) async fn moved(&self, node: NodeId, first: Option<&PeerAddress>) {
         let mut changes = self.changes();
         let moved = |nodes: &Nodes| {

@@ -24,9 +24,11 @@ pub struct CallContext {
     pub group: GroupId,
     /// The method number, whose meaning is defined by the service.
     pub method: u16,
-    /// The time at which the caller stops waiting, or 60 s after arrival if the caller set no
-    /// deadline. It no longer applies to an append stream or snapshot transfer that has reached the
-    /// service, which lasts as long as it makes progress.
+    /// The time at which the caller stops waiting for a response. If the caller set no deadline,
+    /// this is 60 s after the call arrived.
+    ///
+    /// The deadline stops applying to an append stream or a snapshot transfer once it has been
+    /// passed to the service. Such a stream stays open for as long as it makes progress.
     pub deadline: Instant,
     /// The caller's trace context, if it sent one.
     pub trace: Option<TraceContext>,
@@ -79,8 +81,9 @@ pub trait Service: Send + Sync + 'static {
 
     /// Handles an ordered stream of requests on the Append lane.
     ///
-    /// Keep the replies small. They are not subject to a byte budget, and a caller that has
-    /// buffered 64 MiB of incomplete replies across all its streams closes the link.
+    /// Keep the replies small, because the transport does not limit how many reply bytes are in
+    /// flight on this lane. The caller closes the link if it has to buffer 64 MiB of incomplete
+    /// replies across all of its streams.
     ///
     /// # Errors
     ///
@@ -97,7 +100,8 @@ pub trait Service: Send + Sync + 'static {
         self.session(context, requests)
     }
 
-    /// Former name of [`Service::append_stream`], which calls it by default.
+    /// Former name of [`Service::append_stream`]. The default implementation of `append_stream`
+    /// calls this method.
     ///
     /// # Errors
     ///
@@ -112,10 +116,11 @@ pub trait Service: Send + Sync + 'static {
         Err(Refusal::unknown_method(context.method))
     }
 
-    /// Handles a raw byte stream on the Snapshot lane, and replies once it has been consumed.
+    /// Handles an incoming byte stream on the Snapshot lane, and returns the reply after consuming
+    /// the stream.
     ///
-    /// `head` is the request body that the sender wrote before the raw bytes. Reading from `body`
-    /// releases the sender's byte budget, so read no faster than the data can be stored.
+    /// `head` is the request body that the sender wrote before the snapshot's bytes. Reading from
+    /// `body` allows the sender to send more data, so read no faster than the data can be stored.
     fn snapshot_stream(
         &self,
         context: CallContext,
@@ -129,7 +134,8 @@ pub trait Service: Send + Sync + 'static {
         self.transfer(context, head, body)
     }
 
-    /// Former name of [`Service::snapshot_stream`], which calls it by default.
+    /// Former name of [`Service::snapshot_stream`]. The default implementation of `snapshot_stream`
+    /// calls this method.
     #[deprecated(note = "renamed to `snapshot_stream`")]
     fn transfer(
         &self,

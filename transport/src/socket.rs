@@ -21,7 +21,8 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// Requests send and receive buffers of `wanted` bytes, and returns the smaller size granted.
+/// Asks the kernel for send and receive buffers of `wanted` bytes each. Returns the size of the
+/// smaller of the two buffers that the kernel granted.
 pub(crate) fn enlarge_buffers(socket: &UdpSocket, wanted: usize) -> io::Result<usize> {
     let socket = SockRef::from(socket);
     // The kernel may silently grant less than requested, so read the sizes back.

@@ -1,4 +1,5 @@
-//! Yielding, so that outgoing messages can be batched. Public only for use by the manager.
+//! A helper for yielding to other tasks, so that outgoing messages can be batched. This module is
+//! public only so that `quicraft-manager` can use it.
 
 use std::future::poll_fn;
 use std::task::Poll;

@@ -6,13 +6,15 @@ use std::collections::HashMap;
 
 use quicraft_identity::NodeId;
 
-/// Counts the connections whose `Hello` is pending.
+/// Counts the connections that have completed TLS but whose `Hello` message has not been checked
+/// yet.
 #[derive(Debug)]
 pub struct Hellos {
     max: usize,
     of_node_max: usize,
     all: usize,
-    /// The count for each node with a pending `Hello`. Has at most `max` entries.
+    /// The number of connections from each node that are still waiting for their `Hello` to be
+    /// checked. The map has at most `max` entries.
     of_node: HashMap<NodeId, usize>,
 }
 
@@ -40,7 +42,8 @@ impl Hellos {
         fits
     }
 
-    /// Releases a pending connection of `node`, after it has been checked or has ended.
+    /// Stops counting one pending connection from `node`. Call this after the connection's `Hello`
+    /// has been checked or the connection has ended.
     pub fn give_back(&mut self, node: NodeId) {
         let Some(of_node) = self.of_node.get_mut(&node) else {
             return;

@@ -1,15 +1,17 @@
-//! The IP addresses of known peers: those in the roster, those that its names resolved to, and
-//! those that links came from.
+//! Tracks the IP addresses of known peers. An address is known if the roster lists it, if a host
+//! name in the roster resolved to it, or if a peer connected from it.
 //!
-//! A known address authenticates nothing. It only allows a connection attempt to use a reserved
-//! handshake slot. Ports are ignored, because a NAT may change them each time.
+//! A known address does not authenticate a peer. It only allows a connection attempt to use a
+//! reserved handshake slot. Ports are ignored, because a NAT may assign a different port to each
+//! connection.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 
 use quicraft_identity::NodeId;
 
-/// The way an address was learned. New addresses replace those previously learned the same way.
+/// The source from which this node learned a peer's IP address. New addresses replace the peer's
+/// earlier addresses from the same source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Learned {
@@ -33,12 +35,14 @@ impl Learned {
 #[derive(Debug, Default)]
 pub struct KnownAddresses {
     of: HashMap<(NodeId, Learned), Vec<IpAddr>>,
-    /// The number of times each address appears in `of`.
+    /// The number of times that each IP address appears in the per-peer address lists (the `of`
+    /// field).
     count: HashMap<IpAddr, usize>,
 }
 
 impl KnownAddresses {
-    /// Sets a peer's addresses, replacing those previously learned the same way.
+    /// Stores a peer's IP addresses from one source, such as the roster or DNS. They replace the
+    /// peer's earlier addresses from that source.
     pub fn learn(
         &mut self,
         node: NodeId,

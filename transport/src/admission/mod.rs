@@ -1,8 +1,9 @@
-//! Decides which connections to admit, based on their handshakes and a record kept for each peer.
+//! Decides which connections to admit. The decision is based on the connection's handshake and on
+//! the history that is kept for each peer.
 //!
-//! This module performs no I/O and reads no clock. It takes the time and the facts as arguments and
-//! returns verdicts, which the link's tasks act on. It is the only module that can create an
-//! [`AuthenticatedNode`].
+//! This module performs no I/O and reads no clock. Its functions take the current time and all
+//! other inputs as arguments, and return decisions for the connection tasks to carry out. It is the
+//! only module that can create an [`AuthenticatedNode`].
 
 #![expect(
     clippy::exhaustive_enums,

@@ -1,13 +1,13 @@
-//! The proof that a peer was admitted.
+//! Defines [`AuthenticatedNode`], a type which proves that a peer passed the admission checks.
 
 use std::fmt;
 
 use quicraft_identity::NodeId;
 
-/// A node whose certificate and handshake have passed admission.
+/// A node whose certificate and handshake have passed the admission checks.
 ///
-/// Only admission can create this type, so code that holds one does not need to verify the peer's
-/// identity again.
+/// Only the transport's admission checks can create this type, so code that holds an
+/// `AuthenticatedNode` does not need to verify the peer's identity again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AuthenticatedNode {
     node: NodeId,
@@ -18,7 +18,8 @@ impl AuthenticatedNode {
         Self { node }
     }
 
-    /// Creates a value without a handshake, for testing the layers above admission.
+    /// Creates an `AuthenticatedNode` without a handshake, for tests of code that runs after
+    /// admission.
     #[cfg(test)]
     pub(crate) const fn for_tests(node: NodeId) -> Self {
         Self { node }

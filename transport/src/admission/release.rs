@@ -1,7 +1,8 @@
-//! Computes the lowest application release in a cluster from what each node last reported, however
-//! long ago that was.
+//! Computes the lowest application release number in a cluster. The computation uses the last
+//! release number that each node reported, no matter how old the report is.
 
-/// Returns the lowest of `own` and `others`, or `None` if any node's release is unknown.
+/// Returns the lowest release number among this node (`own`) and the other nodes (`others`), or
+/// `None` if the release of any node is unknown.
 pub(crate) fn lowest_release(
     own: u64,
     others: impl IntoIterator<Item = Option<u64>>,

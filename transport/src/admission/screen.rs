@@ -1,7 +1,7 @@
-//! Admission rules 1 to 3, which check a peer's introduction against the local configuration and
-//! the roster.
+//! Implements admission rules 1 to 3, which check a peer's handshake message against the local
+//! configuration and the roster.
 //!
-//! The same rules apply to a `Hello` and to a `Welcome`.
+//! The same rules apply to `Hello` and `Welcome` messages.
 
 use std::time::Duration;
 
@@ -16,9 +16,11 @@ use crate::limits::RETRY_AFTER;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Standing {
-    /// The node may connect. If it has a pin, it must use that key.
+    /// The node may connect. If the roster pins a public key for the node, the node must use that
+    /// key.
     Member {
-        /// SHA-256 of the subject public key info, if the roster pins it.
+        /// The SHA-256 hash of the node's subject public key info, if the roster pins the node's
+        /// key.
         pin: Option<[u8; 32]>,
     },
     /// The node was removed and may never connect with this ID again.
@@ -30,7 +32,8 @@ pub enum Standing {
 }
 
 impl Standing {
-    /// Returns the close code if the node may not connect, regardless of its key.
+    /// Returns the close code with which to refuse the node, or `None` if the node is a member. The
+    /// node's key is not checked.
     pub const fn bars(self) -> Option<CloseCode> {
         match self {
             Self::Member { .. } => None,
@@ -40,7 +43,8 @@ impl Standing {
         }
     }
 
-    /// Returns the close code if the node may not connect with the given key.
+    /// Returns the close code with which to refuse a node that presents the given key, or `None` if
+    /// the node may connect.
     pub fn refuses(self, key_hash: [u8; 32]) -> Option<CloseCode> {
         match self {
             Self::Member { pin: Some(pin) } if pin != key_hash => Some(CloseCode::KeyNotPinned),
@@ -49,7 +53,7 @@ impl Standing {
     }
 }
 
-/// The local values that admission compares with a peer's.
+/// The information about this node that the admission checks compare with a peer's handshake.
 #[derive(Clone, Debug)]
 pub struct LocalFacts {
     /// This node's ID.
@@ -60,39 +64,43 @@ pub struct LocalFacts {
     pub cluster_uid: u128,
     /// The protocol versions that this node supports.
     pub versions: Versions,
-    /// This node's codec for the protocol version that the peer's codec refers to: the lowest
-    /// version in a `Hello`, or the chosen version in a `Welcome`.
+    /// The ID of the codec that this node uses at the protocol version being compared. That version
+    /// is the peer's lowest version when checking a `Hello`, and the negotiated version when
+    /// checking a `Welcome`.
     pub codec: u8,
-    /// This node's Raft message version, for the same protocol version as `codec`.
+    /// The version of the Raft message format that this node uses at the protocol version being
+    /// compared (see `codec`).
     pub raft_wire: u16,
 }
 
-/// The facts about a peer, from its certificate and its handshake message.
+/// The information about a peer that is taken from its certificate and its handshake message.
 #[derive(Clone, Debug)]
 pub struct PeerFacts<'a> {
     /// The node ID in the certificate.
     pub certified: NodeId,
     /// SHA-256 of the certificate's subject public key info.
     pub key_hash: [u8; 32],
-    /// The node that the peer addresses: `to` in a `Hello`, or `you` in a `Welcome`.
+    /// The ID of the node that the peer believes it is talking to. This is the `to` field of a
+    /// `Hello`, or the `you` field of a `Welcome`.
     pub addressed: NodeId,
     /// The node that this node dialled, or `None` for an incoming connection.
     pub wanted: Option<NodeId>,
-    /// The lowest and highest protocol versions that the peer supports. They are equal in a
-    /// `Welcome`.
+    /// The lowest and highest protocol versions that the peer supports. For a `Welcome`, both
+    /// values are the negotiated version.
     pub versions: (u16, u16),
-    /// The rest of the peer's handshake message.
+    /// The fields of the peer's handshake message that `Hello` and `Welcome` have in common.
     pub introduction: &'a Introduction,
 }
 
-/// The reason admission refused a connection.
+/// The reason why the admission checks refused a connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {detail}")]
 #[non_exhaustive]
 pub struct AdmissionRefusal {
     /// The close code to send to the peer.
     pub code: CloseCode,
-    /// The delay before the peer may retry, if the code's class is retry-after.
+    /// How long the peer must wait before retrying. This applies only to close codes of the
+    /// `RetryAfter` class.
     pub retry_after: Duration,
     /// Details for the local log. They are not sent to the peer.
     pub detail: String,
@@ -108,7 +116,7 @@ impl AdmissionRefusal {
     }
 }
 
-/// A peer that has passed rules 1 to 3.
+/// A peer that has passed the protocol, node ID and membership checks (admission rules 1 to 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Screened {
@@ -118,12 +126,12 @@ pub struct Screened {
     pub version: u16,
 }
 
-/// Applies the admission rules that do not depend on earlier connections.
+/// Checks a peer's handshake against the admission rules that do not depend on earlier connections.
 ///
 /// # Errors
 ///
-/// Returns the refusal for the first rule that fails, checking the protocol, then addressing, then
-/// membership.
+/// Returns the refusal for the first check that fails. Protocol compatibility is checked first,
+/// then the node IDs, and then membership in the roster.
 pub fn screen(
     me: &LocalFacts,
     peer: &PeerFacts<'_>,
@@ -136,7 +144,8 @@ pub fn screen(
     Ok(Screened { proven, version })
 }
 
-/// Returns a refusal with `code` unless `holds` is true.
+/// Returns `Ok` if the condition `holds` is true, and otherwise a refusal with the given close
+/// code.
 fn require(
     holds: bool,
     code: CloseCode,
@@ -148,8 +157,8 @@ fn require(
     }
 }
 
-/// Rule 1, first half: checks that both sides belong to the same cluster and use compatible
-/// formats. Returns the negotiated protocol version.
+/// Checks that both nodes belong to the same cluster and use compatible formats, and returns the
+/// negotiated protocol version. This is the first half of admission rule 1.
 fn protocol(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<u16, AdmissionRefusal> {
     let intro = peer.introduction;
     let ((low, high), ours) = (peer.versions, me.versions);
@@ -187,7 +196,8 @@ fn protocol(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<u16, AdmissionRefus
     Ok(version)
 }
 
-/// Rule 1, second half, and the start of rule 2: checks that both node IDs are as expected.
+/// Checks that the handshake and the certificate name the expected IDs for this node and for the
+/// peer. This is the second half of admission rule 1 and the start of rule 2.
 fn addressing(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<(), AdmissionRefusal> {
     let (certified, claimed) = (peer.certified, peer.introduction.from);
     require(certified != me.node, CloseCode::SelfId, || {
@@ -212,7 +222,8 @@ fn addressing(me: &LocalFacts, peer: &PeerFacts<'_>) -> Result<(), AdmissionRefu
     })
 }
 
-/// Rules 2 and 3: checks that the roster admits this node with this key.
+/// Checks that the roster allows the peer to connect with the key that it presented (admission
+/// rules 2 and 3).
 fn membership(
     me: &LocalFacts,
     peer: &PeerFacts<'_>,
@@ -296,7 +307,8 @@ mod tests {
             .map_err(|refusal| refusal.code)
     }
 
-    /// Protocol rules A1 to A3, H3: each rule refuses with its own close code.
+    /// Protocol rules A1 to A3, H3: each admission rule refuses a connection with its own close
+    /// code.
     #[test]
     fn each_rule_has_its_code() {
         let pinned = |pin| Standing::Member { pin: Some(pin) };

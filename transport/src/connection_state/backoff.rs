@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-/// The delays between dials of one peer, or between attempts of one request.
+/// Computes the delays between successive dials of a peer, or between retries of a request.
 ///
-/// The step doubles from `min` to `max`, and each delay is chosen randomly between half the step
-/// and the full step ("equal jitter"). This keeps nodes that saw the same outage from retrying in
-/// lockstep.
+/// The upper bound of the delay starts at `min` and doubles after each attempt, up to `max`. Each
+/// delay is chosen randomly between half of the bound and the full bound ("equal jitter"). This
+/// keeps nodes that saw the same outage from retrying in lockstep.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Backoff {
     min: Duration,
@@ -17,7 +17,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Creates a backoff whose step grows from `min` to `max`.
+    /// Creates a backoff in which the upper bound of the delay grows from `min` to `max`.
     pub const fn new(min: Duration, max: Duration) -> Self {
         Self {
             min,
@@ -26,14 +26,15 @@ impl Backoff {
         }
     }
 
-    /// Returns the next delay. `random` must be uniform in 0..1.
+    /// Returns the delay before the next attempt. `random` must be uniformly distributed between 0
+    /// and 1.
     pub fn next_wait(&mut self, random: f64) -> Duration {
         let step = self.step.min(self.max);
         self.step = (step * 2).min(self.max);
         step / 2 + (step / 2).mul_f64(random.clamp(0.0, 1.0))
     }
 
-    /// Resets the step to its minimum. Call this after a success.
+    /// Resets the delay to its minimum. Call this after a successful attempt.
     pub const fn reset(&mut self) {
         self.step = self.min;
     }

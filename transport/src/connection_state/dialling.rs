@@ -1,12 +1,12 @@
-//! The part of the state machine that decides when to dial.
+//! The part of the connection state machine that decides when to dial.
 //!
-//! Both nodes dial, starting with the one that has the smaller ID. It is therefore enough for one
-//! direction to be reachable, and a restarted node reconnects by itself. If both dial
-//! simultaneously, the connections' ranks decide (PROTOCOL.md, A6). The grace period of the larger
-//! ID only makes that rare.
+//! Both nodes dial, and the node with the smaller ID dials first. It is therefore enough for one
+//! node to be able to reach the other, and a restarted node reconnects by itself. The node with the
+//! larger ID waits for a grace period, which makes simultaneous dials rare. If both nodes still
+//! dial simultaneously, the connection with the higher rank is kept (PROTOCOL.md, A6).
 //!
-//! A link that lasts less than the maximum backoff does not reset the backoff. Otherwise, two nodes
-//! that lose every connection right after admitting it would redial in a tight loop.
+//! A link that lasts less than the maximum backoff delay does not reset the backoff. Otherwise, two
+//! nodes that lose every connection right after admitting it would redial in a tight loop.
 
 use std::mem::{replace, take};
 use std::time::Duration;
@@ -21,23 +21,25 @@ use crate::limits::{FORGEABLE_RETRY, RETRY_AFTER};
 /// The state of this node's link to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ConnectionState {
-    /// There is no link and none is needed. The next call triggers a dial.
+    /// There is no link to the peer, and no link is needed. The next call triggers a dial.
     Idle,
-    /// The peer is expected to dial. This node dials if the grace period ends first.
+    /// This node is waiting for the peer to dial. If the grace period ends before the peer
+    /// connects, this node dials.
     Grace {
         /// The end of the grace period.
         due: Instant,
     },
-    /// The first dial since the link was lost or something changed is in progress. Calls wait for
-    /// it.
+    /// A dial is in progress, and it is the first attempt since the link was lost or the peer's
+    /// configuration changed. Calls wait for the dial to finish.
     Dialling,
-    /// A retry after a failed dial is in progress. Calls fail immediately.
+    /// An earlier dial failed, and a retry is in progress. Calls fail immediately.
     Redialling,
     /// The link is established.
     Up {
         /// The time at which the link was established.
         since: Instant,
-        /// The time of the next idle check, if any.
+        /// The time at which to next check whether the link is unused, if such a check is
+        /// scheduled.
         check: Option<Instant>,
     },
     /// The link is established, but the peer is about to close it.
@@ -71,8 +73,8 @@ impl ConnectionState {
     }
 }
 
-/// Handlers for the events that affect dialling. An event has no effect in states that its handler
-/// does not match.
+/// Handlers for the events that affect dialling. Each handler ignores its event in any state that
+/// the handler does not explicitly match.
 impl ConnectionStateMachine {
     pub(super) fn wanted(&mut self) {
         // Dial regardless of ID order, because the peer may have no reason to dial.
@@ -199,7 +201,8 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// Handles the link starting to drain without a replacement.
+    /// Updates the state after the link has started draining with no other connection to replace
+    /// it.
     pub(super) fn retired(&mut self, now: Instant, random: f64) {
         match self.state {
             ConnectionState::Up { .. } | ConnectionState::Leaving if !self.eager => {
@@ -222,7 +225,7 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// Handles the adoption of a connection as the link.
+    /// Updates the state after a new connection has become the link to the peer.
     pub(super) fn up(&mut self, now: Instant) {
         if self.state != ConnectionState::Stopped {
             let (since, check) = (now, None);
@@ -250,7 +253,8 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// Schedules the next idle check, if the link may be closed when idle.
+    /// Schedules the next check of whether the link is unused. No check is scheduled if the link
+    /// must stay open while idle.
     pub(super) fn check_later(&mut self, now: Instant) {
         if let ConnectionState::Up { check, .. } = &mut self.state {
             // Check four times per idle timeout, so the link is closed at most a quarter of it
@@ -260,8 +264,8 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// Starts the first dial. Waits for a grace period first if the peer has the smaller ID or is
-    /// already dialling.
+    /// Starts connecting to the peer. If the peer has the smaller ID or is already dialling this
+    /// node, the dial is delayed by a grace period.
     fn begin(&mut self, now: Instant) {
         if self.settings.dials_first && self.approaching == 0 {
             self.dial(ConnectionState::Dialling);

@@ -7,45 +7,47 @@ use tokio::time::Instant;
 use crate::admission::ConnectionId;
 use crate::close::CloseCode;
 
-/// An input to the state machine. Adoption and admission checks are separate methods instead,
-/// because their callers need a result.
+/// An input to the connection state machine. Checking and adopting a new connection are methods of
+/// the state machine instead of events, because their callers need a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ConnectionEvent {
-    /// A call needs the link.
+    /// A call needs a link to the peer.
     Wanted,
     /// Sets whether to keep a link open even when no call needs it.
     Eager(bool),
-    /// The roster admits the peer.
+    /// The roster now allows the peer to connect.
     Admitted,
     /// The roster no longer admits the peer. Its connections are closed with this code.
     Barred(CloseCode),
-    /// An address, a pin or the local credentials changed, or an operator requested a retry, so a
-    /// dial may succeed now.
+    /// A dial that failed earlier may succeed now. Either the peer's address, the peer's pinned key
+    /// or the local credentials changed, or an operator requested a retry.
     Changed,
-    /// The link should be replaced by a new connection. It stays in use until then.
+    /// The link should be replaced by a new connection. The current connection stays in use until
+    /// the new connection is established.
     Renew,
     /// A dial has ended.
     DialEnded(DialEnd),
-    /// An adopted connection has ended.
+    /// An established connection has ended.
     Lost {
         /// The connection that ended.
         connection: ConnectionId,
-        /// The way in which it ended.
+        /// How the connection ended.
         ending: Ending,
     },
-    /// An incoming handshake has reached its `Hello`. A link may be up soon, so a dial would only
-    /// race with it.
+    /// The peer has dialled this node and sent its `Hello`. A link may be established soon, so a
+    /// dial by this node would only race with the incoming connection.
     Approached,
     /// The incoming handshake announced by `Approached` has ended, successfully or not.
     Receded,
-    /// The peer sent `GoingAway`.
+    /// The peer sent `GoingAway` on this connection, to announce that it is shutting down.
     Leaving(ConnectionId),
-    /// The peer sent `Done`.
+    /// The peer sent `Done` on this connection, to announce that it has finished using the
+    /// connection.
     PeerDone(ConnectionId),
     /// A draining connection has no more outgoing calls in flight.
     Rested(ConnectionId),
-    /// The response to [`ConnectionAction::CheckUse`], which reports when the link last carried a
-    /// call.
+    /// Reports when the link last carried a call. This event is the response to
+    /// [`ConnectionAction::CheckUse`].
     Quiet {
         /// The link that was checked.
         connection: ConnectionId,
@@ -56,14 +58,14 @@ pub enum ConnectionEvent {
     /// [`ConnectionStateMachine::next_due`](super::ConnectionStateMachine::next_due) has been
     /// reached.
     Due,
-    /// This node is stopping, so nothing more is dialled.
+    /// This node is stopping, so the peer must not be dialled again.
     Stop,
 }
 
 /// The outcome of a dial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DialEnd {
-    /// A connection was adopted.
+    /// The dial established a connection, which became the link to the peer.
     Linked,
     /// The dial failed.
     Failed(DialError),
@@ -74,9 +76,10 @@ pub enum DialEnd {
 pub enum DialError {
     /// The peer did not respond, or the path failed.
     Retry,
-    /// The peer has a higher-ranked connection, which will arrive soon if it is still alive.
+    /// The peer refused the dial in favour of another connection with a higher rank. If that
+    /// connection is still alive, its handshake will reach this node soon.
     Superseded,
-    /// The peer requested this delay before the next dial.
+    /// The peer asked this node to wait for the given duration before dialling again.
     RetryAfter(Duration),
     /// TLS or QUIC rejected the connection. Anyone on the path can forge such an error.
     Forgeable,
@@ -105,19 +108,22 @@ impl Ending {
     }
 }
 
-/// An action for the state machine's driver. Actions must be performed in the order returned.
+/// An action that the state machine asks its caller to perform. Actions must be performed in the
+/// order in which they are returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ConnectionAction {
-    /// Dial each of the peer's addresses, then feed [`ConnectionEvent::DialEnded`].
+    /// Dial each of the peer's addresses, then report the result with
+    /// [`ConnectionEvent::DialEnded`].
     Dial,
-    /// Start no new calls on the connection, and feed [`ConnectionEvent::Rested`] once no outgoing
-    /// call is in flight.
+    /// Stop starting new calls on the connection. Once no outgoing call is in flight, report
+    /// [`ConnectionEvent::Rested`].
     Drain(ConnectionId),
-    /// Send `Done` on the connection.
+    /// Send a `Done` message, which tells the peer that this node has finished using the
+    /// connection.
     SayDone(ConnectionId),
     /// Close the connection.
     Close(ConnectionId, CloseCode),
-    /// Determine when the link was last used, then feed [`ConnectionEvent::Quiet`].
+    /// Determine when the link was last used, then report the time with [`ConnectionEvent::Quiet`].
     CheckUse(ConnectionId),
 }
 

@@ -1,7 +1,7 @@
 //! The state machine for the link to one peer. It decides when to dial, which connection is the
 //! link, and when a connection drains or is closed.
 //!
-//! The machine performs no I/O. It takes events and times and returns actions, which the tasks in
+//! The state machine does no I/O. It takes events and times and returns actions, which the tasks in
 //! `link/` perform. Keeping all decisions in one place lets `tests/tests/connection_state` explore
 //! them exhaustively.
 //!
@@ -75,15 +75,16 @@ struct Drain {
     code: CloseCode,
 }
 
-/// The outcome of adopting a candidate.
+/// The result of trying to make a new connection the link to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Adoption {
-    /// The candidate is now the link.
+    /// The new connection is now the link. The caller must perform the given actions.
     Link(Vec<ConnectionAction>),
-    /// The candidate lost to another connection of the same boot during its handshake. It drains,
-    /// because its dialer may already have sent a call.
+    /// Another connection from the same peer process took priority during the handshake. The new
+    /// connection is drained instead of closed, because the peer may already have sent a call on
+    /// it.
     Loser(Vec<ConnectionAction>),
-    /// The candidate is refused and must be closed.
+    /// The new connection is refused and must be closed.
     Refused(AdmissionRefusal),
 }
 
@@ -96,24 +97,24 @@ pub struct ConnectionStateMachine {
     backoff: Backoff,
     /// Whether to keep a link open even when no call needs it.
     eager: bool,
-    /// Whether a dial is in progress. This is independent of the state, because an incoming link
-    /// can arrive during a dial.
+    /// Whether a dial is in progress. This is tracked separately from `state`, because an incoming
+    /// connection can become the link during a dial.
     in_flight: bool,
     /// The number of incoming handshakes in progress whose `Hello` has been received.
     approaching: u32,
     /// Whether to dial again immediately if the current dial fails, because the peer's address may
     /// have changed.
     retry: bool,
-    /// Whether to dial again after the current dial regardless of its outcome, because it may be
-    /// using replaced credentials.
+    /// Whether to dial again after the current dial, even if that dial succeeds. This is needed
+    /// when the current dial may be using credentials that have since been replaced.
     again: bool,
     drains: Vec<Drain>,
-    /// The time at which to drain the link if no replacement arrives. Set when the peer sends
-    /// `Done` on it.
+    /// The time at which to start draining the link if no new connection has replaced it by then.
+    /// This is set when the peer sends `Done` on the link.
     handover: Option<Instant>,
     /// Whether this node dialled the link.
     dialled: bool,
-    /// The actions collected for the current event. Empty between events.
+    /// The actions collected while handling the current event. The list is empty between events.
     actions: Vec<ConnectionAction>,
 }
 
@@ -152,27 +153,29 @@ impl ConnectionStateMachine {
         self.in_flight
     }
 
-    /// Returns the time at which to feed [`ConnectionEvent::Due`], unless another event changes it
-    /// first.
+    /// Returns the time at which the caller must next report [`ConnectionEvent::Due`], or `None` if
+    /// no timer is running. Handling another event may change this time.
     pub fn next_due(&self) -> Option<Instant> {
         let drains = self.drains.iter().map(|drain| drain.due);
         let single = [self.state.due(), self.handover];
         drains.chain(single.into_iter().flatten()).min()
     }
 
-    /// Returns the generation for the next dial of an address, which is one more than the highest
-    /// seen.
+    /// Returns the generation (dial sequence number) for the next dial of one of the peer's
+    /// addresses. The result is one more than the highest generation seen so far.
     pub const fn next_generation(&mut self) -> u64 {
         self.record.next_generation()
     }
 
-    /// Records the generation of a `Hello`, whether or not the connection is admitted.
+    /// Records the generation (dial sequence number) from a peer's `Hello`, whether or not the
+    /// connection is admitted.
     pub fn observe(&mut self, boot: u128, generation: u64) {
         self.record.observe(boot, generation);
     }
 
-    /// Applies admission rules 4 to 7 to a candidate. The only state change is to record that a
-    /// probe has started.
+    /// Decides whether to admit a new connection, based on the peer's earlier connections
+    /// (admission rules 4 to 7). This changes no state, except to mark a probe as started if the
+    /// verdict asks for a probe.
     pub fn judge(&mut self, candidate: &Candidate, now: Instant) -> Verdict {
         self.record.judge(candidate, now)
     }
@@ -197,9 +200,12 @@ impl ConnectionStateMachine {
         take(&mut self.actions)
     }
 
-    /// Adopts a candidate if admission still allows it. The dialer calls this at `Welcome`, and the
-    /// acceptor at `Confirm`. Only an accepted connection can already carry calls when it loses, so
-    /// only that one is drained.
+    /// Makes a new connection the link to the peer, if the admission rules still allow that.
+    ///
+    /// The dialling node calls this when it receives `Welcome`, and the accepting node calls it
+    /// when it receives `Confirm`. If another connection takes priority, an incoming connection is
+    /// drained, because it may already carry calls. An outgoing connection cannot carry calls yet,
+    /// so it is refused.
     pub fn adopt(&mut self, candidate: &Candidate, dialled: bool, now: Instant) -> Adoption {
         match self.record.judge(candidate, now) {
             Verdict::Admit => {}
@@ -227,7 +233,8 @@ impl ConnectionStateMachine {
         Adoption::Link(take(&mut self.actions))
     }
 
-    /// Starts draining a connection that the record already lists as draining.
+    /// Starts draining a connection. The peer's admission record must already list the connection
+    /// as draining.
     fn drain(&mut self, connection: ConnectionId, peers_done: bool, code: CloseCode, now: Instant) {
         self.drains.push(Drain {
             connection,
@@ -287,8 +294,9 @@ impl ConnectionStateMachine {
         self.record.forget();
     }
 
-    /// Closes all connections and forgets them immediately. Otherwise, if the peer were admitted
-    /// again soon, a closing connection could be mistaken for a live link.
+    /// Closes all connections to a peer that the roster no longer admits, and removes them from the
+    /// record immediately. Otherwise, if the peer were admitted again soon, a closing connection
+    /// could be mistaken for a live link.
     fn barred(&mut self, code: CloseCode) {
         self.drains.clear();
         self.handover = None;
@@ -335,7 +343,8 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// Retires the link if it is idle, this node dialled it, and this node does not need it.
+    /// Starts draining the link if it has been unused for the idle timeout. This happens only if
+    /// this node dialled the link and does not need to keep it open.
     fn quiet(&mut self, connection: ConnectionId, since: Instant, now: Instant, random: f64) {
         if self.record.link() != Some(connection) {
             return;
@@ -349,7 +358,7 @@ impl ConnectionStateMachine {
         }
     }
 
-    /// Starts draining the link without a replacement.
+    /// Starts draining the link, although no other connection replaces it.
     fn retire(&mut self, now: Instant, random: f64) {
         let peers_done = self.handover.take().is_some();
         if let Some(link) = self.record.retire() {

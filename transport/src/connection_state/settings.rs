@@ -5,10 +5,11 @@ use std::time::Duration;
 use crate::config::TransportConfig;
 use crate::limits::{DRAIN_LIMIT, HANDOVER_LIMIT, PARKED_RETRY};
 
-/// This node's timings and dialling role for one peer.
+/// The timeouts and delays for the link to one peer, and whether this node dials first.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConnectionSettings {
-    /// Whether this node has the smaller ID, and so dials without waiting for the peer.
+    /// Whether this node dials without first waiting for the peer to dial. This is true if this
+    /// node has the smaller ID.
     pub dials_first: bool,
     /// How long the node with the larger ID waits for the other node to dial first.
     pub grace: Duration,
@@ -17,14 +18,15 @@ pub struct ConnectionSettings {
     /// The maximum delay between two dials. A link that lasts less than this is considered unstable
     /// and does not reset the backoff.
     pub backoff_max: Duration,
-    /// How long to keep an unneeded link that carries no calls. `None` keeps it forever.
+    /// How long a link that is opened on demand stays open while it carries no calls. `None` keeps
+    /// the link open forever.
     pub idle: Option<Duration>,
-    /// How long a connection may drain.
+    /// How long a draining connection may stay open for its in-flight calls to finish.
     pub drain: Duration,
-    /// How long to keep using a link after the peer sends `Done`, while its replacement may still
-    /// be arriving.
+    /// How long to keep using a link after the peer sends `Done` on it. This gives a replacement
+    /// connection time to complete its handshake.
     pub handover: Duration,
-    /// The delay between two dials of a peer that was parked by a fatal close code.
+    /// The delay between two dials of a peer that has sent a fatal close code.
     pub parked: Duration,
 }
 

@@ -17,7 +17,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const IDLE: Duration = Duration::from_secs(40);
 
-/// A state machine with a manual clock. Jitter is fixed so that every backoff is at its maximum.
+/// A state machine under test, with a manually advanced clock. The jitter is fixed so that every
+/// backoff delay has its maximum value.
 struct Sample {
     machine: ConnectionStateMachine,
     now: Instant,
@@ -41,7 +42,7 @@ impl Sample {
         sample
     }
 
-    /// Creates a machine whose peer is in the roster.
+    /// Creates a state machine for a peer that the roster admits.
     fn admitted(dials_first: bool, eager: bool) -> Self {
         let mut sample = Self::new(dials_first, eager);
         drop(sample.feed(ConnectionEvent::Admitted));
@@ -62,13 +63,13 @@ impl Sample {
         self.machine.adopt(&candidate, dialled, self.now)
     }
 
-    /// Starts a probe by presenting a candidate from another boot.
+    /// Starts a liveness probe by simulating a connection from a new process of the peer.
     fn probe(&mut self) {
         let verdict = self.machine.judge(&candidate(100, 2), self.now);
         assert!(matches!(verdict, Verdict::Probe { .. }), "{verdict:?}");
     }
 
-    /// Creates a machine with an established link and no dial in progress.
+    /// Creates a state machine with an established link and no dial in progress.
     fn up(number: u64, dialled: bool, eager: bool) -> Self {
         let mut sample = Self::admitted(true, eager);
         assert_eq!(sample.adopt(number, dialled), Adoption::Link(Vec::new()));
@@ -81,7 +82,8 @@ impl Sample {
         self.feed(ConnectionEvent::Lost { connection, ending })
     }
 
-    /// Asserts that the next timer fires after exactly `wait`, and returns its actions.
+    /// Asserts that the next timer fires after exactly `wait`, and returns the actions that the
+    /// timer triggers.
     fn waits(&mut self, wait: Duration) -> Vec<ConnectionAction> {
         assert_eq!(self.machine.next_due(), Some(self.now + wait));
         let due = self.now + wait;
@@ -94,7 +96,8 @@ impl Sample {
     }
 }
 
-/// Returns a candidate whose epoch equals its boot ID.
+/// Returns a new connection to check for admission. The value `boot` is used as both the peer's
+/// boot ID and its epoch.
 fn candidate(number: u64, boot: u64) -> Candidate {
     Candidate {
         connection: id(number),
@@ -143,8 +146,8 @@ fn grace_period_ends_without_a_dial_if_the_peer_is_no_longer_needed() {
     assert_eq!(*sample.machine.state(), ConnectionState::Idle);
 }
 
-/// Protocol rules A4, A6, A10: generations and epochs are remembered, and an operator can reset the
-/// epoch.
+/// Protocol rules A4, A6, A10: the state machine remembers the peer's highest generation and epoch,
+/// and an operator can reset the remembered epoch.
 #[test]
 fn generation_exceeds_those_seen_and_forget_admits_an_older_epoch() {
     let mut sample = Sample::up(1, true, true);
@@ -425,8 +428,8 @@ fn drained_connection_does_not_count_towards_the_draining_limit() {
     assert_eq!(sample.lose(2, ours), []);
 }
 
-/// Protocol rule A8: each draining connection is closed once, at its own deadline, whatever happens
-/// to the others.
+/// Protocol rule A8: each draining connection is closed exactly once and at its own deadline,
+/// regardless of what happens to the other connections.
 #[test]
 fn each_draining_connection_is_closed_only_once() {
     let close = |number| ConnectionAction::Close(id(number), CloseCode::Retired);

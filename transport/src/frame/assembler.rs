@@ -128,11 +128,12 @@ impl FrameAssembler {
     }
 }
 
-/// A byte queue that holds either a single chunk, read in place, or several chunks joined in one
-/// buffer, but never both.
+/// A queue of received bytes. It holds either a single chunk, which is read without copying, or
+/// several chunks that have been copied into one buffer.
 ///
-/// The first chunk is copied into the buffer as soon as a second one arrives. Joining them only
-/// when the frame is complete could copy 8 MiB in one go and block the thread for milliseconds.
+/// The first chunk is copied into the buffer as soon as a second chunk arrives. Waiting until the
+/// frame is complete could mean copying 8 MiB in one go, which would block the thread for
+/// milliseconds.
 #[derive(Debug, Default)]
 struct Pieces {
     front: Bytes,
@@ -241,8 +242,8 @@ mod tests {
         }
     }
 
-    /// Protocol rule F5: a body at the limit is accepted, and a larger one is rejected before it
-    /// arrives.
+    /// Protocol rule F5: a body that is exactly at the size limit is accepted. A larger body is
+    /// rejected as soon as its header arrives.
     #[test]
     fn body_is_accepted_at_the_limit_and_rejected_above_it() {
         let mut assembler = FrameAssembler::new(100);
@@ -336,7 +337,8 @@ mod tests {
         assert_eq!(assembler.arriving(), None);
     }
 
-    /// Protocol rule L8: raw bytes follow the first frame of a transfer.
+    /// Protocol rule L8: in a snapshot transfer, the first frame is followed by unframed bytes,
+    /// which the assembler must return.
     #[test]
     fn into_rest_returns_the_bytes_after_the_last_frame() {
         let mut assembler = FrameAssembler::new(5);

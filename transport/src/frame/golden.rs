@@ -18,8 +18,9 @@ fn bytes(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// Returns a frame of each kind with its expected encoding. The fields are kind, lane, method,
-/// length, ID, group, deadline, flags and reserved, followed by the trace context and body.
+/// Returns one frame of each kind, together with its expected encoding in hexadecimal. The encoding
+/// lists the kind, lane, method, length, ID, group, deadline, flags and reserved fields, followed
+/// by the trace context and the body.
 fn frames() -> Vec<(Frame, &'static str)> {
     let new = |kind, lane, method, id, body: &'static [u8]| {
         Frame::new(kind, lane, method, id, Bytes::from_static(body))

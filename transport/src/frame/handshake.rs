@@ -1,5 +1,6 @@
-//! The `Hello`, `Welcome` and `Confirm` messages (PROTOCOL.md, H clauses). Their layouts are fixed
-//! and independent of any codec, so that the codec itself can always be negotiated.
+//! The `Hello`, `Welcome` and `Confirm` handshake messages (PROTOCOL.md, H clauses). Their binary
+//! layouts are fixed and do not depend on a codec, so that two nodes can always negotiate which
+//! codec to use.
 
 use bytes::{Buf, BufMut, BytesMut, TryGetError};
 use quicraft_identity::{ClusterName, NodeId};
@@ -8,22 +9,24 @@ use crate::limits::{CONTROL_BODY_BYTES_MAX, HELLO_BYTES_MAX};
 
 const MAGIC: [u8; 4] = *b"QCFT";
 
-/// Size of the message prefix: magic, kind, a reserved zero byte and the length of the remainder.
+/// The size in bytes of the prefix that starts every handshake message. The prefix holds the magic
+/// bytes, the message kind, a reserved zero byte, and the length of the rest of the message.
 pub(crate) const HANDSHAKE_PREFIX_BYTES: usize = 8;
 
-/// The lowest invalid dial generation. No real node dials this often. A peer that started this high
-/// could reach `u64::MAX`, which no later dial could outrank.
+/// The exclusive upper bound for a generation (dial sequence number). No real node dials this
+/// often. A peer that started this high could reach `u64::MAX`, and no later dial could then take
+/// priority over its connection.
 const GENERATION_END: u64 = 1 << 63;
 
 /// The handshake message kinds and their numbers on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HandshakeMessage {
-    /// The dialer's first message.
+    /// The first handshake message, sent by the dialling node.
     Hello = 1,
-    /// The acceptor's response.
+    /// The accepting node's response to `Hello`.
     Welcome = 2,
-    /// The dialer's second message.
+    /// The final handshake message, sent by the dialling node in response to `Welcome`.
     Confirm = 3,
 }
 
@@ -64,7 +67,8 @@ pub enum HandshakeError {
 pub struct Introduction {
     /// The cluster name, which is also the trust domain.
     pub cluster: ClusterName,
-    /// The random 128-bit ID chosen when the cluster was bootstrapped, or 0 before that.
+    /// The random 128-bit ID that was chosen when the cluster was bootstrapped, or 0 if the sender
+    /// does not have that ID yet.
     pub cluster_uid: u128,
     /// The sender's node ID.
     pub from: NodeId,
@@ -72,14 +76,16 @@ pub struct Introduction {
     pub boot: u128,
     /// The persisted number of times the node has started, or 0 if nothing is persisted.
     pub epoch: u64,
-    /// The dialer's dial counter. The acceptor echoes it.
+    /// The sequence number that the dialling node assigned to this dial. The accepting node sends
+    /// the same number back.
     pub generation: u64,
     /// Optional features, one bit each. A feature is used only if both sides support it.
     pub features: u64,
-    /// The codec for message bodies. In a `Hello` it is the codec of the lowest offered version,
-    /// and in a `Welcome` that of the chosen version.
+    /// The ID of the codec that encodes message bodies. A `Hello` holds the codec of the lowest
+    /// protocol version that it offers. A `Welcome` holds the codec of the negotiated version.
     pub codec: u8,
-    /// The version of the Raft message format, for the same protocol version as `codec`.
+    /// The version of the Raft message format. Like `codec`, it refers to the lowest offered
+    /// protocol version in a `Hello`, and to the negotiated version in a `Welcome`.
     pub raft_wire: u16,
     /// The largest frame body that the sender accepts, in bytes.
     pub frame_bytes_max: u32,
@@ -89,7 +95,7 @@ pub struct Introduction {
     pub release: u64,
 }
 
-/// The dialer's first message.
+/// The first handshake message, sent by the dialling node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hello {
@@ -103,7 +109,7 @@ pub struct Hello {
     pub introduction: Introduction,
 }
 
-/// The acceptor's response, sent once it has admitted the dialer.
+/// The second handshake message. The accepting node sends it after admitting the dialling node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Welcome {
@@ -115,11 +121,12 @@ pub struct Welcome {
     pub introduction: Introduction,
 }
 
-/// The dialer's confirmation that it has adopted the connection. Calls may follow it.
+/// The final handshake message. The dialling node sends it to confirm that it now uses this
+/// connection as its link, and may send calls immediately afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Confirm {
-    /// The generation that was sent in the `Hello`.
+    /// The generation (dial sequence number) that was sent in the `Hello`.
     pub generation: u64,
 }
 
@@ -371,7 +378,8 @@ mod tests {
         );
     }
 
-    /// Protocol rules H4, V2: a later version may append fields.
+    /// Protocol rules H4, V2: unknown fields at the end of a handshake message are ignored, so that
+    /// a later protocol version may append fields.
     #[test]
     fn later_fields_are_skipped() {
         let hello = hello();
@@ -395,7 +403,8 @@ mod tests {
         assert_eq!(hello.map(|hello| hello.introduction.release), Ok(0));
     }
 
-    /// Protocol rule H2: the limit is checked on the prefix, before the rest is read.
+    /// Protocol rule H2: the size limit of a handshake message is checked using only the prefix,
+    /// before the rest of the message is read.
     #[test]
     fn length_is_accepted_at_the_limit_and_rejected_above_it() {
         let limit = HELLO_BYTES_MAX - HANDSHAKE_PREFIX_BYTES;
@@ -434,8 +443,8 @@ mod tests {
         );
     }
 
-    /// Protocol rule H4: a generation near the maximum is rejected, because no later dial could
-    /// outrank it.
+    /// Protocol rule H4: a very large generation (dial sequence number) is rejected, because no
+    /// later dial could take priority over it.
     #[test]
     fn generation_must_be_below_the_limit() {
         let decoded = |generation: u64| {
@@ -453,8 +462,8 @@ mod tests {
         }
     }
 
-    /// Protocol rule H4: a peer must accept at least a full-size Control frame and a non-empty log
-    /// entry.
+    /// Protocol rule H4: a handshake is rejected if the peer's announced limits are too small for a
+    /// maximum-size Control frame or a non-empty log entry.
     #[test]
     fn announced_limits_below_the_minimum_are_rejected() {
         let decoded = |frame_bytes_max: usize, entry_bytes_max: u32| {

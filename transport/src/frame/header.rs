@@ -12,22 +12,23 @@ pub const TRACE_BYTES: usize = 24;
 
 const FLAG_TRACE: u16 = 0x0001;
 
-/// Protocol rule L1: the priority of the Control stream. quinn sends higher-priority streams first.
-/// All other streams keep the default of 0 and take turns packet by packet. If any had a lower
-/// priority, it would starve whenever log replication saturates a slow path.
+/// Protocol rule L1: the QUIC stream priority of the Control stream. quinn sends higher-priority
+/// streams first. All other streams keep the default priority of 0 and take turns packet by packet.
+/// A stream with a lower priority than that would starve whenever log replication saturates a slow
+/// path.
 pub(crate) const CONTROL_PRIORITY: i32 = 1;
 
-/// A class of traffic with its own streams and bounds.
+/// A class of traffic on a link. Each lane has its own QUIC streams and its own limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Lane {
-    /// Votes, heartbeats, leadership transfers, probes and shutdown notices.
+    /// The lane for votes, heartbeats, leadership transfers, liveness probes and shutdown notices.
     Control,
-    /// Log replication.
+    /// The lane for log replication.
     Append,
-    /// Forwarded proposals, reads, membership and application calls.
+    /// The lane for forwarded proposals, reads, membership requests and application calls.
     Call,
-    /// Snapshot transfers.
+    /// The lane for snapshot transfers.
     Snapshot,
 }
 
@@ -67,8 +68,8 @@ pub enum FrameKind {
     Refusal,
     /// Reports that the receiver has consumed a snapshot or append stream up to byte offset `id`.
     Progress,
-    /// Reports that the caller has received a large reply, which no longer counts against the reply
-    /// budget.
+    /// Confirms that the caller has received a large reply. The replying node then stops counting
+    /// that reply towards its limit on reply bytes in flight.
     Taken,
     /// A liveness probe. Sent only on the Control lane.
     Ping,
@@ -76,7 +77,8 @@ pub enum FrameKind {
     Pong,
     /// Announces that the sender is about to shut down and should be treated as down immediately.
     GoingAway,
-    /// Announces that the sender has no more calls of its own in flight on a draining connection.
+    /// Announces that the connection is draining and that all calls which the sender started on it
+    /// have finished.
     Done,
     /// Reports that the caller has abandoned the call with this ID.
     Cancel,
@@ -108,7 +110,7 @@ pub struct FrameHeader {
     pub kind: FrameKind,
     /// The lane that the frame belongs to. All frames on a stream have the same lane.
     pub lane: Lane,
-    /// The service's method, or the code of a refusal.
+    /// The method number of a call, or the refusal code if the frame is a refusal.
     pub method: u16,
     /// Length of the body in bytes.
     pub body_bytes: u32,
@@ -138,7 +140,7 @@ pub enum FrameError {
     /// The body exceeds the size limit. Nothing was allocated for it.
     #[error("a body of {size} bytes is over the limit of {limit}")]
     TooLarge {
-        /// The frame's header, so that its call can be refused.
+        /// The header of the oversized frame, which is needed to send a refusal for the call.
         header: Box<FrameHeader>,
         /// The announced size in bytes.
         size: usize,

@@ -2,12 +2,13 @@
 
 /// The highest protocol version that this crate supports.
 ///
-/// Version 3 is that of release `25a1ee9`, and version 4 that of release `b5741c3`. Version 5
-/// collects all changes up to the next release.
+/// Release `25a1ee9` uses protocol version 3, and release `b5741c3` uses version 4. Version 5
+/// covers all changes made since then, until the next release.
 pub const PROTOCOL_VERSION: u16 = 5;
 
-/// Returns the version of the Raft message format for a protocol version. The two numbers are
-/// equal, so that neither can change without the other.
+/// Returns the version of the Raft message format that belongs to a protocol version. The two
+/// version numbers are always equal, so changing the Raft message format requires a new protocol
+/// version, and vice versa.
 pub const fn raft_wire_of(version: u16) -> u16 {
     // Protocol rule V3: each protocol version has its own Raft message version.
     version
@@ -52,8 +53,9 @@ impl Versions {
         self.min <= version && version <= self.max
     }
 
-    /// Returns the highest version that is also in the peer's range `low..=high`, or `None` if
-    /// there is none. The peer's range may be empty (`low > high`).
+    /// Returns the highest protocol version that both this range and the peer's range `low..=high`
+    /// contain, or `None` if the ranges do not overlap. The peer's range may be empty
+    /// (`low > high`).
     pub const fn common(self, low: u16, high: u16) -> Option<u16> {
         let highest = if self.max < high { self.max } else { high };
         if self.contains(highest) && low <= highest {
@@ -83,7 +85,8 @@ mod tests {
         Versions::new(min, max).unwrap()
     }
 
-    /// Protocol rule V1: the golden bytes and the order of frames belong to this protocol version.
+    /// Protocol rule V1: pins the protocol version that the expected wire bytes and frame order in
+    /// the tests were written for.
     #[test]
     fn golden_version() {
         assert_eq!(PROTOCOL_VERSION, 5);

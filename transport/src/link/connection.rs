@@ -1,7 +1,7 @@
-//! An admitted connection. It is the link while it is the newest connection to its peer, and drains
-//! once it has been replaced. The peer's
-//! [`ConnectionStateMachine`](crate::connection_state::ConnectionStateMachine) decides these
-//! transitions.
+//! A connection that has passed admission. The newest connection to a peer is the link, which new
+//! calls use. Once a connection has been replaced, it drains: it only finishes its in-flight calls.
+//! The peer's [`ConnectionStateMachine`](crate::connection_state::ConnectionStateMachine) decides
+//! these transitions.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -47,8 +47,9 @@ pub(crate) struct Connection {
     pub(crate) append_budget: Budget,
     pub(crate) append_streams: Arc<Semaphore>,
     pub(crate) call_budget: Budget,
-    /// The budget for large replies to the peer. It is separate so that replies never wait for this
-    /// node's own calls, which may in turn be waiting for the peer.
+    /// Limits the bytes of large replies in flight to the peer. This budget is separate from the
+    /// call budget, so that replies never wait for this node's own calls, which may in turn be
+    /// waiting for the peer.
     pub(crate) reply_budget: Budget,
     pub(crate) snapshot_budget: Budget,
     pub(crate) snapshot_streams: Arc<Semaphore>,
@@ -66,7 +67,8 @@ pub(crate) struct Connection {
     live: AtomicBool,
     going_away: AtomicBool,
     closed_with: OnceLock<CloseCode>,
-    /// The peer's frame count at the last idle check, and the last time that activity was seen.
+    /// The state for detecting an idle link: the number of frames exchanged with the peer as of the
+    /// last idle check, and the last time that such a check found activity.
     use_mark: Mutex<(u64, Instant)>,
 }
 
@@ -83,7 +85,7 @@ pub(crate) struct HandshakeResult {
     pub(crate) frame_bytes_max: usize,
     pub(crate) entry_bytes_max: usize,
     pub(crate) certificate: PeerCertificate,
-    /// The time from the first packet until admission.
+    /// The time from the first packet of the handshake until the connection was admitted.
     pub(crate) took: Duration,
     pub(crate) established_in: Duration,
     /// An identifier for the link that is the same on both sides.
@@ -132,8 +134,9 @@ impl Connection {
         &self.peer.state.counters
     }
 
-    /// Returns the congestion window in bytes. quinn's statistics cannot be used for this, because
-    /// on a short path the controller only signals to quinn that there is room.
+    /// Returns the congestion window in bytes. The window in quinn's statistics is not usable,
+    /// because on a low-latency path the congestion controller reports a placeholder value to quinn
+    /// in order to disable pacing.
     pub(crate) fn congestion_window(&self) -> u64 {
         self.quic.congestion_state().metrics().congestion_window
     }
@@ -177,9 +180,11 @@ impl Connection {
         self.seems_open() && self.quic.close_reason().is_none()
     }
 
-    /// Like `takes_calls`, but avoids quinn's lock, which is held while packets are built. A
-    /// connection that was just lost appears open until `watch_end` notices. Calls started in that
-    /// window fail like any other call in flight.
+    /// Returns whether the connection appears to accept new calls. Unlike `takes_calls`, this does
+    /// not take quinn's connection lock, which is held while packets are built.
+    ///
+    /// A connection that was just lost still appears open until `watch_end` notices the loss. Calls
+    /// that start in the meantime fail like any other call in flight.
     pub(crate) fn seems_open(&self) -> bool {
         self.live.load(Ordering::Acquire) && !self.going_away.load(Ordering::Acquire)
     }
@@ -194,9 +199,9 @@ impl Connection {
         self.in_flight.load(Ordering::Acquire)
     }
 
-    /// Counts a call as in flight until the guard is dropped. Returns `None` if the connection
-    /// accepts no new calls, because the peer would abort a call started after this node has sent
-    /// `Done`.
+    /// Counts a call as in flight until the returned guard is dropped. Returns `None` if the
+    /// connection no longer accepts new calls. Starting a call then would be pointless, because the
+    /// peer aborts calls that start after this node has sent `Done`.
     pub(crate) fn begin(self: Arc<Self>) -> Option<InFlight> {
         // This side increments and then checks `live`, while draining clears `live` and then checks
         // the count. `SeqCst` guarantees that at least one of the two sees the other's write.
@@ -216,7 +221,8 @@ impl Connection {
         }
     }
 
-    /// Returns the last time that this method observed activity on the connection.
+    /// Returns approximately when the connection was last used. Activity is detected only when this
+    /// method is called, by comparing the counters with those from the previous call.
     pub(crate) fn used_last(&self) -> Instant {
         let frames = self.counters().frames();
         let busy = self.in_flight() > 0 || !self.serving.is_empty();
@@ -248,14 +254,15 @@ impl Connection {
         });
     }
 
-    /// Marks this connection as the peer's live link.
+    /// Marks this connection as the active link to the peer, so that it accepts new calls.
     pub(crate) fn enter_live(&self) {
         if !self.live.swap(true, Ordering::SeqCst) {
             self.counters().linked();
         }
     }
 
-    /// Marks this connection as no longer live.
+    /// Marks this connection as no longer being the active link, so that it stops accepting new
+    /// calls.
     pub(crate) fn leave_live(&self) {
         if self.live.swap(false, Ordering::SeqCst) {
             self.counters().live.fetch_sub(1, Ordering::AcqRel);
@@ -295,8 +302,8 @@ impl Connection {
         }
     }
 
-    /// Returns the failure for a call whose stream broke, depending on whether the whole link or
-    /// only the stream ended.
+    /// Builds the failure to report for a call whose stream broke. The failure records whether the
+    /// whole connection ended or only that stream.
     pub(crate) fn cut(&self, stream: &dyn fmt::Display) -> Failure {
         let Some(error) = self.quic.close_reason() else {
             let (end, reason) = (LinkEnd::StreamOnly, stream.to_string());
@@ -317,7 +324,7 @@ impl Connection {
     }
 }
 
-/// Counts as one call in flight until it is dropped.
+/// A guard that counts one call as in flight on a connection until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlight(pub(crate) Arc<Connection>);
 

@@ -15,7 +15,8 @@ use crate::link::lock::lock;
 /// The name of the file in the incarnation's directory.
 const FILE: &str = "versions";
 
-/// The protocol versions of the peers seen by this or an earlier incarnation.
+/// The protocol version of each peer that this node has connected to, including before this node's
+/// last restart.
 #[derive(Debug)]
 pub(crate) struct MetVersions {
     path: Option<PathBuf>,
@@ -33,9 +34,9 @@ struct Known {
 }
 
 impl MetVersions {
-    /// Loads the versions stored by the previous incarnation. Release `25a1ee9` does not store
-    /// them, so if the previous incarnation stored none, peers are assumed to use the lowest
-    /// supported version.
+    /// Loads the peers' protocol versions that this node stored during its previous run. If the
+    /// previous run stored no versions, as is the case for release `25a1ee9`, peers are assumed to
+    /// use the lowest supported version.
     pub(crate) fn open(incarnation: &Incarnation, spoken: Versions) -> Self {
         let directory = incarnation.folder().ok().flatten();
         let path = directory.map(|directory| directory.join(FILE));
@@ -58,7 +59,8 @@ impl MetVersions {
         versions
     }
 
-    /// Returns the lowest version that any peer may use, for use until the set of peers is known.
+    /// Returns the lowest protocol version that any peer might be using. This estimate is used at
+    /// startup, until the set of peers is known.
     pub(crate) fn lowest(&self) -> u16 {
         let known = lock(&self.known);
         known.met.values().copied().fold(known.unmet, u16::min)
@@ -69,8 +71,11 @@ impl MetVersions {
         lock(&self.known).met.insert(node, version) != Some(version)
     }
 
-    /// Returns the lowest version among `peers` and `own`, and whether the file needs to be
-    /// rewritten. Once all peers have been seen, any peer that joins later is assumed to use `own`.
+    /// Returns the lowest protocol version among the given peers and this node's version (`own`).
+    /// The returned flag is `true` if the versions file needs to be rewritten.
+    ///
+    /// Once the versions of all given peers are known, any peer that joins later is assumed to use
+    /// this node's version.
     pub(crate) fn lowest_of(&self, peers: &[NodeId], own: u16) -> (u16, bool) {
         let mut known = lock(&self.known);
         let met: Vec<_> = peers
@@ -154,8 +159,8 @@ mod tests {
         assert_eq!(run(&directory).lowest(), max);
     }
 
-    /// Release `25a1ee9` writes no versions file. After an upgrade from it, peers are assumed to be
-    /// equally old until all have been seen.
+    /// Release `25a1ee9` writes no versions file. After an upgrade from that release, a node
+    /// assumes that its peers use the lowest supported version until it has seen all of them.
     #[test]
     fn peers_are_assumed_older_if_no_versions_were_stored() {
         let directory = TempDir::new().unwrap();

@@ -49,8 +49,8 @@ pub(crate) struct NodeSetup {
     pub(crate) quic: QuicSetup,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) tasks: TaskTracker,
-    /// Counts writes of appends and their responses, so that writes close together can share
-    /// packets.
+    /// Counts the writes of append requests and append responses. quinn's tasks yield once when the
+    /// count changes, so that writes made at about the same time can share packets.
     pub(crate) appended: Arc<AtomicU64>,
     /// The protocol versions that this node supports.
     pub(crate) versions: Versions,
@@ -80,7 +80,8 @@ pub(crate) struct LocalNode {
     pub(crate) dials: Semaphore,
     pub(crate) snapshot_slots: Arc<Semaphore>,
     pub(crate) snapshot_rate: SendRate,
-    /// The lowest release in the cluster, as reported by the last event.
+    /// The lowest release in the cluster, as reported by the most recent `LowestReleaseChanged`
+    /// event.
     pub(crate) reported_release: Mutex<Option<u64>>,
     /// See [`TransportHandle::lowest_version`](crate::TransportHandle::lowest_version).
     pub(crate) lowest_version: AtomicU16,
@@ -132,8 +133,8 @@ impl LocalNode {
         })
     }
 
-    /// Returns the local values that admission compares with those of a peer whose codec and Raft
-    /// message version refer to protocol `version`.
+    /// Returns the information about this node that the admission checks compare with a peer's
+    /// handshake. The codec and Raft message version are chosen for the given protocol version.
     pub(crate) fn facts(&self, version: u16) -> LocalFacts {
         LocalFacts {
             node: self.node,
@@ -255,7 +256,7 @@ impl LocalNode {
         self.roster.standing(node).bars().is_none()
     }
 
-    /// Returns all peers that have been requested or seen, ordered by ID.
+    /// Returns a handle to every peer for which this node has created state, ordered by node ID.
     pub(crate) fn peers(self: &Arc<Self>) -> Vec<Peer> {
         let mut peers: Vec<_> = lock(&self.peers).values().map(Arc::clone).collect();
         peers.sort_by_key(|peer| peer.node);
@@ -297,8 +298,9 @@ impl LocalNode {
         lock(&self.endpoint).clone()
     }
 
-    /// Stops all tasks, then closes and releases all connections. Connections hold a reference to
-    /// this node, so the cycle would otherwise never be freed.
+    /// Stops all tasks, then closes and drops all connections. The connections must be dropped
+    /// explicitly, because they and this node form a reference cycle that would otherwise never be
+    /// freed.
     pub(crate) fn stop(self: &Arc<Self>) {
         self.start_closing();
         self.stop.cancel();

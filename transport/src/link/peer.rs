@@ -31,10 +31,11 @@ use crate::link::stats::LinkStatus;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CallLane {
-    /// For small, urgent calls of at most 64 KiB. All groups share one stream. Dropping a call does
-    /// not cancel it on the peer, which abandons it at its deadline.
+    /// The lane for small, urgent calls of at most 64 KiB. All groups share one stream. Dropping a
+    /// call does not cancel it on the peer, which keeps running the call until it completes or its
+    /// deadline passes.
     Control,
-    /// For all other calls. Dropping a call cancels it on the peer immediately.
+    /// The lane for ordinary calls. Dropping a call cancels it on the peer immediately.
     ///
     /// Calls with a body of at most [`CALL_SHARED_BYTES_MAX`](crate::limits::CALL_SHARED_BYTES_MAX)
     /// share one stream, where a large reply delays the replies after it. Each larger call uses a
@@ -78,10 +79,12 @@ impl Peer {
         answer.map_err(|failure| self.error(group, failure, deadline - started))
     }
 
-    /// Creates an ordered stream of requests on the Append lane.
+    /// Creates an ordered stream of requests on the Append lane. Returns one half for sending
+    /// requests and one half for receiving responses.
     ///
-    /// The QUIC stream is opened by the first request, and [`AppendStreamSender::release_idle`]
-    /// releases it while idle. Neither is visible to the receiver of the responses.
+    /// The underlying QUIC stream is opened by the first request, and
+    /// [`AppendStreamSender::release_idle`] closes it while it is idle. The receiving half is not
+    /// affected when the QUIC stream is closed or reopened in this way.
     ///
     /// The stream fails if a request is in flight and there is no progress for `stall_limit` (at
     /// most one day). Progress means that a response arrives or the peer consumes more bytes.
@@ -199,8 +202,8 @@ impl Peer {
         (version != 0).then_some(version)
     }
 
-    /// Returns whether there is currently a link. Cheaper than [`Self::rtt`], which queries the
-    /// connection.
+    /// Returns whether there is currently a link to the peer. This is cheaper than calling
+    /// [`Self::rtt`], which has to query the QUIC connection.
     pub fn is_linked(&self) -> bool {
         self.state.usable().is_some()
     }
@@ -298,15 +301,16 @@ impl Peer {
         }
     }
 
-    /// Starts a call on the current link, or returns `None` if there is no open link. Every call
-    /// passes through here, so this avoids quinn's lock.
+    /// Counts a new call as in flight on the current link, or returns `None` if there is no open
+    /// link. Every call goes through this method, so it avoids taking quinn's connection lock.
     fn try_begin(&self) -> Option<InFlight> {
         let open = |link: &Arc<Connection>| link.seems_open() && !self.local.is_closing();
         self.state.link.load_full().filter(open)?.begin()
     }
 
-    /// Waits for a link and counts a call as in flight on it. Retries if the link starts draining
-    /// in between.
+    /// Waits for a link to the peer, and returns a guard that counts a call as in flight on that
+    /// link. If the link starts draining before the call can be counted, this waits for the next
+    /// link.
     pub(crate) async fn begin(
         &self,
         group: GroupId,
@@ -326,7 +330,8 @@ impl Peer {
         found.map_err(|reason| self.unreachable(group, reason))
     }
 
-    /// Returns the error that a call would fail with immediately, if any. Does not wait.
+    /// Returns the error that a call to this peer would fail with if it were made now. Returns
+    /// `None` if the call would not fail immediately. This method does not wait.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
     pub(crate) fn fails_at_once(&self, group: GroupId, deadline: Instant) -> Option<CallError> {
         self.link(group, deadline).now_or_never()?.err()

@@ -1,6 +1,6 @@
-//! Per-peer state and the driver of its state machine. The driver feeds events to the machine,
-//! performs the resulting actions and publishes the state to callers. All decisions are made by the
-//! machine.
+//! The state kept for each peer, and the code that drives the peer's connection state machine. This
+//! code passes events to the state machine, performs the resulting actions and publishes the new
+//! state to callers. All decisions are made by the state machine.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -48,7 +48,8 @@ pub struct Peer {
 pub(crate) struct Phase {
     pub(crate) state: LinkState,
     pub(crate) since: Instant,
-    /// The connection that is the link. A change wakes callers that found the previous link closed.
+    /// The ID of the connection that is currently the link. When the ID changes, callers that are
+    /// waiting because the previous link was closed are woken.
     link: Option<ConnectionId>,
 }
 
@@ -67,13 +68,15 @@ pub(crate) struct PeerState {
     pub(crate) history: Mutex<History>,
     /// The calls that are waiting for a dial.
     pub(crate) waiting: TaskTracker,
-    /// The number of `LinkNeed` guards, such as those held by Raft clients of this peer.
+    /// The number of existing `LinkNeed` guards, which keep the link to this peer open. For
+    /// example, Raft clients of this peer hold such guards.
     pub(crate) needs: AtomicUsize,
     /// Wakes `keep_time` when the state machine's next deadline may have changed.
     timer: Notify,
 }
 
-/// Recent facts about a peer, for dialling and status reports.
+/// Information about recent connections to a peer, which is used for dialling and for status
+/// reports.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// The address of the link or of the last dial.
@@ -89,7 +92,8 @@ pub(crate) struct History {
     pub(crate) undecodable: Option<UndecodableEntry>,
     /// The time at which the last link was lost.
     pub(crate) lost_at: Option<Instant>,
-    /// The time at which to renew the link, if it uses a local certificate that has been replaced.
+    /// The time at which to renew the link. This is set if the link was established with a local
+    /// certificate that has since been replaced.
     pub(crate) renewal_at: Option<Instant>,
 }
 
@@ -214,7 +218,9 @@ impl Peer {
         failure.into_error(self.id(), group, address, limit)
     }
 
-    /// Returns the link. Waits if a first dial attempt is in progress, but never waits for a retry.
+    /// Returns the current link to the peer. If there is no link but the first attempt to connect
+    /// is in progress, this waits for that attempt. If an attempt has already failed, this returns
+    /// an error without waiting for a retry.
     ///
     /// # Cancel safety
     ///
@@ -310,7 +316,8 @@ impl PeerState {
         }
     }
 
-    /// Publishes the state machine's state to callers. An unchanged state keeps its timestamp.
+    /// Publishes the current link state to waiting callers. If the state has not changed, the time
+    /// at which it was entered is preserved.
     pub(crate) fn show(&self, machine: &ConnectionStateMachine) {
         let (state, link) = (self.shown(machine.state()), machine.record().link());
         self.phase.send_if_modified(|phase| {
@@ -347,8 +354,8 @@ impl PeerState {
         }
     }
 
-    /// Records a refused handshake with this peer. Callers skip `SUPERSEDED`, because simultaneous
-    /// dials are normal.
+    /// Records that a handshake with this peer was refused. This should not be called for
+    /// `SUPERSEDED` refusals, which are a normal result of simultaneous dials.
     pub(crate) fn note_refusal(&self, by_peer: bool, reason: &'static str, detail: &str) {
         lock(&self.history).refusal = Some(LastRefusal {
             by_peer,

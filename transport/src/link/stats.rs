@@ -28,11 +28,12 @@ pub(crate) struct Counters {
     lanes: [LaneCounters; 4],
     /// The number of liveness probes received from the peer.
     pub(crate) probes: AtomicU64,
-    /// The current number of live links.
+    /// The number of connections to the peer that currently accept new calls.
     pub(crate) live: AtomicU32,
     pub(crate) live_max: AtomicU32,
     pub(crate) links_total: AtomicU64,
-    /// The number of handshakes that this node dialled or whose `Hello` it checked.
+    /// The number of handshakes with the peer. An incoming handshake is counted once its `Hello`
+    /// has been checked.
     pub(crate) handshakes: AtomicU64,
     /// The number of failed dials since the last link was established.
     pub(crate) dials_failed: AtomicU32,
@@ -80,7 +81,7 @@ impl Counters {
         self.lane(lane).served.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a connection that was adopted as the live link.
+    /// Updates the counters after a connection has become the active link to the peer.
     pub(crate) fn linked(&self) {
         let live = self.live.fetch_add(1, Ordering::AcqRel) + 1;
         self.live_max.fetch_max(live, Ordering::AcqRel);
@@ -150,12 +151,13 @@ pub struct LastClose {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LastRefusal {
-    /// `true` if the peer refused this node. `false` if this node refused a process that presented
-    /// the peer's identity or responded at the peer's address.
+    /// `true` if the peer refused this node. `false` if this node refused the remote process, which
+    /// either presented the peer's identity or responded at the peer's address.
     pub by_peer: bool,
     /// The name of the close code, or of the problem with the certificate.
     pub reason: &'static str,
-    /// Details known only to the refusing side. Empty if the peer refused.
+    /// An explanation of why this node refused the handshake. This is empty if the peer refused,
+    /// because the peer does not send its explanation.
     pub detail: String,
     /// The time of the refusal.
     pub at: Instant,
@@ -183,13 +185,14 @@ pub enum LinkState {
     Idle,
     /// The link is established.
     Up,
-    /// The first dial attempt since the link was lost or needed is in progress, from either side.
+    /// The first attempt to connect is in progress, after the link was lost or was first needed.
+    /// Either node may be the one that dials.
     Dialling,
     /// There is no link, for the given reason. Calls fail immediately with `Unreachable` until a
     /// dial succeeds.
     Down(String),
-    /// The peer refused this node with a fatal code. It is dialled again only rarely, or after an
-    /// operator changes something.
+    /// The peer refused this node with a fatal close code. This node redials the peer only rarely,
+    /// or when the configuration changes or an operator requests a retry.
     Parked(String),
 }
 
@@ -215,16 +218,17 @@ pub struct LinkStatus {
     pub epoch: Option<u64>,
     /// The link's protocol version, which is the highest that both sides support.
     pub version: Option<u16>,
-    /// The release of the peer's application, as reported on the current or last link. 0 if the
-    /// application sets none.
+    /// The release number of the peer's application, as reported on the current or most recent
+    /// link. The number is 0 if the application does not set a release.
     pub release: Option<u64>,
     /// The smoothed round-trip time.
     pub rtt: Option<Duration>,
     /// The congestion window in bytes.
     pub congestion_window: Option<u64>,
-    /// The largest datagram in bytes that the path is known to carry. Path MTU discovery raises it
-    /// up to the smaller of the two nodes'
-    /// [`TransportConfig::datagram_bytes_max`](crate::TransportConfig::datagram_bytes_max).
+    /// The largest datagram, in bytes, that the network path is known to carry. Path MTU discovery
+    /// raises this value up to
+    /// [`TransportConfig::datagram_bytes_max`](crate::TransportConfig::datagram_bytes_max). If the
+    /// two nodes have different settings, the smaller setting applies.
     pub datagram_bytes: Option<u16>,
     /// Packets lost on this link.
     pub lost_packets: u64,
@@ -241,12 +245,16 @@ pub struct LinkStatus {
     /// Outgoing calls, append requests and snapshot transfers in flight, on the link and on
     /// draining connections.
     pub in_flight: usize,
-    /// The number of streams that the peer has open on the link, each served by a local task. Call
-    /// streams stay open between calls: the one shared by small calls, and up to
-    /// [`CALL_STREAMS_IDLE_MAX`](crate::limits::CALL_STREAMS_IDLE_MAX) for large calls.
+    /// The number of streams that the peer has open on the link. Each stream is served by a task on
+    /// this node.
+    ///
+    /// The count includes Call streams that stay open between calls. These are the stream that
+    /// small calls share, and up to [`CALL_STREAMS_IDLE_MAX`](crate::limits::CALL_STREAMS_IDLE_MAX)
+    /// idle streams for large calls.
     pub peer_streams: usize,
-    /// The number of append streams among `peer_streams`. There is one for each recently written
-    /// group in which the peer replicates to this node.
+    /// The number of append streams that the peer has open on the link. The peer has one such
+    /// stream for each group in which it has recently replicated entries to this node. These
+    /// streams are included in `peer_streams`.
     pub peer_sessions: usize,
     /// The number of frames queued for sending on the Control lane.
     pub queued_frames: usize,
@@ -260,16 +268,16 @@ pub struct LinkStatus {
     pub links_max: u32,
     /// Links established since this transport started.
     pub links_total: u64,
-    /// The number of handshakes with this peer since the transport started, successful or not.
-    /// Counts those that this node dialled and those whose `Hello` it checked.
+    /// The number of handshakes with this peer since the transport started, whether or not they
+    /// succeeded. An incoming handshake is counted once its `Hello` has been checked.
     pub handshakes: u64,
-    /// The number of liveness probes received from the peer. The peer sends one, at most once per
-    /// second, when another process connects to it with this node's ID.
+    /// The number of liveness probes received from the peer. The peer sends a probe when another
+    /// process connects to it with this node's ID, but at most once per second.
     pub probes: u64,
     /// The duration of the current link's handshake, from its first packet until admission.
     pub handshake: Option<Duration>,
-    /// The time it took to establish the link, since the transport started or the previous link was
-    /// lost.
+    /// How long it took to establish the current link. The time is measured from the loss of the
+    /// previous link or, for the first link, from the start of the transport.
     pub established_in: Option<Duration>,
     /// The expiry time of the peer's certificate, in seconds since the Unix epoch.
     pub certificate_ends: Option<u64>,
@@ -278,11 +286,13 @@ pub struct LinkStatus {
     pub certificate: Option<PeerCertificate>,
     /// The reason the last link ended or the last dial failed.
     pub last_problem: Option<String>,
-    /// The details of how the last connection ended, including a drained one.
+    /// Describes how the most recent connection to the peer ended. That may have been a draining
+    /// connection instead of the link.
     pub last_close: Option<LastClose>,
     /// The last handshake with this peer that either side refused.
     pub last_refusal: Option<LastRefusal>,
-    /// The last log entry that either node could not decode since this link was established. That
-    /// node runs an older release of the application and needs an upgrade.
+    /// The most recent log entry that this node or the peer failed to decode since the link was
+    /// established. The node that failed runs an older release of the application and needs an
+    /// upgrade.
     pub undecodable: Option<UndecodableEntry>,
 }

@@ -1,48 +1,53 @@
-//! Limits on handshakes with unauthenticated peers. Each such handshake occupies a slot, called a
-//! [`Place`].
+//! Limits the number of concurrent handshakes with unauthenticated peers. Each such handshake
+//! occupies a slot, which is represented by a [`Place`].
 //!
-//! The source address of a first packet can be spoofed. An unvalidated address can therefore only
-//! use up slots whose exhaustion harms no one else. The per-source limit and the slots reserved for
-//! known peers apply only to addresses validated with a Retry token.
+//! The source address of a connection's first packet can be spoofed. An attempt from an unvalidated
+//! address must therefore not be able to lock out the real owner of that address. For this reason,
+//! the per-source limit and the slots reserved for known peers apply only to addresses that have
+//! been validated with a QUIC Retry token.
 //!
-//! A known peer is sent a Retry even when unknown addresses are ignored, because it could not
-//! otherwise use the reserve. Peers are recognized by IP address alone, because a NAT may change
-//! the port each time.
+//! A known peer is sent a Retry even while attempts from unknown addresses are ignored, because the
+//! peer must validate its address before it can use a reserved slot. Peers are recognized by IP
+//! address alone, because a NAT may assign a different port to each connection.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// The limits on concurrent unauthenticated handshakes. See the corresponding fields of
-/// [`TransportConfig`](crate::TransportConfig), which validates them.
+/// The limits on concurrent handshakes with unauthenticated peers. The values come from the
+/// handshake settings of [`TransportConfig`](crate::TransportConfig), and are validated there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlaceLimits {
-    /// The number of occupied slots at which addresses must be validated first.
+    /// Once this many handshake slots are occupied, a new peer must validate its address before it
+    /// gets a slot.
     pub soft: usize,
-    /// The total number of slots.
+    /// The total number of handshake slots.
     pub max: usize,
-    /// The number of slots, out of `max`, that only known peers at validated addresses may use.
+    /// The number of handshake slots that are reserved for known peers whose address has been
+    /// validated. These slots are included in `max`.
     pub reserved: usize,
-    /// The maximum number of slots for one validated source.
+    /// The maximum number of concurrent handshakes from one validated source address.
     pub per_source: usize,
 }
 
-/// The numbers of occupied slots when a connection attempt arrives.
+/// The counts of occupied handshake slots at the moment when a connection attempt arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlacesTaken {
-    /// All occupied slots.
+    /// The total number of occupied handshake slots.
     pub all: usize,
-    /// Slots occupied by anyone other than a known peer at a validated address.
+    /// The number of slots occupied by connection attempts whose address is unknown or has not been
+    /// validated.
     pub strangers: usize,
-    /// Slots occupied by validated attempts from the same source.
+    /// The number of slots occupied by validated connection attempts that have the same source as
+    /// the new attempt.
     pub of_source: usize,
 }
 
 /// An incoming connection attempt, as described by its first packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Knock {
-    /// The claimed source address.
+    /// The source IP address of the packet, which may be spoofed.
     pub address: IpAddr,
-    /// Whether the packet carries a Retry token that was sent to that address.
+    /// Whether the packet carries a Retry token that this node sent to the packet's source address.
     pub validated: bool,
     /// Whether the address belongs to a known peer.
     pub known: bool,
@@ -52,15 +57,15 @@ pub struct Knock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reception {
-    /// Give the attempt a slot and start TLS.
+    /// Give the connection attempt a handshake slot and start the TLS handshake.
     Accept,
-    /// Ask the sender to retry with a token. This keeps no state, and the response is smaller than
-    /// the request.
+    /// Ask the sender to validate its address by retrying with a token. This node keeps no state
+    /// for the attempt, and the response is smaller than the request.
     Retry,
     /// Drop the packet without a response.
     Ignore,
-    /// Refuse the connection. Used only for validated addresses, so a refusal never goes to a
-    /// spoofed one.
+    /// Refuse the connection. This is used only for validated addresses, so that a refusal is never
+    /// sent to a spoofed address.
     Refuse,
 }
 
@@ -91,11 +96,13 @@ pub const fn receive(limits: &PlaceLimits, taken: PlacesTaken, knock: &Knock) ->
     }
 }
 
-/// The key for the per-source limit, and whether it is a known peer.
+/// The key under which handshakes are counted for the per-source limit. It consists of an IP
+/// address and a flag that is true for a known peer.
 ///
-/// A known peer is keyed by its full address, because a cluster's nodes often share a subnet.
-/// Anyone else is keyed by the smallest allocation that a network customer gets: an IPv4 address or
-/// an IPv6 /64, within which a host can use any number of addresses.
+/// For a known peer, the key holds the full address, because the nodes of a cluster often share a
+/// subnet. For any other sender, the key holds the IPv4 address or the IPv6 /64 prefix. These are
+/// the smallest allocations that a network customer gets, and a host can use any number of
+/// addresses within its /64.
 type Source = (IpAddr, bool);
 
 const fn source(knock: &Knock) -> Source {
@@ -122,7 +129,8 @@ pub struct Places {
     limits: PlaceLimits,
     all: usize,
     strangers: usize,
-    /// The number of slots held by each validated source. Has at most one entry per slot.
+    /// The number of slots held by each validated source address. The map has at most one entry per
+    /// slot.
     of_source: HashMap<Source, usize>,
 }
 
@@ -137,7 +145,8 @@ impl Places {
         }
     }
 
-    /// Returns the slot counts that apply to a connection attempt.
+    /// Returns the counts of occupied slots that are needed to decide whether to accept a
+    /// connection attempt.
     pub fn taken(&self, knock: &Knock) -> PlacesTaken {
         let of_source = self.of_source.get(&source(knock));
         PlacesTaken {

@@ -28,7 +28,7 @@ fn taken(all: usize, strangers: usize, of_source: usize) -> PlacesTaken {
     }
 }
 
-/// Protocol rule T6: each limit is checked on both sides of its boundary.
+/// Protocol rule T6: tests each handshake limit just before and just after the limit is reached.
 #[test]
 fn each_limit_is_enforced_at_its_boundary() {
     use Reception::{Accept, Ignore, Refuse, Retry};
@@ -102,8 +102,8 @@ enum Step {
     GiveBack(prop::sample::Index),
 }
 
-/// Generates steps with few addresses, so that per-source limits are reached. The first four
-/// addresses are known.
+/// Generates random sequences of test steps. Only a few IP addresses are used, so that the
+/// per-source limit is reached. The first four addresses belong to known peers.
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let attempt = (0_u8..12, any::<bool>()).prop_map(|(host, validated)| {
         Step::Knock(Knock {
@@ -130,8 +130,8 @@ fn limits() -> impl Strategy<Value = PlaceLimits> {
         })
 }
 
-/// Runs the steps and calls `check` for every attempt, with the slot counts from before the
-/// attempt.
+/// Runs the test steps and calls `check` for every connection attempt. `check` receives the slot
+/// counts as they were before the attempt.
 fn run(
     limits: PlaceLimits,
     steps: Vec<Step>,
@@ -159,7 +159,8 @@ fn run(
 }
 
 proptest! {
-    /// Protocol rule T6: no limit is exceeded, in any order of attempts.
+    /// Protocol rule T6: no handshake limit is exceeded, whatever the order of the connection
+    /// attempts.
     #[test]
     fn no_limit_is_exceeded(limits in limits(), steps in steps()) {
         run(limits, steps, |_, attempt, _, held| {
@@ -174,8 +175,9 @@ proptest! {
         });
     }
 
-    /// A known peer with a validated address always gets a slot, whatever others do, unless known
-    /// peers have filled the reserve or it has reached its per-source limit.
+    /// A known peer with a validated address always gets a handshake slot, whatever other senders
+    /// do. The only exceptions are that known peers have filled the reserved slots, or that the
+    /// peer has reached its per-source limit.
     #[test]
     fn known_peers_can_always_use_the_reserve(limits in limits(), steps in steps()) {
         run(limits, steps, |before, attempt, reception, _| {
@@ -192,8 +194,8 @@ proptest! {
         });
     }
 
-    /// An unvalidated address is never sent a refusal, so that a spoofed packet cannot make this
-    /// node send one to a third party. A validated address is never asked to retry.
+    /// An unvalidated address is never sent a refusal, so a spoofed packet cannot make this node
+    /// send a refusal to a third party. A validated address is never asked to retry.
     #[test]
     fn unvalidated_is_never_refused_and_validated_is_never_retried(limits in limits(), steps in steps()) {
         run(limits, steps, |_, attempt, reception, _| {

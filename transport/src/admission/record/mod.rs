@@ -1,14 +1,16 @@
-//! Admission rules 4 to 7, which use a peer's history to decide which of its connections is the
-//! link.
+//! Implements admission rules 4 to 7. These rules use a peer's history to choose the link, which is
+//! the one connection to the peer that new calls use.
 //!
-//! There is one record per peer, regardless of which side dialled. The dialer applies the rules at
-//! `Welcome`, and the acceptor at `Hello` and again at `Confirm`.
+//! There is one record per peer, regardless of which side dialled. The dialling node applies the
+//! rules when it receives `Welcome`. The accepting node applies them when it receives `Hello`, and
+//! again when it receives `Confirm`.
 //!
-//! When a new process connects with the ID of a connected one (the incumbent), the incumbent is
-//! probed. If it responds, it is not probed again for a second, so that repeated attempts cannot
-//! keep it busy. A failed probe starts no such pause, because a node that crashes again within that
-//! second must also be admitted. Two processes with the same non-zero epoch are duplicates, so no
-//! probe is needed. Epoch 0 means that nothing is persisted, so the probe decides.
+//! When a new process connects with the node ID of a process that is already connected, this node
+//! probes the connected process with a ping. If that process responds, it is not probed again for a
+//! second, so that repeated connection attempts cannot keep it busy. There is no such pause after a
+//! failed probe, because a node that crashes again within that second must also be admitted. Two
+//! processes with the same non-zero epoch are duplicates, so no probe is needed. An epoch of 0
+//! means that the node does not persist its epoch, so in that case the probe decides.
 
 use std::time::Duration;
 
@@ -29,38 +31,43 @@ impl ConnectionId {
     }
 }
 
-/// The priority of a connection between the same two incarnations. The higher rank wins.
+/// The priority of a connection. If there are several connections between the same two processes,
+/// the connection with the highest rank is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Rank {
-    /// The dialer's dial counter.
+    /// The sequence number that the dialling node assigned to this dial.
     pub generation: u64,
-    /// Whether the dialer has the smaller node ID. Breaks the tie between simultaneous dials.
+    /// Whether the dialling node has the smaller node ID. This breaks the tie when both nodes dial
+    /// simultaneously.
     pub dialer_is_smaller: bool,
 }
 
-/// A new connection that may become the link.
+/// A new connection that may become the active connection (the link) to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// The connection's ID.
     pub connection: ConnectionId,
-    /// The peer's boot ID.
+    /// The peer's boot ID, which identifies one run of the peer's process.
     pub boot: u128,
-    /// The peer's epoch.
+    /// The peer's epoch, which increases each time the peer restarts.
     pub epoch: u64,
-    /// The connection's rank among those between the same two incarnations.
+    /// The priority of this connection compared with other connections between the same two
+    /// processes.
     pub rank: Rank,
 }
 
-/// The decision about a candidate.
+/// The decision on whether to admit a new connection from or to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The candidate may become the link.
+    /// The new connection may become the active connection to the peer.
     Admit,
-    /// The candidate is refused.
+    /// The new connection is refused.
     Refuse(AdmissionRefusal),
-    /// Probe the incumbent, report the outcome to the record, and check the candidate again.
+    /// Another process with the same node ID is already connected. The caller must probe that
+    /// process, report the outcome to the [`PeerRecord`], and then check the new connection again.
     Probe {
-        /// The incumbent's connections. A response on any of them counts.
+        /// The connections of the process to probe. A response on any of these connections shows
+        /// that the process is alive.
         incumbents: Vec<ConnectionId>,
     },
 }
@@ -68,22 +75,25 @@ pub enum Verdict {
 /// The outcome of a liveness probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeOutcome {
-    /// The incumbent responded to the ping.
+    /// The probed process responded to the ping.
     Answered,
-    /// The incumbent did not respond in time, or its connections were lost.
+    /// The probed process did not respond in time, or its connections were lost.
     Silent,
 }
 
 /// The admission history of one peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PeerRecord {
-    /// The highest epoch ever admitted.
+    /// The highest epoch with which the peer has ever been admitted.
     epoch_max: u64,
-    /// The boot ID that the fields below refer to.
+    /// The boot ID of the most recently admitted process of the peer. The following fields describe
+    /// that process.
     boot: Option<u128>,
-    /// The rank of the most recently adopted connection, even if it has ended.
+    /// The rank of the connection that most recently became the link, even if that connection has
+    /// ended. A new connection from the same process must have a higher rank.
     floor: Option<Rank>,
-    /// The highest generation seen for this boot on any connection.
+    /// The highest dial sequence number (generation) seen on any connection with the peer's current
+    /// process.
     generation_max: u64,
     link: Option<ConnectionId>,
     draining: Vec<ConnectionId>,
@@ -98,13 +108,15 @@ impl PeerRecord {
         Self::default()
     }
 
-    /// Returns the generation for this node's next dial, which is one more than the highest seen.
+    /// Returns the generation (dial sequence number) for this node's next dial. The result is one
+    /// more than the highest generation seen so far.
     pub const fn next_generation(&mut self) -> u64 {
         self.generation_max += 1;
         self.generation_max
     }
 
-    /// Records the generation of a connection, whether or not it is admitted.
+    /// Records the generation (dial sequence number) of a connection, whether or not the connection
+    /// is admitted.
     pub fn observe(&mut self, boot: u128, generation: u64) {
         if self.boot.is_none_or(|known| known == boot) {
             self.generation_max = self.generation_max.max(generation);
@@ -121,13 +133,13 @@ impl PeerRecord {
         self.draining.iter().copied()
     }
 
-    /// Returns the highest epoch admitted so far.
+    /// Returns the highest epoch with which the peer has been admitted so far.
     pub const fn epoch_max(&self) -> u64 {
         self.epoch_max
     }
 
-    /// Decides whether to admit a candidate. The only state change is to record that a probe has
-    /// started.
+    /// Decides whether to admit a new connection. This does not modify the record, except to mark a
+    /// probe as started if the verdict asks for a probe.
     pub fn judge(&mut self, candidate: &Candidate, now: Instant) -> Verdict {
         if candidate.epoch < self.epoch_max {
             let detail = format!(
@@ -142,7 +154,9 @@ impl PeerRecord {
         self.judge_other_boot(candidate, now)
     }
 
-    /// Rule 6: only the rank decides, so a half-open connection never beats a new dial.
+    /// Applies admission rule 6 to a new connection from the peer process that was most recently
+    /// admitted. The connection with the higher rank wins, so a half-open connection never blocks a
+    /// new dial.
     fn judge_same_boot(&self, candidate: &Candidate) -> Verdict {
         match self.floor {
             Some(floor) if candidate.rank <= floor => {
@@ -154,8 +168,9 @@ impl PeerRecord {
         }
     }
 
-    /// Rules 5 and 7: a candidate of another boot is admitted if there is no incumbent, or after a
-    /// failed probe.
+    /// Applies admission rules 5 and 7 to a connection from a new process of the peer. The
+    /// connection is admitted if no earlier process is connected, or once the earlier process has
+    /// failed to respond to a probe.
     fn judge_other_boot(&mut self, candidate: &Candidate, now: Instant) -> Verdict {
         let incumbents: Vec<_> = self.link().into_iter().chain(self.draining()).collect();
         if incumbents.is_empty() {
@@ -181,7 +196,8 @@ impl PeerRecord {
         Verdict::Probe { incumbents }
     }
 
-    /// Returns the time until the incumbent may be probed again, or `None` if it may be probed now.
+    /// Returns how long to wait before the currently connected process may be probed again, or
+    /// `None` if it may be probed now.
     fn probe_wait(&self, now: Instant) -> Option<Duration> {
         let since = now.saturating_duration_since(self.answered_at?);
         PROBE_INTERVAL
@@ -214,10 +230,11 @@ impl PeerRecord {
         link.chain(self.draining.drain(..)).collect()
     }
 
-    /// Makes an admitted candidate the link. Returns the previous link, which is now draining.
+    /// Makes an admitted connection the active connection (the link) to the peer. Returns the
+    /// previous link, which is now draining.
     ///
-    /// Call this only after [`PeerRecord::judge`] has returned [`Verdict::Admit`] under the same
-    /// lock.
+    /// Call this only after [`PeerRecord::judge`] has returned [`Verdict::Admit`], and without
+    /// releasing the lock in between.
     pub fn adopt(&mut self, candidate: &Candidate) -> Option<ConnectionId> {
         self.boot = Some(candidate.boot);
         self.epoch_max = self.epoch_max.max(candidate.epoch);
@@ -229,14 +246,15 @@ impl PeerRecord {
         previous
     }
 
-    /// Records a candidate as draining. It lost to another connection of the same boot, but may
-    /// already carry calls.
+    /// Records a new connection as draining. Use this for a connection that was outranked by
+    /// another connection from the same process, but that may already carry calls.
     pub fn adopt_draining(&mut self, candidate: &Candidate) {
         self.generation_max = self.generation_max.max(candidate.rank.generation);
         self.draining.push(candidate.connection);
     }
 
-    /// Starts draining the link without a replacement, and returns it.
+    /// Marks the active connection as draining, although no other connection replaces it. Returns
+    /// that connection's ID.
     #[must_use = "the connection has to drain"]
     pub fn retire(&mut self) -> Option<ConnectionId> {
         let link = self.link.take();
@@ -244,13 +262,14 @@ impl PeerRecord {
         link
     }
 
-    /// Removes and returns the oldest draining connection if there are too many. The caller must
-    /// close it.
+    /// Removes and returns the oldest draining connection if too many connections are draining. The
+    /// caller must close the returned connection.
     pub fn overflow(&mut self) -> Option<ConnectionId> {
         (self.draining.len() > DRAINING_MAX).then(|| self.draining.remove(0))
     }
 
-    /// Removes a connection that has ended. Returns whether it was the link.
+    /// Removes a connection that has ended. Returns `true` if it was the active connection to the
+    /// peer.
     pub fn lost(&mut self, connection: ConnectionId) -> bool {
         self.draining.retain(|draining| *draining != connection);
         self.link.take_if(|link| *link == connection).is_some()

@@ -53,7 +53,7 @@ fn rule_4_lower_epoch_including_zero_is_stale() {
     assert_eq!(record.judge(&candidate(2, 2, 4, 1), now), Verdict::Admit);
 }
 
-/// Protocol rule A5: a candidate is admitted if the peer has no connection.
+/// Protocol rule A5: a new connection is admitted if the peer has no other connection.
 #[test]
 fn rule_5_candidate_is_admitted_without_an_incumbent() {
     let mut record = PeerRecord::new();
@@ -61,7 +61,8 @@ fn rule_5_candidate_is_admitted_without_an_incumbent() {
     assert_eq!(record.link(), Some(ConnectionId::new(1)));
 }
 
-/// Protocol rules A6, A8: between connections of the same boot, the higher rank wins.
+/// Protocol rules A6, A8: if the same peer process has two connections, the connection with the
+/// higher rank wins.
 #[test]
 fn rule_6_only_a_higher_rank_wins_and_the_former_link_drains() {
     let now = Instant::now();
@@ -89,8 +90,8 @@ fn rule_6_only_a_higher_rank_wins_and_the_former_link_drains() {
     assert_eq!(record.next_generation(), 7);
 }
 
-/// Protocol rule A6: generations seen on any connection of the same boot count, but those of other
-/// boots do not.
+/// Protocol rule A6: the next dial's generation exceeds every generation seen from the peer's
+/// current process. Generations from other processes are ignored.
 #[test]
 fn the_next_generation_is_above_all_that_were_seen_of_the_boot() {
     let mut record = PeerRecord::new();
@@ -107,7 +108,8 @@ fn the_next_generation_is_above_all_that_were_seen_of_the_boot() {
     assert_eq!(record.next_generation(), 14);
 }
 
-/// Protocol rule A7: two boots with the same epoch are duplicates.
+/// Protocol rule A7: two processes with the same node ID and the same epoch are treated as
+/// duplicates.
 #[test]
 fn rule_7_the_same_epoch_is_a_duplicate_without_a_probe() {
     let now = Instant::now();
@@ -129,7 +131,7 @@ fn rule_7_the_same_epoch_is_a_duplicate_without_a_probe() {
     );
 }
 
-/// Protocol rule A7: an incumbent that responds to the probe keeps its link.
+/// Protocol rule A7: a connected process that responds to the probe keeps its connection.
 #[test]
 fn rule_7_responsive_incumbent_stays_and_is_not_probed_for_a_second() {
     let start = Instant::now();
@@ -183,7 +185,8 @@ fn rule_7_a_connection_that_came_during_the_probe_outlives_it() {
     assert_eq!(record.judge(&newcomer, now), Verdict::Probe { incumbents });
 }
 
-/// Protocol rule A7: an incumbent that does not respond is replaced.
+/// Protocol rule A7: a connected process that does not respond to the probe is replaced by the new
+/// process.
 #[test]
 fn rule_7_a_silent_incumbent_is_closed_and_a_second_crash_within_the_second_is_admitted() {
     let now = Instant::now();
@@ -215,7 +218,7 @@ fn draining_connections_are_bounded() {
     assert_eq!(record.overflow(), None);
 }
 
-/// An event that can happen to a record, in any order.
+/// One event that the property tests apply to a peer record. The events may occur in any order.
 #[derive(Clone, Debug)]
 enum Step {
     Dial { boot: u8, generation: u8 },
@@ -336,9 +339,9 @@ fn after(steps: Vec<Step>) -> (PeerRecord, Instant, u64) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
-    /// Protocol rule A7: a node that has really restarted is always admitted. This is immediate if
-    /// it has no connection, and otherwise takes one probe, which it waits at most a second to
-    /// start.
+    /// Protocol rule A7: a node that has really restarted is always admitted. It is admitted
+    /// immediately if its previous process has no connection. Otherwise it is admitted after one
+    /// probe, which starts within a second.
     #[test]
     fn a_true_restart_is_always_admitted(
         steps in proptest::collection::vec(step(), 0..60),
@@ -373,9 +376,9 @@ proptest! {
         prop_assert_eq!(record.link(), Some(newcomer.connection));
     }
 
-    /// Protocol rule A7: if several live processes claim one node ID, the first keeps the link
-    /// however they redial. It is probed at most once per second, and the others are told why they
-    /// are refused.
+    /// Protocol rule A7: if several live processes use the same node ID, the first process stays
+    /// connected no matter how the others redial. The first process is probed at most once per
+    /// second, and the others are told why they are refused.
     #[test]
     fn live_duplicates_never_take_over_the_link(
         attempts in proptest::collection::vec((0_u8..4, 0_u8..3, 0_u16..1_500), 1..80),

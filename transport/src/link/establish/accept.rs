@@ -82,8 +82,8 @@ async fn admit(
     }
 }
 
-/// Runs the acceptor's side of the handshake, including TLS. Failures other than refusals carry
-/// only a message.
+/// Runs the handshake for an incoming connection, including TLS. Unless the connection was refused,
+/// a failure contains only a descriptive message.
 async fn shake_hands(
     local: &Arc<LocalNode>,
     incoming: Incoming,

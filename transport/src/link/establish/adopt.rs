@@ -1,4 +1,5 @@
-//! Adopts an admitted connection as the link, and cleans up when the connection ends.
+//! Makes an admitted connection the link to its peer ("adopts" it), and cleans up when the
+//! connection ends.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,14 +27,15 @@ use crate::link::peer_state::{Peer, PeerState};
 use crate::link::quic::config::{link_id, open_windows};
 use crate::link::stats::LastClose;
 
-/// A connection that was adopted, either as the link or for draining, but whose tasks have not
-/// started yet.
+/// A connection that has been registered with its peer's state machine, but whose tasks have not
+/// started yet. The connection is either the new link or is already draining.
 pub(crate) struct Adopted {
     pub(crate) link: Arc<Connection>,
     is_link: bool,
 }
 
-/// Adopts an admitted connection, under the lock of the peer's state machine.
+/// Registers an admitted connection with the peer's state machine, which normally makes it the new
+/// link. The state machine stays locked while the connection is registered.
 pub(crate) fn adopt(
     peer: &Peer,
     unproven: Unproven,
@@ -104,9 +106,10 @@ pub(crate) fn adopt(
     Ok(Adopted { link, is_link })
 }
 
-/// Checks that the connection may still be adopted. The roster may have changed since the `Hello`,
-/// and TLS may have used older trust roots. The eviction tasks cannot catch this, because they only
-/// see adopted connections.
+/// Checks again that the connection is allowed, just before it is adopted. The roster may have
+/// changed since the `Hello`, and the TLS handshake may have used outdated trust roots. The tasks
+/// that close disallowed links cannot catch these cases, because they only see connections that are
+/// already adopted.
 fn check(link: &Connection, trust: TrustMark) -> Result<(), AdmissionRefusal> {
     let local = &link.peer.local;
     if local.stop.is_cancelled() {
@@ -166,9 +169,10 @@ pub(crate) fn start(adopted: Adopted, send: SendStream, recv: RecvStream) {
     drop(local.spawn(accept_streams(link)));
 }
 
-/// Waits for a connection to end, then updates the peer's state and raises events. Until then, it
-/// times out calls at their deadlines and closes the connection if the peer sends too many bytes of
-/// incomplete frames.
+/// Waits for a connection to end, then updates the peer's state and raises events.
+///
+/// While the connection is open, this task also fails calls whose deadlines have passed. It closes
+/// the connection if the peer sends too many bytes of incomplete frames.
 async fn watch_end(link: Arc<Connection>, end_calls: Finally<impl FnMut() + Send>) {
     let overload = async {
         link.partial_frames.too_much().await;

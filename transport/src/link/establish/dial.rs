@@ -1,9 +1,10 @@
-//! One dial round: tries each of a peer's addresses in turn, then the address where it last
-//! authenticated.
+//! Dials a peer. A dial tries each of the peer's addresses in turn, and finally the address at
+//! which the peer last authenticated.
 //!
-//! A dial runs in its own task and outlives the call that triggered it. It reports its outcome to
-//! the peer's [`ConnectionStateMachine`](crate::connection_state::ConnectionStateMachine), which
-//! decides whether and when to dial again.
+//! A dial runs in its own task and outlives the call that triggered it. The task reports the
+//! outcome to the peer's
+//! [`ConnectionStateMachine`](crate::connection_state::ConnectionStateMachine), which decides
+//! whether and when to dial again.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -57,9 +58,10 @@ fn report_refusal(peer: &Peer, failure: &HandshakeFailure) {
     }
 }
 
-/// Returns whether to log a warning after `failed` consecutive failed dials. With the default
-/// timings, this happens after about ten seconds, a minute and a half, eleven minutes, and so on. A
-/// peer's restart is therefore not logged, but a blocking firewall is.
+/// Returns whether to log a warning, given the number of consecutive failed dials. With the default
+/// timings, warnings are logged after about ten seconds, a minute and a half, eleven minutes, and
+/// so on. A quick restart of a peer therefore causes no warning, but a firewall that blocks the
+/// peer does.
 const fn is_logged(failed: u32) -> bool {
     failed > 1 && failed.is_power_of_two() && failed.ilog2().is_multiple_of(3)
 }
@@ -97,7 +99,8 @@ fn report_failure(peer: &Peer, reason: String) {
     peer.local.events.raise(event);
 }
 
-/// Tries each of the peer's addresses once. Stops early if the peer connects by itself.
+/// Tries to connect to each of the peer's addresses in turn, until a dial succeeds. Stops early if
+/// an incoming connection from the peer establishes the link first.
 async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
     let link = || peer.state.usable().map(|link| link.id());
     let before = link();
@@ -176,7 +179,8 @@ async fn dial_one(
     })
 }
 
-/// Resolves `addresses` to socket addresses in dial order, or returns the reason there are none.
+/// Resolves a peer's addresses to socket addresses, in the order in which to dial them. Returns an
+/// error message if no usable address is found.
 async fn resolve(peer: &Peer, addresses: &[PeerAddress]) -> Result<Vec<SocketAddr>, String> {
     let (peer, local) = (peer.id(), &peer.local);
     let mut found = Vec::new();

@@ -1,7 +1,7 @@
-//! Dial and handshake failures, and how the dialer classifies them.
+//! The ways in which a dial or handshake can fail, and how each failure affects the next dial.
 //!
-//! Only an authenticated close code can park a peer. Errors that anyone on the path can forge
-//! cannot.
+//! Only an authenticated close code is treated as fatal, which makes this node redial the peer only
+//! rarely. An error that anyone on the network path can forge is never treated as fatal.
 
 use std::time::Duration;
 
@@ -27,8 +27,8 @@ pub(crate) enum HandshakeFailure {
     /// This node refused the peer.
     #[error("refused: {0}")]
     Refused(#[from] AdmissionRefusal),
-    /// This node rejected the remote certificate during TLS. The remote side is unauthenticated, so
-    /// this says nothing about any node.
+    /// This node rejected the remote certificate during the TLS handshake. The remote side is
+    /// unauthenticated, so the failure cannot be attributed to any particular node.
     #[error("refused: {0}")]
     Certificate(CertificateRefusal),
     /// The peer refused this node with a close code.
@@ -45,7 +45,8 @@ pub(crate) enum HandshakeFailure {
     Lost {
         /// A description of the error.
         text: String,
-        /// Whether TLS or QUIC rejected the connection, as opposed to it being lost.
+        /// `true` if TLS or QUIC rejected the connection, or `false` if the connection was merely
+        /// lost.
         refused: bool,
     },
     /// There was no address to dial, or the dial could not be started.
@@ -85,19 +86,22 @@ impl HandshakeFailure {
         }
     }
 
-    /// Returns whether nothing responded to the dial.
+    /// Returns whether the dial failed without getting any response, either because it timed out or
+    /// because there was no address to dial.
     pub(crate) const fn is_silence(&self) -> bool {
         matches!(self, Self::NoAddress(_) | Self::NoAnswer)
     }
 
-    /// Downgrades a fatal close code if it could have been forged.
+    /// Returns this failure, but turns a fatal close code into a retryable failure if an attacker
+    /// could have forged the code.
     pub(crate) fn unless_forged(self, quic: &quinn::Connection) -> Self {
         self.unless_forged_before(quic.stats().frame_rx.handshake_done > 0)
     }
 
-    /// Downgrades a fatal close code unless the acceptor has confirmed TLS (RFC 9001, 4.1.2).
-    /// Before that, the close may have arrived in an Initial packet, whose keys are public. The
-    /// next dial shows whether it was genuine.
+    /// Turns a fatal close code into a retryable failure if the accepting node has not yet
+    /// confirmed the TLS handshake (RFC 9001, 4.1.2). Until that confirmation, a close can arrive
+    /// in an Initial packet, which anyone can forge because its keys are public. The next dial
+    /// shows whether the refusal was genuine.
     fn unless_forged_before(self, confirmed: bool) -> Self {
         match self {
             Self::ByPeer { code, .. } if code.class() == CloseClass::Fatal && !confirmed => {
@@ -129,8 +133,8 @@ impl HandshakeFailure {
         }
     }
 
-    /// Creates the failure for a connection that ended during TLS. `note` holds this node's reason
-    /// for rejecting the certificate, if it did.
+    /// Creates the failure for a connection that ended during the TLS handshake. If this node
+    /// rejected the peer's certificate, `note` holds the reason.
     pub(crate) fn in_tls(error: &ConnectionError, note: &RefusalNote) -> Self {
         if let Some(refusal) = note.refusal() {
             return Self::Certificate(refusal.clone());
@@ -177,8 +181,8 @@ pub(crate) fn wait_text(wait: Duration) -> String {
     format!("{RETRY_AFTER_TEXT}{}", wait.as_millis())
 }
 
-/// Parses the retry delay from a close reason. Defaults to `RETRY_AFTER` and is capped at
-/// `FORGEABLE_RETRY`.
+/// Parses the retry delay that a peer requested in its close reason. Returns `RETRY_AFTER` if the
+/// text holds no delay, and never returns more than `FORGEABLE_RETRY`.
 pub(crate) fn asked_wait(text: &[u8]) -> Duration {
     let asked = std::str::from_utf8(text)
         .ok()
@@ -218,7 +222,8 @@ mod tests {
         HandshakeFailure::ended(&closed(code, text)).dial_error()
     }
 
-    /// Protocol rule C3: errors that anyone on the path can forge never park a peer.
+    /// Protocol rule C3: an error that anyone on the network path can forge is never treated as
+    /// fatal.
     #[test]
     fn transport_errors_are_at_most_forgeable() {
         let refused = refused_by_transport(TransportErrorCode::CONNECTION_REFUSED);
@@ -246,7 +251,7 @@ mod tests {
         assert_eq!(ours(CloseCode::Superseded), DialError::Superseded);
     }
 
-    /// Protocol rule C3: only an authenticated close can park a peer.
+    /// Protocol rule C3: a close code is treated as fatal only if the close is authenticated.
     #[test]
     fn fatal_code_is_trusted_only_after_tls_is_confirmed() {
         let after = |code, confirmed| {

@@ -1,8 +1,8 @@
-//! The three-message handshake that follows TLS, for both the dialer and the acceptor.
+//! The three-message handshake that follows TLS, for both the dialling and the accepting node.
 //!
-//! With only two messages, the dialer could send a call on a connection that the acceptor is about
-//! to replace with another. The third message lets the acceptor adopt a connection only once it
-//! knows that the dialer has.
+//! With only two messages, the dialling node could send a call on a connection that the accepting
+//! node is about to replace. The third message lets the accepting node wait until it knows that the
+//! dialling node has started using the connection.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +29,8 @@ use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
 
-/// Builds this node's introduction, with the codec and Raft message version of protocol `version`.
+/// Builds the information about this node that is sent in a `Hello` or `Welcome`. The codec and
+/// Raft message version are chosen for the given protocol version.
 fn introduce(local: &LocalNode, generation: u64, version: u16) -> Introduction {
     let facts = local.facts(version);
     Introduction {
@@ -48,8 +49,9 @@ fn introduce(local: &LocalNode, generation: u64, version: u16) -> Introduction {
     }
 }
 
-/// Runs the dialer's side of the handshake, from the end of TLS to an adopted link. If this node
-/// refuses the peer, it sends the close code.
+/// Runs the handshake for an outgoing connection that has completed TLS. On success, the connection
+/// becomes the link to the peer. If this node refuses the peer, the connection is closed with the
+/// corresponding close code.
 pub(crate) async fn dial_side(
     peer: &Peer,
     unproven: Unproven,
@@ -101,8 +103,9 @@ async fn dial_messages(
     Ok(())
 }
 
-/// Runs the acceptor's side of the handshake, from the end of TLS to an adopted link. If this node
-/// refuses the peer, it sends the close code.
+/// Runs the handshake for an incoming connection that has completed TLS. On success, the connection
+/// is registered with the peer's state machine, normally as the new link. If this node refuses the
+/// peer, the connection is closed with the corresponding close code.
 pub(crate) async fn accept_side(
     local: &Arc<LocalNode>,
     unproven: Unproven,
@@ -193,10 +196,10 @@ fn candidate(
     }
 }
 
-/// Closes the connection if this node has refused the peer, and only then drops the handshake stream.
+/// Closes the connection if this node has refused the peer, and then drops the handshake stream.
 ///
-/// Dropping the stream finishes it. If the peer saw that before the close, it would report a
-/// truncated message instead of the close code.
+/// The order matters, because dropping the stream finishes it. If the peer saw the end of the
+/// stream before the close, it would report a truncated message instead of the close code.
 fn close_refused(
     quic: &quinn::Connection,
     result: &Result<(), HandshakeFailure>,
@@ -213,12 +216,13 @@ fn close_refused(
     }
 }
 
-/// The stream that carries the handshake, and afterwards the Control lane.
+/// The QUIC stream that carries the handshake messages. After the handshake, the same stream
+/// carries the Control lane.
 struct MessageStream {
     quic: quinn::Connection,
     send: SendStream,
     recv: RecvStream,
-    /// Protocol rule H5: the timeout for each message.
+    /// Protocol rule H5: the timeout for sending or receiving each handshake message.
     limit: Duration,
 }
 

@@ -1,5 +1,5 @@
-//! The handshake slot of an unauthenticated connection, held for as long as the connection uses
-//! memory.
+//! Keeps the handshake slot of an unauthenticated connection occupied for as long as the connection
+//! uses memory.
 
 use std::sync::{Arc, Mutex};
 
@@ -41,12 +41,13 @@ impl Drop for TakenPlace {
     }
 }
 
-/// The TLS configuration of one connection, which also holds the connection's handshake slot.
+/// The TLS configuration of one incoming connection. It also owns the connection's handshake slot,
+/// so that the slot stays occupied until quinn frees the connection.
 ///
-/// quinn keeps a connection's configuration until it frees the connection, three probe timeouts
-/// after it closes (RFC 9000, 10.2). A peer can stretch that to nine round trips. If the slot were
-/// released earlier, a sustained flood would also use the memory of all recently failed
-/// connections.
+/// quinn frees a connection and its configuration three probe timeouts after the connection closes
+/// (RFC 9000, 10.2). A peer can stretch that delay to nine round trips. If the slot were released
+/// earlier, the limit would not cover recently failed connections, and a sustained flood could use
+/// more memory.
 pub(crate) struct PlacedTls {
     tls: Arc<QuicServerConfig>,
     _place: Arc<TakenPlace>,

@@ -1,8 +1,8 @@
-//! Applies admission rules 4 to 7 to a new connection, including the liveness probe of the existing
-//! connection (the incumbent) that rule 7 may require.
+//! Applies admission rules 4 to 7 to a new connection. If another process with the same node ID is
+//! already connected, rule 7 may require a liveness probe of that process.
 //!
-//! A cancelled probe counts as answered, so a new connection that closes early cannot displace the
-//! incumbent.
+//! A cancelled probe is treated as if the process had responded. A new connection that closes early
+//! therefore cannot displace the connected process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +25,11 @@ pub(crate) fn probe_limit(rtt: Duration) -> Duration {
     (rtt * 8).clamp(PROBE_LIMIT_MIN, PROBE_LIMIT_MAX)
 }
 
-/// Decides whether to admit a candidate, probing the incumbent if the rules require it.
+/// Decides whether to admit a new connection. If the rules require it, this first probes the
+/// process that is already connected with the same node ID.
 ///
-/// Cancel safe: a cancelled probe counts as answered, so the incumbent stays.
+/// This function is cancel safe. A cancelled probe is treated as if the process had responded, so
+/// that process stays connected.
 pub(crate) async fn judge(peer: &Peer, candidate: &Candidate) -> Result<(), AdmissionRefusal> {
     loop {
         let verdict = lock(&peer.state.machine).judge(candidate, Instant::now());
@@ -65,7 +67,8 @@ impl Drop for RunningProbe<'_> {
     }
 }
 
-/// Pings all of the incumbent's connections. One response is enough.
+/// Pings a peer process on each of the given connections. The probe succeeds if any ping gets a
+/// response.
 async fn probe(peer: &Peer, incumbents: &[ConnectionId]) -> ProbeOutcome {
     let asked = incumbents
         .iter()

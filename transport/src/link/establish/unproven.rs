@@ -18,14 +18,16 @@ pub(crate) struct Unproven {
     pub(crate) begun: Begun,
 }
 
-/// The local state at the start of a handshake.
+/// The time and the state of this node's credentials at the moment when a handshake started.
 #[derive(Clone, Copy)]
 pub(crate) struct Begun {
     pub(crate) at: Instant,
-    /// The hash of the local certificate. If the credentials are replaced during the handshake, the
-    /// peer may already see the new one, which only causes one unnecessary renewal.
+    /// The hash of this node's certificate when the handshake started. If the credentials are
+    /// replaced during the handshake, the peer may receive the new certificate instead. The only
+    /// consequence is that the link is renewed once unnecessarily.
     pub(crate) own_certificate: [u8; 32],
-    /// The trust state at the start. TLS validates the peer against this state or a later one.
+    /// The version of this node's trust roots and CRLs when the handshake started. TLS validates
+    /// the peer's certificate against this version or a later version.
     pub(crate) trust: TrustMark,
 }
 
@@ -51,7 +53,8 @@ impl Unproven {
         })
     }
 
-    /// Checks the peer's introduction against admission rules 1 to 3.
+    /// Checks the peer's handshake message for protocol compatibility, correct node IDs and roster
+    /// membership (admission rules 1 to 3).
     pub(crate) fn screen(
         &self,
         local: &LocalNode,

@@ -1,8 +1,9 @@
 //! Reacts to credential changes and to certificate expiry.
 //!
-//! A link is closed when the peer's certificate is no longer valid. A link that uses a replaced
-//! local certificate is renewed before the peer has to close it. Renewals are spread over five
-//! seconds, because all nodes of a cluster tend to rotate at about the same time.
+//! A link is closed when the peer's certificate is no longer valid. When this node's certificate is
+//! replaced, each link that still uses the old certificate is renewed before the peer has to close
+//! it. Renewals are spread over five seconds, because all nodes of a cluster tend to rotate their
+//! certificates at about the same time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,9 +25,11 @@ use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
 
-/// Identifies the current trust state: the generation of the credentials and the number of expired
-/// CAs in them. CAs are counted because a certificate can outlive its CA. While this value is
-/// unchanged, a trusted certificate stays trusted until its own expiry.
+/// A value that changes whenever the set of trusted certificates may have changed. It consists of
+/// the generation of the credentials and the number of CAs in them that have expired.
+///
+/// Expired CAs are counted because a certificate can outlive its CA. While this value is unchanged,
+/// a trusted certificate stays trusted until the certificate itself expires.
 pub(crate) type TrustMark = (u64, usize);
 
 pub(crate) fn trust_mark(local: &LocalNode) -> TrustMark {
@@ -35,8 +38,9 @@ pub(crate) fn trust_mark(local: &LocalNode) -> TrustMark {
     (store.generation(), ended)
 }
 
-/// Rechecks and renews links periodically and whenever the credentials change, until this node
-/// stops.
+/// Closes links whose peer certificate is no longer valid, and renews links that use an outdated
+/// local certificate. The checks run periodically and whenever the credentials change, until this
+/// node stops.
 pub(crate) async fn certificate_loop(local: Arc<LocalNode>) {
     let replaced = Arc::new(Notify::new());
     let notified = Arc::downgrade(&replaced);
@@ -103,7 +107,8 @@ fn end_invalid(peer: &Peer, trust_changed: bool) {
     }
 }
 
-/// Renews the link if it uses a local certificate other than the current one, `shown`.
+/// Schedules a renewal of the link if the link was established with an older certificate of this
+/// node. `shown` is the hash of this node's current certificate.
 fn renew_outdated(peer: &Peer, shown: [u8; 32]) {
     let link = peer.state.usable();
     let outdated = link.is_some_and(|link| link.handshake.own_certificate != shown);

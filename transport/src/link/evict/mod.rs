@@ -1,4 +1,5 @@
-//! Closes the links of peers that the roster, certificate expiry or revocation no longer allows.
+//! Closes the link to a peer when the roster no longer admits the peer, or when the peer's
+//! certificate has expired or been revoked.
 
 mod certificate_metrics;
 pub(crate) mod certificates;

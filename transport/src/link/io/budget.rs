@@ -1,19 +1,20 @@
-//! The byte budget of one lane of one link.
+//! A byte budget, which limits the bytes in flight on one lane of a link.
 //!
 //! Stream priorities only order data that is already buffered, and all streams share one flow
 //! control window. A lane therefore acquires bytes from its budget before writing, and releases
 //! them once the receiving application has consumed them. A lane that has used up its budget stops
-//! writing, which leaves the window to the others.
+//! writing, which leaves the rest of the window to the other lanes.
 //!
-//! The budgets of all lanes add up to the send window and the peer's receive window, as `limits.rs`
-//! asserts. Append acknowledgements are exempt, as are Call replies of up to 4 KiB, which total at
-//! most 4 MiB for 1,024 calls in flight. A body larger than its whole budget is charged the whole
-//! budget and is sent alone.
+//! The budgets of all lanes add up to the size of the send window and of the peer's receive window,
+//! as `limits.rs` asserts. Append acknowledgements do not count against any budget. Call replies of
+//! up to 4 KiB are also exempt, and total at most 4 MiB for 1,024 calls in flight. A body that is
+//! larger than the whole budget acquires the whole budget and is sent alone.
 //!
-//! Replies have their own budget, because a call holds its bytes until it gets a reply. With a
-//! shared budget, two nodes sending large calls to each other would block each other's replies.
+//! Replies have a separate budget, because a call holds its part of the call budget until its reply
+//! arrives. With a shared budget, two nodes sending large calls to each other would block each
+//! other's replies.
 //!
-//! Waiters are served in FIFO order, so that small bodies cannot starve a large one.
+//! Waiting tasks are served in FIFO order, so that small bodies cannot starve a large body.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,8 +50,8 @@ impl Budget {
         self.total as usize
     }
 
-    /// Records that the peer has consumed bytes or responded on this lane, which restarts the
-    /// timeout of `take_while_moving`.
+    /// Records that the peer has made progress on this lane, by consuming bytes or sending a
+    /// response. This restarts the timeout of `take_while_moving`.
     pub(crate) fn note_movement(&self) {
         self.moved.note();
     }
@@ -60,14 +61,14 @@ impl Budget {
         self.left.available_permits()
     }
 
-    /// Acquires `bytes`, waiting in FIFO order until they are available. A request larger than the
-    /// whole budget is charged the whole budget, so that one large body can still be sent on its
-    /// own.
+    /// Acquires the given number of bytes from the budget, waiting in FIFO order until they are
+    /// available. A request for more than the whole budget acquires the whole budget, so that a
+    /// very large body can still be sent on its own.
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. A dropped wait acquires nothing and loses its position in the
-    /// queue.
+    /// This method is cancel safe. If the future is dropped, it acquires nothing and loses its
+    /// position in the queue.
     pub(crate) async fn take(&self, bytes: usize) -> BudgetShare {
         let bytes = self.counted(bytes);
         match Arc::clone(&self.left).acquire_many_owned(bytes).await {
@@ -91,8 +92,8 @@ impl Budget {
         }
     }
 
-    /// Acquires `bytes` without waiting. Returns `None` if they are unavailable or other tasks are
-    /// queued.
+    /// Acquires the given number of bytes from the budget without waiting. Returns `None` if not
+    /// enough bytes are available, or if other tasks are already waiting.
     pub(crate) fn try_borrow(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         self.left.try_acquire_many(self.counted(bytes)).ok()
     }
@@ -101,9 +102,11 @@ impl Budget {
         u32::try_from(bytes).unwrap_or(u32::MAX).min(self.total)
     }
 
-    /// Acquires `bytes` like [`Budget::take`], but returns `None` once the whole lane has made no
-    /// progress for `limit`. While there is progress, the current holders are merely slow, and each
-    /// has its own timeout.
+    /// Acquires bytes like [`Budget::take`], but returns `None` if the whole lane makes no progress
+    /// for the duration `limit`.
+    ///
+    /// The wait continues for as long as the lane makes progress. In that case, the requests that
+    /// hold the budget are merely slow, and each of them has its own timeout.
     ///
     /// # Cancel safety
     ///

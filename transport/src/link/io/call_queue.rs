@@ -24,8 +24,9 @@ impl CallQueue {
         }
     }
 
-    /// Queues a connection-level notice such as `Done`. The notice is dropped if the queue is full,
-    /// in which case the peer finds out from a timeout or from the close.
+    /// Queues a connection-level notice such as `Done`. If the queue is full, the notice is
+    /// dropped. The peer then learns of the change through a timeout, or when the connection
+    /// closes.
     pub(crate) fn tell(&self, kind: FrameKind) {
         drop(self.send_queue.offer(Frame::bare(kind, Lane::Control, 0)));
     }

@@ -1,5 +1,5 @@
-//! Converts deadlines to and from the remaining milliseconds that frames carry, so that nodes never
-//! compare clocks.
+//! Converts between local deadlines and the remaining time in milliseconds. Frames carry the
+//! remaining time instead of a deadline, so that nodes never have to compare their clocks.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ pub(crate) fn remaining_ms(deadline: Instant, now: Instant) -> u32 {
     u32::try_from(left).unwrap_or(u32::MAX).max(1)
 }
 
-/// Returns the deadline of the call whose header arrived at `arrived`.
+/// Returns the deadline of an incoming call, given the call's header and the time at which the
+/// header arrived.
 pub(crate) fn deadline(header: &FrameHeader, arrived: Instant) -> Instant {
     // Protocol rule L12: the timeout starts when the header arrives.
     arrived

@@ -15,7 +15,7 @@ pub(crate) struct LastProgress {
 }
 
 impl LastProgress {
-    /// Creates a tracker whose last progress is now.
+    /// Creates a tracker that treats the current time as the time of the last progress.
     pub(crate) fn new() -> Self {
         Self {
             start: Instant::now(),
@@ -35,10 +35,11 @@ impl LastProgress {
         self.start + Duration::from_nanos(self.last_ns.load(Ordering::Acquire))
     }
 
-    /// Waits for `what`, or returns `None` once there has been no progress for `limit`. The start
-    /// of the wait counts as progress, so it never times out in less than `limit`.
+    /// Waits for the given future to complete and returns its output. Returns `None` if no progress
+    /// is recorded for the duration `limit`. The start of the wait counts as progress, so the wait
+    /// never times out in less than `limit`.
     ///
-    /// Cancel safe if `what` is.
+    /// This method is cancel safe if the given future is cancel safe.
     pub(crate) async fn wait<T>(
         &self,
         limit: Duration,

@@ -18,15 +18,17 @@ pub(crate) struct PartialFrames {
 }
 
 impl PartialFrames {
-    /// Waits until the total exceeds what a correct peer can have in flight.
+    /// Waits until the link has buffered more bytes of incomplete frames than a correct peer can
+    /// have in flight.
     ///
-    /// Cancel safe.
+    /// This method is cancel safe.
     pub(crate) async fn too_much(&self) {
         self.past.notified().await;
     }
 }
 
-/// One stream's contribution to the total, released on drop.
+/// Tracks the bytes that one stream has buffered for an incomplete frame. The bytes count towards
+/// the link's total until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct PartialFrame {
     link: Arc<PartialFrames>,
@@ -34,7 +36,7 @@ pub(crate) struct PartialFrame {
 }
 
 impl PartialFrame {
-    /// Creates a contribution of zero bytes.
+    /// Creates a tracker for a stream of the given link, starting with no buffered bytes.
     pub(crate) fn new(link: &Arc<PartialFrames>) -> Self {
         let link = Arc::clone(link);
         Self { link, bytes: 0 }

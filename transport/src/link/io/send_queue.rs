@@ -1,7 +1,7 @@
 //! The queue of frames waiting to be written to one stream.
 //!
 //! Frames are written in batches. When a frame is available, the writer may first yield so that
-//! other tasks can add theirs, and then writes them all together.
+//! other tasks can queue more frames. It then writes all of the frames together.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -22,15 +22,16 @@ use crate::task::yield_once;
 /// The maximum capacity, in frames, that an empty queue keeps allocated.
 const KEPT_FRAMES: usize = 1_024;
 
-/// The tasks that may add frames to a batch before it is written.
+/// Determines how long the writer yields before a write, and therefore which other tasks get a
+/// chance to add frames to the batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Join {
     Nobody,
-    /// The tasks that are already runnable. Used on the Control lane, where heartbeats must not
-    /// wait long.
+    /// Yield only to the tasks that are already runnable. This is used on the Control lane, where
+    /// heartbeats must not wait long.
     Ready,
-    /// All tasks that run before the worker goes idle or has polled 61 tasks. Under heavy load,
-    /// this uses less CPU time per call than `Ready`.
+    /// Yield until the tokio worker is idle or has polled 61 tasks. Under heavy load, this uses
+    /// less CPU time per call than `Ready`.
     All,
 }
 
@@ -49,7 +50,8 @@ pub(crate) struct Queued {
     _hold: Option<Hold>,
 }
 
-/// The resources that a response holds until it is written: its permit and any reply budget.
+/// The resources that a queued response holds until it has been written. These are a permit from
+/// the limit on incoming calls and, for a large reply, a share of the reply byte budget.
 pub(crate) type Hold = (OwnedSemaphorePermit, Option<Arc<BudgetShare>>);
 
 /// The error returned when a send queue has reached one of its limits.
@@ -133,11 +135,14 @@ impl SendQueue {
         poll_fn(|context| lock(&self.queue).poll_ready(context)).await;
     }
 
-    /// Moves the frames for the next write into `batch`. Returns `false` if the queue is closed and
-    /// empty. `next` receives the number of queued frames, and returns how to yield and the maximum
-    /// batch size.
+    /// Waits for frames, and moves the frames for the next write into `batch`. Returns `false` if
+    /// the queue is closed and empty.
     ///
-    /// Cancel safe: any frames removed from the queue are in `batch`.
+    /// The `next` callback is given the number of queued frames. It returns how long to yield for
+    /// more frames, and the maximum number of frames in the batch.
+    ///
+    /// This method is cancel safe, because any frames removed from the queue are already in
+    /// `batch`.
     async fn gather(
         &self,
         batch: &mut VecDeque<Queued>,
@@ -158,11 +163,12 @@ impl SendQueue {
 
     /// Writes frames as they are queued, until the queue is closed or the stream fails.
     ///
-    /// `next` receives the number of queued frames, and returns how to yield and the maximum batch
-    /// size. `depart` sees each batch before it is written, and may remove frames.
+    /// Before each write, the `next` callback is given the number of queued frames. It returns how
+    /// long to yield for more frames, and the maximum number of frames in the batch. The `depart`
+    /// callback is given each batch just before it is written, and may remove frames.
     ///
-    /// Not cancel safe: a dropped write may have written part of a frame, so the stream must be
-    /// reset.
+    /// This method is not cancel safe. A dropped write may have written part of a frame, so the
+    /// stream must be reset.
     pub(crate) async fn write(
         &self,
         counters: &Counters,
@@ -227,8 +233,8 @@ fn wake_writer(mut queue: MutexGuard<'_, Queue>) {
     }
 }
 
-/// Runs the part of [`SendQueue::write`] that precedes the stream write, for the instruction count
-/// checks.
+/// Queues and batches frames as [`SendQueue::write`] does, and returns the encoded chunks instead
+/// of writing them to a stream. This is used by the benchmarks that count CPU instructions.
 #[cfg(feature = "fuzzing")]
 pub(crate) async fn leaving(frames: Vec<Frame>) -> Vec<bytes::Bytes> {
     let send_queue = SendQueue::new(usize::MAX, usize::MAX);
@@ -291,8 +297,9 @@ mod tests {
         assert_eq!(send_queue.waiting(), (0, 0));
     }
 
-    /// The tasks of a bulk transfer are always runnable. A frame waits for each of them to run
-    /// once, not for the worker to go idle.
+    /// With `Join::Ready`, a frame is delayed only until each runnable task has run once. It does
+    /// not wait for the worker to go idle, because the tasks of a bulk transfer are always
+    /// runnable.
     #[tokio::test]
     async fn join_ready_yields_once_on_a_busy_worker() {
         let polls = Arc::new(AtomicUsize::new(0));
@@ -317,7 +324,8 @@ mod tests {
         bulk.abort();
     }
 
-    /// Tasks that are about to add a frame when the writer wakes get it into the same write.
+    /// If other tasks are about to queue frames when the writer wakes up, their frames are included
+    /// in the same write.
     #[tokio::test]
     async fn frames_queued_together_are_written_together() {
         for join in [Join::Ready, Join::All] {

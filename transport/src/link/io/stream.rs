@@ -13,14 +13,14 @@ use crate::limits::READ_CHUNK_BYTES_MAX;
 use crate::link::io::partial_frames::PartialFrame;
 use crate::link::io::partial_frames::PartialFrames;
 
-/// The largest body that is copied into a shared buffer with its header, so that many frames become
-/// one chunk. Larger bodies are not copied. Below 4 KiB, copying is cheaper than an extra chunk in
-/// quinn's send buffer.
+/// The size in bytes of the largest frame body that is copied before writing. Small bodies and
+/// their headers are copied into one buffer, so that many frames become a single chunk. Below 4
+/// KiB, copying is cheaper than adding another chunk to quinn's send buffer.
 const COPY_BYTES_MAX: usize = 4 * 1024;
 
-/// The maximum number of chunks per batched read. Each chunk is one packet's worth of the stream,
-/// so this is about 45 KiB with ordinary datagrams. Reading them singly would take the connection
-/// lock once per chunk and delay packet processing.
+/// The maximum number of chunks to fetch from quinn in one read. Each chunk holds the stream data
+/// of one packet, so a full read is about 45 KiB with ordinary datagrams. Reading chunks one at a
+/// time would take the connection lock for every chunk and delay packet processing.
 const BATCH_CHUNKS: usize = 32;
 
 /// An error from reading a frame.
@@ -53,8 +53,8 @@ pub(crate) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Creates a reader that rejects bodies larger than `body_bytes_max` bytes. Incomplete frames
-    /// count towards the total in `link`.
+    /// Creates a reader that rejects bodies larger than `body_bytes_max` bytes. The reader adds the
+    /// bytes that it buffers for incomplete frames to the per-link counter `link`.
     pub(crate) fn new(
         link: &Arc<PartialFrames>,
         stream: RecvStream,
@@ -89,9 +89,10 @@ impl FrameReader {
         }
     }
 
-    /// Reads the available bytes up to the next complete frame, waiting if none are available.
+    /// Reads from the stream until a frame is complete or no more bytes are immediately available.
+    /// If no bytes are available at all, this first waits for some to arrive.
     ///
-    /// Cancel safe: any bytes read stay buffered in the reader.
+    /// This method is cancel safe. Any bytes read stay buffered in the reader.
     pub(crate) async fn step(&mut self) -> Result<Step, FrameReadError> {
         let mut grew = false;
         loop {
@@ -189,7 +190,8 @@ impl FrameReader {
         drop(self.stream.stop(code.varint()));
     }
 
-    /// Returns the bytes buffered after the last frame, and the stream, for reading raw bytes.
+    /// Converts the reader into its parts, so that the rest of the stream can be read as unframed
+    /// bytes. Returns the bytes that were buffered after the last frame, and the stream itself.
     pub(crate) fn into_raw(self) -> (Bytes, RecvStream) {
         (self.assembler.into_rest(), self.stream)
     }
@@ -209,7 +211,8 @@ pub(crate) async fn write_frames<'a>(
     Ok(bytes)
 }
 
-/// Encodes frames as chunks. Headers and small bodies are joined, and large bodies are not copied.
+/// Encodes frames into a list of byte chunks to write. Headers and small bodies are copied into
+/// shared chunks. Each large body becomes its own chunk without being copied.
 pub(crate) fn gather<'a>(frames: impl Iterator<Item = &'a Frame> + Clone) -> Vec<Bytes> {
     let small = |frame: &Frame| frame.body.len() <= COPY_BYTES_MAX;
     let joined = frames.clone().map(|frame| {
@@ -232,7 +235,7 @@ pub(crate) fn gather<'a>(frames: impl Iterator<Item = &'a Frame> + Clone) -> Vec
     chunks
 }
 
-/// A send stream that is reset on drop unless `whole` is set.
+/// A wrapper that resets a send stream when dropped, unless the `whole` field is `true`.
 #[derive(Debug)]
 pub(crate) struct WriteStream {
     pub(crate) stream: SendStream,

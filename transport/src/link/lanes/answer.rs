@@ -66,9 +66,9 @@ pub(crate) fn answer_in(frame: Frame) -> Result<Bytes, Refusal> {
     }
 }
 
-/// Returns `frame` if its body is at most `limit` bytes. Otherwise returns a `TooLarge` refusal,
-/// because an oversized response would end the stream. `message` builds the refusal text from the
-/// body size.
+/// Returns a response frame unchanged if its body is at most `limit` bytes. Otherwise returns a
+/// `TooLarge` refusal in its place, because the peer would end the stream on receiving an oversized
+/// response. The `message` closure builds the refusal text from the body size.
 pub(crate) fn fitting(frame: Frame, limit: usize, message: impl FnOnce(usize) -> String) -> Frame {
     let size = frame.body.len();
     if size <= limit {
@@ -88,7 +88,8 @@ pub(crate) fn too_large(error: &FrameError) -> Option<Frame> {
     Some(answer_frame(header, Err(refusal)))
 }
 
-/// Returns the refusal for a peer that already has `running` calls in progress.
+/// Builds the `Busy` refusal for a call from a peer that has too many calls in progress. `running`
+/// is the number of those calls.
 pub(crate) fn busy(header: &FrameHeader, running: usize) -> Frame {
     let text = format!("{running} calls from this peer are already running");
     answer_frame(header, Err(Refusal::new(RefusalCode::Busy, text)))
@@ -168,8 +169,9 @@ pub(crate) async fn refuse_unreadable(
     }
 }
 
-/// Performs the sending half of [`refuse_unreadable`]. Sends a refusal if the frame header was
-/// readable, and otherwise resets the stream.
+/// Tells the peer that it sent an invalid frame. If the frame was too large, its call gets a
+/// refusal. Otherwise the send stream is reset. Unlike [`refuse_unreadable`], this does not stop
+/// the receive stream.
 pub(crate) async fn report_unreadable(
     link: &Connection,
     send: &mut SendStream,

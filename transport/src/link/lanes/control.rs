@@ -123,7 +123,8 @@ fn take_all(
     Ok(())
 }
 
-/// Fails if too many responses are queued, which means that the peer is not reading them.
+/// Returns an `OVERLOADED` error if too many responses are queued for sending, which means that the
+/// peer is not reading them.
 fn check_answers(link: &Connection) -> Result<(), CloseCode> {
     let (frames, bytes) = link.control.send_queue.waiting();
     if frames <= CONTROL_QUEUE_FRAMES_MAX + CONTROL_ANSWERS_MAX && bytes <= CONTROL_ANSWER_BYTES_MAX
@@ -175,7 +176,8 @@ fn serve(link: &Arc<Connection>, frame: Frame, handlers: &mut JoinSet<()>) {
     }
 }
 
-/// Queues a response, even if the queue is currently full. `check_answers` bounds the backlog.
+/// Queues a response, even if the send queue is full. The queue still cannot grow without bound,
+/// because `check_answers` fails once too many responses are queued.
 fn reply(link: &Connection, frame: Frame) {
     // A reply above the lane's size limit would make the peer close the link.
     let limit = CONTROL_BODY_BYTES_MAX;

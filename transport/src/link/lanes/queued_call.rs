@@ -14,10 +14,12 @@ use crate::link::io::call_queue::CallQueue;
 use crate::link::io::pending_calls::{NoPlace, Outcome, outcome_of};
 use crate::link::io::send_queue::SendQueue;
 
-/// Queues a call and waits for its response until the deadline. If the future is dropped, a
-/// `Cancel` frame for the peer is queued on `cancels`.
+/// Queues a call for sending, and waits for its response until the deadline. If the returned future
+/// is dropped and a `cancels` queue was given, a `Cancel` frame for the peer is added to that
+/// queue.
 ///
-/// This is not an `async fn`, because that future would reserve space for the frame three times.
+/// This is not an `async fn`, because the future of an `async fn` would reserve space for three
+/// copies of the frame.
 pub(crate) fn queued_call<'a>(
     link: &'a Connection,
     queue: &'a CallQueue,

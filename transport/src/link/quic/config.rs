@@ -1,13 +1,13 @@
 //! quinn's configuration: flow control windows, timers and keys.
 //!
-//! Streams are granted as they are needed, because quinn allocates an entry for each granted
-//! stream. 512 entries take 58 KiB, and granting all 5,124 would take eight times as much on every
-//! idle link.
+//! A peer's stream limit is raised on demand, because quinn allocates an entry for each allowed
+//! stream. 512 entries take 58 KiB, and allowing all 5,124 streams would take eight times as much
+//! on every idle link.
 //!
-//! A restarted node responds to packets for its previous incarnation with a stateless reset that
-//! the peer can verify, so the peer redials after one round trip rather than after its idle
-//! timeout. For this to work, the reset key and the connection ID key stay the same across
-//! restarts.
+//! When a restarted node receives a packet for a connection from before the restart, it responds
+//! with a stateless reset that the peer can verify. The peer then redials after one round trip
+//! instead of waiting for its idle timeout. For this to work, the reset key and the connection ID
+//! key stay the same across restarts.
 
 use std::sync::Arc;
 
@@ -56,24 +56,26 @@ pub(crate) fn open_windows(quic: &quinn::Connection, dialled: bool) {
     quic.set_receive_window(varint(LINK_WINDOW_BYTES));
 }
 
-/// Allows an authenticated peer to have `streams` streams open, in addition to the Control stream
-/// that the dialer opens.
+/// Sets the number of streams that an authenticated peer may have open. The Control stream, which
+/// the dialling node opens, is allowed in addition to this number.
 fn grant_streams(quic: &quinn::Connection, dialled: bool, streams: usize) {
     let control = usize::from(!dialled);
     quic.set_max_concurrent_bi_streams(varint(streams + control));
 }
 
-/// The number of streams granted to an authenticated peer. It starts low and grows on demand.
+/// The number of streams that an authenticated peer may currently have open. The limit starts low
+/// and grows on demand.
 #[derive(Debug)]
 pub(crate) struct StreamGrant(usize);
 
 impl StreamGrant {
-    /// Returns the initial grant, as made by [`open_windows`].
+    /// Returns the initial stream limit, which [`open_windows`] sets on a new link.
     pub(crate) const fn first() -> Self {
         Self(STREAMS_GRANTED_FIRST)
     }
 
-    /// Raises the grant if the peer's `open` streams are approaching it.
+    /// Raises the peer's stream limit if more than half of the allowed streams are in use. `open`
+    /// is the number of streams that the peer has open.
     pub(crate) fn follow(&mut self, quic: &quinn::Connection, dialled: bool, open: usize) {
         // Protocol rule L10: the grant grows with use, up to the sum of the lanes' limits.
         if let Some(more) = self.more(open) {
@@ -82,14 +84,16 @@ impl StreamGrant {
         }
     }
 
-    /// Returns the new grant for a peer with `open` streams, or `None` if it need not grow.
+    /// Returns the next stream limit, given the number of streams that the peer has open. Returns
+    /// `None` if the limit should stay unchanged.
     fn more(&self, open: usize) -> Option<usize> {
         let near = open > self.0 / 2 && self.0 < STREAMS_MAX;
         near.then_some((self.0 * 4).min(STREAMS_MAX))
     }
 }
 
-/// Derives an ID from the connection's keys (RFC 5705). Only the two endpoints can compute it.
+/// Derives the link's ID from the connection's TLS keys (RFC 5705). Only the two endpoints of the
+/// connection can compute this ID.
 pub(crate) fn link_id(quic: &quinn::Connection) -> u128 {
     let mut id = [0; 16];
     // This fails only if the requested output is too long.
@@ -107,9 +111,9 @@ impl<E: std::error::Error> From<E> for QuicSetupError {
     }
 }
 
-/// The number of packets that may arrive before an acknowledgement is sent without waiting for its
-/// timer. Acknowledgements are packets too, and quinn's default of 2 costs small calls up to a
-/// third more CPU time.
+/// The number of packets that may be received before an acknowledgement is sent immediately instead
+/// of being delayed. Sending acknowledgements costs CPU time, and with quinn's default of 2, small
+/// calls need up to a third more CPU time.
 const UNACKNOWLEDGED_PACKETS_MAX: u32 = 10;
 
 fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConfig> {
@@ -200,9 +204,9 @@ impl QuicSetup {
         self.accepting.clone()
     }
 
-    /// Returns the configuration for one incoming connection. If the dialer's certificate is
-    /// rejected, the reason is recorded in `note`. The configuration holds the handshake slot
-    /// `place` until quinn frees the connection.
+    /// Returns the QUIC configuration for one incoming connection. If the peer's certificate is
+    /// rejected, the reason is recorded in `note`. The configuration keeps the given handshake slot
+    /// occupied until quinn frees the connection.
     pub(crate) fn server(
         &self,
         note: &RefusalNote,
@@ -224,10 +228,10 @@ fn server_tls(
 
 /// Builds the endpoint configuration, including the stateless reset key and the connection ID key.
 ///
-/// For a persisted incarnation, both keys stay the same across restarts. A packet for the previous
-/// incarnation then gets a reset that the peer can verify, so the peer detects a crash in one round
-/// trip. With only the reset key, the packet would be dropped for having an unrecognized connection
-/// ID.
+/// If the incarnation is persisted, both keys stay the same across restarts. A packet for a
+/// connection from before the restart then gets a reset that the peer can verify, so the peer
+/// detects a crash in one round trip. Keeping only the reset key would not be enough, because quinn
+/// would drop the packet for having an unrecognized connection ID.
 pub(crate) fn endpoint_config(
     incarnation: &Incarnation,
     config: &TransportConfig,
@@ -283,7 +287,8 @@ impl quinn::crypto::HmacKey for ResetKey {
 mod tests {
     use super::*;
 
-    /// Protocol rule L10: the grant grows up to exactly the sum of the lanes' limits.
+    /// Protocol rule L10: a peer's stream limit grows with use, up to exactly the sum of the stream
+    /// limits of all lanes.
     #[test]
     fn stream_grant_grows_with_use_up_to_the_limit() {
         let mut grant = StreamGrant::first();

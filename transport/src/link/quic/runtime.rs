@@ -1,11 +1,11 @@
-//! A wrapper around quinn's runtime that makes quinn's tasks yield once after an append, and
-//! [batches](super::send_batch) what they send.
+//! A wrapper around quinn's runtime. It makes quinn's tasks yield once after an append message is
+//! written, and it [batches](super::send_batch) the datagrams that those tasks send.
 //!
 //! Every stream write wakes the task that sends the connection's packets, and tokio runs the most
-//! recently woken task next. Without the yield, sixty groups that are about to send an append or a
-//! response would each get their own packet, system call and wakeup on the receiver. Small calls do
-//! not trigger the yield, because the send queue already batches them and it would cost them about
-//! 10%.
+//! recently woken task next. Suppose that sixty groups are each about to send an append request or
+//! response. Without the yield, each message would need its own packet, its own system call and its
+//! own wakeup on the receiver. Small calls do not trigger the yield, because the send queue already
+//! batches them and the yield would slow them down by about 10%.
 
 use std::future::Future;
 use std::io;
@@ -62,7 +62,8 @@ impl Runtime for JoiningRuntime {
     }
 }
 
-/// Wraps a quinn task to yield once after an append, so that other groups can share the packet.
+/// A wrapper that makes a quinn task yield once after an append message is written. Other groups
+/// then have time to write messages that can share the same packet.
 struct Joined {
     task: Task,
     appended: Arc<AtomicU64>,
@@ -102,8 +103,9 @@ mod tests {
 
     use super::*;
 
-    /// Uses one worker, on which tokio runs the most recently woken task next. Without the yield,
-    /// the task would run right after the first writer.
+    /// When several tasks write appends at the same time, the quinn task runs only once for all of
+    /// them. The test uses a single worker, on which tokio runs the most recently woken task next.
+    /// Without the yield, the quinn task would run right after the first writer.
     #[test]
     fn task_runs_once_for_concurrent_appends() {
         const WRITERS: u64 = 10;

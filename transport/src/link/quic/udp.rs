@@ -18,11 +18,12 @@ use crate::TransportConfig;
 use crate::limits::{LAST_PACKETS_LIMIT, UDP_PAYLOAD_BYTES_MAX};
 use crate::link::lock::lock;
 
-/// The maximum number of messages received in one socket read.
+/// The maximum number of messages to receive in one socket read.
 ///
-/// quinn has buffers for 32, which is 0.46 MB with segmentation offload and 2 MB with jumbo frames,
-/// and starts decrypting only once the read is complete. By then the data has left the CPU cache
-/// and nothing has been acknowledged, so smaller reads use less CPU time.
+/// quinn has buffers for 32 messages, which total 0.46 MB with segmentation offload and 2 MB with
+/// jumbo frames. It starts decrypting only once the whole read is complete. After such a large
+/// read, the data is no longer in the CPU cache and nothing has been acknowledged yet. Smaller
+/// reads therefore use less CPU time.
 const READ_MESSAGES_MAX: usize = 8;
 
 /// A socket that limits each send to one maximum UDP payload, and each read to a few messages.
@@ -40,8 +41,8 @@ pub(crate) struct CappedSocket {
 }
 
 impl CappedSocket {
-    /// Wraps `inner`. The `held` token makes the socket count as a running task until it is closed
-    /// or quinn drops it.
+    /// Wraps the socket `inner`. The `held` token makes a shutdown wait until the socket has been
+    /// closed or quinn has dropped it.
     pub(crate) fn new(
         inner: Arc<dyn AsyncUdpSocket>,
         config: &TransportConfig,
@@ -154,12 +155,13 @@ impl UdpPoller for CappedPoller {
     }
 }
 
-/// The sockets of a node, tracked so that they can be closed on shutdown. There are several after a
-/// rebind.
+/// The sockets of a node, which are tracked so that they can be closed on shutdown. A node can have
+/// several sockets after a rebind.
 ///
-/// quinn keeps a socket open while any connection or stream on it is held, which an application may
-/// do long after the node has stopped. It also keeps it for three probe timeouts per connection, to
-/// respond to late packets.
+/// The sockets must be closed explicitly, because quinn keeps a socket open while any of its
+/// connections or streams still exists. An application may hold those long after the node has
+/// stopped. quinn also keeps the socket open for three probe timeouts after each connection closes,
+/// to respond to late packets.
 #[derive(Debug, Default)]
 pub(crate) struct Sockets(Mutex<Vec<Weak<CappedSocket>>>);
 
@@ -170,8 +172,8 @@ impl Sockets {
         sockets.push(Arc::downgrade(socket));
     }
 
-    /// Closes all sockets once the closed `endpoint` has sent its last packets, or after
-    /// `LAST_PACKETS_LIMIT`.
+    /// Waits until `endpoint` has sent its last packets, and then closes all sockets. The endpoint
+    /// must already be closed. The wait lasts at most `LAST_PACKETS_LIMIT`.
     ///
     /// # Cancel safety
     ///
@@ -247,13 +249,15 @@ mod tests {
         }
     }
 
-    /// Returns the number of segments per send if the kernel accepts `kernel` segments.
+    /// Returns the maximum number of segments per send that the socket wrapper allows. `kernel` is
+    /// the maximum that the underlying socket allows.
     fn segments(kernel: usize, datagram_bytes_max: u16) -> usize {
         let inner = Arc::new(Offload(kernel.into()));
         capped(&inner, &config(datagram_bytes_max)).max_transmit_segments()
     }
 
-    /// quinn-udp lowers its limit after the first send that the network card rejects.
+    /// The wrapper must follow changes in the underlying socket's segment limit, because quinn-udp
+    /// lowers that limit after the network card first rejects a send.
     #[test]
     fn segment_limit_follows_the_underlying_socket() {
         let inner = Arc::new(Offload(64.into()));
@@ -291,7 +295,8 @@ mod tests {
         assert_eq!(socket.max_transmit_segments(), 1);
     }
 
-    /// Returns the number of messages that one read yields with `room` buffers and unlimited input.
+    /// Returns the number of messages that one socket read yields when unlimited input is waiting.
+    /// `room` is the number of buffers passed to the read.
     fn taken(room: usize) -> usize {
         let socket = capped(&Arc::new(Offload(64.into())), &config(1_452));
         let mut memory = vec![[0; 8]; room];
@@ -311,7 +316,8 @@ mod tests {
         assert_eq!(taken(READ_MESSAGES_MAX + 1), READ_MESSAGES_MAX);
     }
 
-    /// The segment count is the largest that fits in one payload.
+    /// The number of segments per send is the largest number whose combined size fits in one UDP
+    /// payload.
     #[test]
     fn one_send_fits_in_one_udp_payload() {
         for datagram in [1_200, 1_452, 6_500, 8_191, 8_952, 32_753, 65_507] {

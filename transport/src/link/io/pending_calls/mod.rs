@@ -1,7 +1,8 @@
 //! The table of calls that are waiting for responses on one lane.
 //!
-//! Each call has a slot in the table. Its ID encodes that slot and is never reused, so a stale
-//! response matches no call. A single timer, set to the earliest deadline, serves all calls.
+//! Each call has a slot in the table. A call's ID encodes the index of its slot. IDs are never
+//! reused, so a stale response matches no call. A single timer, set to the earliest deadline,
+//! serves all calls.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -19,8 +20,8 @@ use crate::link::io::deadline::{passed, remaining_ms};
 use crate::link::io::send_queue::{Queued, SendQueue};
 use crate::link::lock::lock;
 
-/// The number of low bits of an ID that hold the slot index. The remaining 48 bits count calls,
-/// which is enough for the lifetime of any connection.
+/// The number of low bits of a call ID that hold the call's slot index. The remaining 48 bits hold
+/// a call counter, which is large enough for the lifetime of any connection.
 const PLACE_BITS: u32 = CALLS_WAITING_MAX.trailing_zeros();
 const PLACE_MASK: u64 = CALLS_WAITING_MAX as u64 - 1;
 
@@ -50,7 +51,8 @@ pub(crate) enum NoPlace {
 #[derive(Debug, Default)]
 pub(crate) struct PendingCalls {
     table: Mutex<Table>,
-    /// Wakes `sweep` when a deadline is added that precedes the one it is waiting for.
+    /// Wakes the `sweep` task when a new call has an earlier deadline than the deadline that the
+    /// task is sleeping until.
     earlier: Notify,
 }
 
@@ -79,11 +81,11 @@ struct Place {
 }
 
 impl PendingCalls {
-    /// Allocates a slot for a call that expires at `deadline`. `waker` belongs to the calling task
-    /// (see [`outcome_of`]).
+    /// Adds a call to the table, and returns a guard for the call's slot. The call times out at
+    /// `deadline`. `waker` must be the waker of the calling task (see [`outcome_of`]).
     ///
-    /// Dropping the returned guard frees the slot. If the peer may be running the call, it also
-    /// queues a `Cancel` frame on `cancels`.
+    /// Dropping the guard frees the slot. If the peer may be running the call at that point, a
+    /// `Cancel` frame is added to the `cancels` queue.
     pub(crate) fn begin<'a>(
         &'a self,
         waker: &Waker,
@@ -109,8 +111,9 @@ impl PendingCalls {
         })
     }
 
-    /// Prepares frames for sending. Removes those whose calls were dropped or have expired, and
-    /// sets the remaining timeout in the others.
+    /// Prepares a batch of frames for sending. Frames of calls that were dropped or have expired
+    /// are removed. The header of each remaining call is updated with the time left until its
+    /// deadline.
     pub(crate) fn depart(&self, frames: &mut VecDeque<Queued>) {
         let now = Instant::now();
         let mut table = lock(&self.table);
@@ -285,12 +288,13 @@ pub(crate) struct PendingCall<'a> {
     cancels: Option<&'a SendQueue>,
 }
 
-/// Starts a call and waits for its outcome.
+/// Starts a call by running the `begin` closure, and waits for the call's outcome.
 ///
-/// `begin` must pass the given waker to [`PendingCalls::begin`]. The task is then woken when the
-/// call completes, so the first poll does not need to lock the table again.
+/// The closure must pass the waker that it receives to [`PendingCalls::begin`]. The task is then
+/// woken when the call completes, so the first poll does not need to lock the table again.
 ///
-/// Cancel safe: dropping the future abandons the call, like dropping its [`PendingCall`].
+/// This function is cancel safe. Dropping the future abandons the call, like dropping its
+/// [`PendingCall`].
 pub(crate) fn outcome_of<'a, E>(
     begin: impl FnOnce(&Waker) -> Result<PendingCall<'a>, E>,
 ) -> impl Future<Output = Result<Outcome, E>> {

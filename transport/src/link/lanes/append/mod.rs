@@ -1,11 +1,13 @@
-//! The Append lane: ordered streams of requests whose responses arrive in the same order.
+//! The Append lane, which carries ordered streams of requests. Responses arrive in the same order
+//! as their requests.
 //!
-//! Each group has its own stream, so packet loss in one group does not delay the others.
+//! Each group has its own stream, so packet loss in one group does not delay other groups.
 //!
-//! One stream may have 16 MiB in flight. That leaves 256 KiB of the lane's budget, enough for the
-//! other groups' usual appends even while one group's follower hangs. Two hung groups could still
-//! fill the lane, because openraft immediately retries with everything it has. So after a stream
-//! reaches its stall limit, that follower is sent one entry at a time until it responds.
+//! One stream may have 16 MiB in flight. That leaves 256 KiB of the lane's byte budget, which is
+//! enough for the usual appends of other groups while one group's follower hangs. Two groups with
+//! hung followers could still use up the whole budget, because openraft immediately retries with
+//! all of its pending entries. Therefore, after a stream times out for lack of progress, its
+//! follower is sent one entry at a time until it responds.
 
 mod receive_progress;
 pub(crate) mod receiver;

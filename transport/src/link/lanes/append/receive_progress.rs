@@ -11,25 +11,27 @@ use crate::limits::REPORT_INTERVAL;
 /// The receive progress of one append stream.
 #[derive(Clone, Copy, Debug, Default)]
 struct Arrived {
-    /// Bytes consumed so far, as of the last piece.
+    /// The total number of bytes read from the stream, as of the most recently received chunk.
     taken: u64,
     /// The time at which the current request started arriving, or `None` between requests.
     since: Option<Instant>,
 }
 
-/// The half used by the reader, which records each piece received.
+/// The recording half of a progress tracker. The code that reads an append stream uses it to record
+/// each chunk that arrives.
 #[derive(Debug)]
 pub(crate) struct ReceiveProgress(watch::Sender<Arrived>);
 
-/// The half used by the writer, which yields the reports to send.
+/// The reporting half of a progress tracker. The code that writes responses uses it to find out
+/// when to send a progress report.
 #[derive(Debug)]
 pub(crate) struct Reports {
     arrived: watch::Receiver<Arrived>,
     reported: u64,
     /// The time of the next check, or `None` while no request is partly received.
     next: Option<Instant>,
-    /// Whether the current request was slow enough to report, in which case its completion is
-    /// reported too.
+    /// Whether the current request is arriving slowly enough to need progress reports. If so, a
+    /// report is also sent when the request is complete.
     slow: bool,
 }
 
@@ -68,11 +70,14 @@ impl ReceiveProgress {
 }
 
 impl Reports {
-    /// Waits until a report is due and returns the number of bytes consumed. A report is due when a
-    /// request has been arriving for [`REPORT_INTERVAL`], that much time has passed since the last
-    /// report, and new bytes have arrived.
+    /// Waits until a progress report should be sent, and returns the total number of bytes read
+    /// from the stream.
     ///
-    /// Cancel safe.
+    /// A report is due when three conditions hold. The current request has been arriving for at
+    /// least [`REPORT_INTERVAL`], the previous report is at least that old, and more bytes have
+    /// arrived since that report.
+    ///
+    /// This method is cancel safe.
     pub(crate) async fn due(&mut self) -> u64 {
         loop {
             match self.next {

@@ -27,8 +27,9 @@ use crate::link::lanes::answer::{report_unreadable, stop_code};
 use crate::link::lanes::append::receive_progress::{ReceiveProgress, Reports, arrival};
 use crate::service::{AppendStreamReplies, AppendStreamRequests};
 
-/// A service's responses, the progress reports to send, and the frame error that ended the
-/// requests, if any.
+/// The state of an append stream that has been passed to its service. It consists of the service's
+/// stream of responses, the source of progress reports, and a cell for the error if an invalid
+/// frame ends the requests.
 type Opened = (
     CatchUnwind<AssertUnwindSafe<AppendStreamReplies>>,
     Reports,
@@ -138,7 +139,8 @@ struct Incoming {
     expected: FrameHeader,
     reader: FrameReader,
     arrival: ReceiveProgress,
-    /// The frame error that ended the requests, shared with the responding half.
+    /// The error from an invalid frame that ended the request stream, if any. This cell is shared
+    /// with the code that writes the responses.
     unreadable: Arc<OnceLock<FrameError>>,
 }
 

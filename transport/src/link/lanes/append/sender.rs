@@ -1,19 +1,19 @@
-//! The client side of the Append lane: an ordered sequence of requests, called a session, with
-//! limits on the number and bytes in flight.
+//! The client side of the Append lane. Requests are sent in an ordered sequence called a session,
+//! which limits the number and total size of the requests in flight.
 //!
-//! A session outlives its QUIC stream. The stream is opened by the first request, released when the
-//! session is idle, and reopened on whichever connection is the link by then. No request is sent
+//! A session can outlive its QUIC stream. The stream is opened by the first request and closed when
+//! the session is idle. A later request opens a new stream on the current link. No request is sent
 //! twice.
 //!
-//! A slow peer is not treated as dead. A session fails only if, for its stall limit, no response
-//! arrives and the peer consumes no bytes. quinn does not expose per-stream delivery progress, so
-//! the peer reports it.
+//! A slow peer is not treated as dead. A session fails only if no response arrives and the peer
+//! consumes no bytes for the whole stall timeout. quinn does not expose per-stream delivery
+//! progress, so the peer reports how many bytes it has consumed.
 //!
-//! A session switches streams only once every request has a response. Otherwise, an append on the
-//! new connection could overtake those on the old one. The follower would report that the preceding
-//! entries are missing, and a leader that received the older acknowledgement first would conclude
-//! that the follower had lost its log. The cost is one idle round trip each time the link is
-//! replaced.
+//! A session switches to a new stream only once every request has a response. Otherwise, an append
+//! on the new connection could overtake earlier appends on the old connection. The follower would
+//! then report that the preceding entries are missing. If the leader had already received the
+//! acknowledgement of those entries, it would conclude that the follower had lost its log. The cost
+//! of waiting is one idle round trip each time the link is replaced.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,7 +36,7 @@ use crate::link::lanes::answer::answer_in;
 use crate::link::peer_state::Peer;
 use crate::link::request::Request;
 
-/// The state shared by a session's sender and receiver.
+/// The state shared by the sending and receiving halves of an append stream.
 #[derive(Clone, Debug)]
 struct Session {
     peer: Peer,
@@ -50,7 +50,8 @@ impl Session {
         self.peer.error(self.group, failure, self.stall_limit)
     }
 
-    /// Waits for `what`, failing if the session makes no progress for its stall limit.
+    /// Waits for the given future to complete. Fails with a timeout if the append stream makes no
+    /// progress for the duration `stall_limit`.
     async fn wait<T>(&self, what: impl Future<Output = T>) -> Result<T, CallError> {
         let waited = self.moved.wait(self.stall_limit, what).await;
         waited.ok_or_else(|| self.failed(Failure::Timeout))
@@ -65,7 +66,9 @@ struct Ticket {
     /// The receiving half of the stream, if the stream was opened for this request.
     answers: Option<Answers>,
     in_flight: InFlight,
-    /// The request's shares of the request window, the session's budget and the lane's budget.
+    /// The permits that the request holds while it is in flight: one for the limit on the number of
+    /// requests, one for this append stream's byte budget, and one for the byte budget of the whole
+    /// lane.
     _shares: [BudgetShare; 3],
 }
 
@@ -80,9 +83,9 @@ struct Answers {
 }
 
 impl Answers {
-    /// Records a progress report and returns whether it shows new progress. Repeating an offset
-    /// does not count, so a peer cannot keep a session alive that way. The offset is clamped to the
-    /// bytes sent.
+    /// Records a progress report from the peer, and returns whether the reported offset has
+    /// advanced. The offset is clamped to the number of bytes sent. A peer therefore cannot keep a
+    /// stalled stream alive by repeating or inflating its offset.
     fn take(&mut self, reported: u64) -> bool {
         let taken = reported.min(self.offered.load(Ordering::Acquire));
         let grew = taken > self.taken;
@@ -111,7 +114,8 @@ pub struct AppendStreamSender {
     tickets: mpsc::Sender<Ticket>,
     /// Limits the number of requests in flight.
     window: Budget,
-    /// The part of the lane's byte budget that this session may use.
+    /// Limits the bytes that this append stream may have in flight, so that it cannot use up the
+    /// byte budget of the whole lane.
     own_budget: Budget,
     stream: Option<OpenStream>,
     next_id: u64,
@@ -160,12 +164,15 @@ pub(crate) fn append_stream(
 }
 
 impl AppendStreamSender {
-    /// Sends one request, after waiting for a slot in the request window and for byte budget.
+    /// Sends one request. If too many requests or bytes are in flight, this first waits for earlier
+    /// requests to complete.
     ///
-    /// Poll the receiver concurrently, because reading responses is what frees up the window. A
-    /// wait times out only after the stall limit passes without progress on this stream or, when
-    /// waiting for the lane's budget, on the lane. If there is no link, this waits for one as a
-    /// call does, for at most [`dial_limit`](crate::TransportConfig::dial_limit).
+    /// Poll the [`AppendStreamReceiver`] concurrently, because a request completes only when its
+    /// response is read. A wait times out only if there is no progress for the stall limit.
+    /// Normally this means progress on this stream, but while waiting for the byte budget that all
+    /// append streams share, progress on any of them counts. If there is no link, this method waits
+    /// for a link like any other call, for at most
+    /// [`dial_limit`](crate::TransportConfig::dial_limit).
     ///
     /// # Errors
     ///
@@ -173,8 +180,8 @@ impl AppendStreamSender {
     ///
     /// # Cancel safety
     ///
-    /// This method is not cancel safe. Dropping it partway resets the stream, and the receiver
-    /// yields an error for the requests in flight.
+    /// This method is not cancel safe. Dropping the future before it completes resets the stream,
+    /// and the receiver yields an error for the requests in flight.
     pub async fn send(&mut self, body: Bytes) -> Result<(), CallError> {
         let (size, limit) = (body.len(), self.session.peer.frame_bytes_max());
         if size > limit {
@@ -220,7 +227,8 @@ impl AppendStreamSender {
         Ok(())
     }
 
-    /// Counts the next request as in flight on a connection. Also returns the open stream, if it
+    /// Selects the connection for the next request, and returns a guard that counts the request as
+    /// in flight on that connection. Also returns the currently open QUIC stream, if that stream
     /// can still be used.
     async fn connection(&mut self) -> Result<(InFlight, Option<OpenStream>), CallError> {
         // If the stream's connection is draining or closed, dropping the stream finishes it.
@@ -242,9 +250,10 @@ impl AppendStreamSender {
         Ok((peer.begin(*group, deadline).await?, None))
     }
 
-    /// Acquires `size` bytes of the session's budget and then of the lane's, waiting as long as
-    /// there is progress. In this order, a session at its own limit does not block other sessions
-    /// in the lane's queue.
+    /// Acquires `size` bytes from this append stream's own budget, and then from the budget that
+    /// the whole lane shares. Each wait continues for as long as there is progress. The order
+    /// ensures that a stream which has reached its own limit does not block other streams that are
+    /// waiting for the shared budget.
     async fn budget(&self, link: &Connection, size: usize) -> Result<[BudgetShare; 2], CallError> {
         let (session, limit) = (&self.session, self.session.stall_limit);
         let taken = async {
@@ -260,10 +269,10 @@ impl AppendStreamSender {
         }
     }
 
-    /// Opens a stream for a request that already has its budget and can be sent immediately.
+    /// Opens a QUIC stream for a request that is ready to be sent immediately.
     ///
-    /// Protocol rule L5: the peer waits only 2 s for the first header, and acquiring the budget can
-    /// take longer.
+    /// Protocol rule L5: the peer waits only 2 s for the first header on a new stream. Acquiring
+    /// byte budget can take longer than that, so the request must already hold its budget.
     async fn open(
         &self,
         link: &Arc<Connection>,
@@ -293,8 +302,9 @@ impl AppendStreamSender {
         Ok((open, Some(answers)))
     }
 
-    /// Releases the QUIC stream if no request is in flight. The next request opens a new one. Call
-    /// this after having nothing to send for [`SESSION_IDLE`](crate::limits::SESSION_IDLE).
+    /// Closes the underlying QUIC stream if no request is in flight. The next request opens a new
+    /// QUIC stream. Call this when there has been nothing to send for
+    /// [`SESSION_IDLE`](crate::limits::SESSION_IDLE).
     pub fn release_idle(&mut self) {
         if self.window.left() == SESSION_REQUESTS_MAX {
             // Dropping a stream between frames finishes it gracefully.

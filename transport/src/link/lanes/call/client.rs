@@ -1,9 +1,9 @@
 //! The client side of the Call lane, which picks a stream for each call and limits the calls in
 //! flight.
 //!
-//! Small calls share one stream (`shared_stream`). A large call borrows a dedicated stream from a
-//! pool, so that it does not delay other calls. Large calls always leave part of the lane's budget
-//! for small ones. The `server` side treats both kinds of stream alike.
+//! Small calls share one stream (see the `shared_stream` module). A large call borrows a dedicated
+//! stream from a pool, so that it does not delay other calls. Large calls always leave part of the
+//! lane's byte budget for small calls. The server side treats both kinds of stream alike.
 
 use bytes::Bytes;
 use quinn::WriteError;
@@ -73,7 +73,8 @@ async fn large_call(
     exchange.await.unwrap_or(Err(Failure::Timeout))
 }
 
-/// Waits until the deadline for `bytes` of `budget`.
+/// Acquires the given number of bytes from a budget. Fails with `LaneFull` if the bytes do not
+/// become available before the deadline.
 async fn wait_for<'a>(
     link: &Connection,
     budget: &'a Budget,

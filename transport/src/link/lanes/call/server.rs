@@ -41,7 +41,8 @@ enum End {
     Refused(Frame, StreamCode),
 }
 
-/// A response, its permit, and the reply budget that it holds.
+/// A response that is ready to send. The tuple holds the frame, the call's permit from the limit on
+/// incoming calls, and, for a large reply, a share of the reply byte budget.
 type Answered = (Frame, OwnedSemaphorePermit, Option<BudgetShare>);
 
 /// Serves the calls of one stream.
@@ -91,10 +92,11 @@ struct ServedCalls<'a> {
     tasks: JoinSet<Answered>,
     /// Calls whose responses are not ready yet.
     running: HashMap<u64, AbortHandle>,
-    /// The budget held by each large reply that the caller has not confirmed, with the deadline for
-    /// confirming it.
+    /// The large replies whose receipt the caller has not confirmed yet, by call ID. Each entry
+    /// holds the reply's share of the byte budget and the deadline for the confirmation.
     untaken: HashMap<u64, (Arc<BudgetShare>, Instant)>,
-    /// A permit for the next call's response, if one had to be waited for.
+    /// A permit to handle the next incoming call. This is set when the read loop had to wait for a
+    /// permit.
     permit: Option<OwnedSemaphorePermit>,
     /// The time at which data last arrived.
     arrived: Instant,
@@ -187,7 +189,8 @@ impl<'a> ServedCalls<'a> {
         known.or_else(|| Some((*header, deadline(header, self.arrived))))
     }
 
-    /// Handles received frames for as long as response permits are available.
+    /// Handles the received frames in order. Stops early if a call cannot get a permit, because too
+    /// many responses are outstanding.
     fn take_all(&mut self, frames: &mut VecDeque<Frame>) -> Result<(), End> {
         while let Some(frame) = frames.front() {
             let id = frame.header.id;
@@ -239,8 +242,8 @@ impl<'a> ServedCalls<'a> {
         Ok(())
     }
 
-    /// Sends a response that is ready. If a large reply must wait for budget, it does so in its own
-    /// task so that other calls are not delayed.
+    /// Queues a response that is ready. If a large reply has to wait for room in the reply byte
+    /// budget, it waits in a separate task so that other calls are not delayed.
     fn reply(&mut self, frame: Frame, permit: OwnedSemaphorePermit) {
         let frame = fitting_caller(self.link, frame);
         if !needs_budget(&frame) {
@@ -252,7 +255,8 @@ impl<'a> ServedCalls<'a> {
         }
     }
 
-    /// Spawns a task that waits for a response and, if the response is large, for its budget.
+    /// Spawns a task that waits for a call's response. If the response is large, the task also
+    /// acquires bytes for it from the reply budget.
     fn spawn(
         &mut self,
         id: u64,
@@ -304,7 +308,8 @@ fn unreadable(error: &FrameError) -> End {
     }
 }
 
-/// Replaces a reply above the caller's size limit with a refusal, because it would end the stream.
+/// Returns the reply unchanged if it is within the caller's size limit, and otherwise returns a
+/// `TooLarge` refusal. The caller would end the stream if it received an oversized reply.
 fn fitting_caller(link: &Connection, frame: Frame) -> Frame {
     let limit = link.handshake.frame_bytes_max;
     fitting(frame, limit, |size| {

@@ -1,9 +1,9 @@
 //! The per-connection state of the Call lane: call counts and the pool of idle streams.
 //!
-//! One group may use at most three quarters of the calls in flight, so that requests forwarded to a
-//! group without a quorum cannot fill the lane. To avoid a lock, groups are hashed into 64 buckets,
-//! and groups in the same bucket share the limit. Large calls may use only part of the lane's byte
-//! budget, because each holds its bytes until it gets a response.
+//! One group may use at most three quarters of the limit on calls in flight, so that requests
+//! forwarded to a group without a quorum cannot fill the lane. To avoid a lock, groups are hashed
+//! into 64 buckets, and groups in the same bucket share the limit. Large calls may use only part of
+//! the lane's byte budget, because a call holds its share of the budget until its response arrives.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -57,13 +57,15 @@ impl Drop for CallStream {
 #[derive(Debug)]
 pub(crate) struct Calls {
     pub(crate) in_flight: AtomicUsize,
-    /// Calls in flight per group bucket. A map would need a lock for every call.
+    /// The number of outgoing calls in flight for each hash bucket of groups. Buckets are used
+    /// because a map with one entry per group would need a lock for every call.
     of_groups: [AtomicUsize; GROUP_BUCKETS],
     pub(crate) shared: CallQueue,
     pub(crate) idle: Mutex<Vec<CallStream>>,
     /// The part of the lane's budget that outgoing large calls may use.
     pub(crate) large_budget: Budget,
-    /// Incoming calls that are running, or whose large replies are waiting for budget.
+    /// Tracks the incoming calls whose handlers are running, or whose large replies are waiting for
+    /// room in the reply byte budget.
     pub(crate) running: TaskTracker,
     /// Permits for incoming calls, each held until the response has been written.
     pub(crate) answers: Arc<Semaphore>,
@@ -82,7 +84,8 @@ impl Calls {
         }
     }
 
-    /// Returns the counter of outgoing calls in flight for the group's bucket.
+    /// Returns the counter of outgoing calls in flight for a group. Groups that hash to the same
+    /// bucket share one counter.
     pub(crate) fn of_group(&self, group: GroupId) -> &AtomicUsize {
         // This hash spreads consecutive IDs as well as IDs that differ only in their upper bits.
         let hash = group.get().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;

@@ -24,14 +24,15 @@ pub(crate) struct Progress {
     pub(crate) due: Notify,
 }
 
-/// The incoming bytes of a snapshot transfer. Yields exactly the announced number of bytes, or an
-/// error.
+/// A reader for the incoming bytes of a snapshot transfer. It yields exactly the number of bytes
+/// that the sender announced, or an error.
 ///
-/// Reading releases the sender's byte budget, so read no faster than you can store the data.
-/// Dropping the body stops the sender.
+/// Reading from the body allows the sender to send more data, so read no faster than you can store
+/// the data. Dropping the body stops the sender.
 pub struct SnapshotStreamBody {
     length: u64,
-    /// The bytes that arrived with the head frame, followed by the rest of the stream.
+    /// The snapshot's bytes. The bytes that arrived together with the first frame come first,
+    /// followed by the rest of the stream.
     bytes: Take<Chain<Cursor<Bytes>, RecvStream>>,
     progress: Arc<Progress>,
     counters: Arc<Counters>,

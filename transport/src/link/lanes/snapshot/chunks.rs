@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-/// The chunks written to the stream, oldest first. Holds no more than were in flight together.
+/// A pool of the chunks that have been written to a stream, oldest first, kept so that their
+/// buffers can be reused. The pool never holds more chunks than were in flight at the same time.
 #[derive(Debug, Default)]
 pub(crate) struct Chunks(VecDeque<Bytes>);
 

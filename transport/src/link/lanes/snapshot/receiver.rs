@@ -1,7 +1,7 @@
 //! The receiving side of the Snapshot lane.
 //!
-//! The service reads bytes as fast as it can store them. Its progress is reported to the sender,
-//! which releases that much of its budget.
+//! The service reads bytes as fast as it can store them. The number of bytes read is reported to
+//! the sender, which may then send that many more bytes.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -55,12 +55,14 @@ pub(crate) async fn serve(
     }
 }
 
-/// Splits the body of a head frame into the transfer's length and the request body.
+/// Splits the body of a transfer's first frame into the transfer's length and the request body.
+/// Returns `None` if the body is too short to hold the length.
 pub(crate) fn split_head(mut body: Bytes) -> Option<(u64, Bytes)> {
     (body.len() >= 8).then(|| (body.get_u64(), body))
 }
 
-/// Runs the service while reporting its progress. Returns `None` if the sender aborted the
+/// Passes a snapshot transfer to its service and returns the service's response. While the service
+/// reads the data, progress reports are sent to the peer. Returns `None` if the sender aborted the
 /// transfer.
 async fn receive(
     link: &Connection,

@@ -24,7 +24,8 @@ impl SendRate {
         }
     }
 
-    /// Returns the number of bytes to send in one turn.
+    /// Returns the maximum number of snapshot bytes to send in one write. The size is smaller when
+    /// a rate limit is configured.
     pub(crate) const fn piece(&self) -> usize {
         if self.bytes_per_second == 0 {
             SNAPSHOT_CHUNK_BYTES

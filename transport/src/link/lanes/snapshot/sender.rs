@@ -1,7 +1,8 @@
-//! The sending side of the Snapshot lane. A transfer is a head frame, then raw bytes, then one
-//! response.
+//! The sending side of the Snapshot lane. A transfer consists of one initial frame (the head),
+//! followed by the snapshot's unframed bytes. The receiver then sends one response.
 //!
-//! Sent bytes count against the lane's budget until the receiver reports that it has stored them.
+//! Sent bytes count against the lane's byte budget until the receiver reports that it has stored
+//! them.
 
 use std::io;
 use std::sync::Arc;
@@ -41,12 +42,14 @@ struct FlowState {
     sent: u64,
     /// Bytes that the receiver has consumed.
     stored: u64,
-    /// The start of the stall timer, or `None` while the receiver has nothing to do. Time that the
-    /// sender spends waiting for its own budget, rate limit or source is not blamed on the peer.
+    /// The time from which the stall timeout is measured, or `None` while the receiver has nothing
+    /// to do. The timeout therefore does not run while the receiver is idle and the sender is
+    /// waiting for byte budget, for its rate limit or for source data.
     since: Option<Instant>,
     /// The time at which the receiver had all bytes and began installing them.
     installs_since: Option<Instant>,
-    /// The budget held by each chunk that is not stored yet, with the chunk's end offset.
+    /// One entry for each chunk that the receiver has not stored yet. An entry holds the chunk's
+    /// end offset and the chunk's share of the byte budget.
     shares: Vec<(u64, BudgetShare)>,
 }
 
@@ -69,7 +72,8 @@ impl Flow {
         }
     }
 
-    /// Records that `bytes` more bytes were written. They hold `share` until they are stored.
+    /// Records that a chunk of the given size was written. The chunk's share of the byte budget is
+    /// held until the receiver reports that it has stored the chunk.
     fn sent(&self, bytes: usize, share: BudgetShare) {
         self.state.send_if_modified(|state| {
             state.sent += bytes as u64;
@@ -80,9 +84,9 @@ impl Flow {
         });
     }
 
-    /// Records that the receiver has stored everything up to `offset`, which is clamped to the
-    /// bytes sent. A repeated offset counts as progress only after the last byte, when the receiver
-    /// is installing the snapshot (L8).
+    /// Records the receiver's report that it has stored all bytes up to `offset`. The offset is
+    /// clamped to the number of bytes sent. A report that repeats an offset counts as progress only
+    /// once all bytes are stored, because the receiver is then installing the snapshot (L8).
     fn stored(&self, offset: u64) {
         let moved = self.state.send_if_modified(|state| {
             let offset = offset.min(state.sent);
@@ -164,11 +168,11 @@ fn head_frame(request: Request, length: u64, limit: Duration) -> Frame {
     frame
 }
 
-/// Runs the writer, the response reader and the stall watchdog concurrently until the response
-/// arrives or one of them fails.
+/// Runs three futures concurrently: the snapshot writer, the response reader and the stall timer.
+/// Returns the response, or the first failure.
 ///
-/// Each is polled only when it has been woken. quinn holds the connection lock while sending, so a
-/// needless poll could block the thread on that lock.
+/// Each future is polled only when it has been woken. quinn holds the connection lock while
+/// sending, so a needless poll could block the thread on that lock.
 async fn drive(
     writer: impl Future<Output = Result<(), Failure>> + Send,
     answer: impl Future<Output = Result<Bytes, Failure>> + Send,
@@ -261,12 +265,14 @@ async fn read_answer(
     }
 }
 
-/// Returns a timeout once the peer has had work to do but made no progress for `stall_limit`.
+/// Watches a transfer, and returns a timeout failure once the peer has had work to do but has made
+/// no progress for `stall_limit`.
 ///
-/// Releases the transfer's `permits` once the peer has been installing for half of `stall_limit`. A
-/// hung state machine keeps reporting progress forever, while other transfers wait at most
-/// `stall_limit` for a permit. The permits are not released sooner, because they also limit how
-/// many snapshots a peer has received but not installed.
+/// This also releases the transfer's concurrency permits once the peer has been installing the
+/// snapshot for half of `stall_limit`. A peer with a hung state machine keeps reporting progress
+/// forever, and other transfers wait at most `stall_limit` for a permit. The permits are not
+/// released sooner, because they also limit how many snapshots a peer has received but not
+/// installed.
 async fn watch_progress(flow: &Flow, stall_limit: Duration, permits: impl Send) -> Failure {
     let (mut permits, mut changes) = (Some(permits), flow.state.subscribe());
     loop {

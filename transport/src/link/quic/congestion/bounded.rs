@@ -11,7 +11,7 @@ use quinn_proto::RttEstimator;
 use super::window_cap::{Limit, WindowCap};
 use crate::limits::UDP_PAYLOAD_BYTES_MAX;
 
-/// A factory for bounded CUBIC controllers.
+/// A factory for CUBIC congestion controllers whose window has an upper and a lower bound.
 #[derive(Clone, Debug)]
 pub(crate) struct BoundedCubic {
     cubic: Arc<CubicConfig>,
@@ -41,29 +41,35 @@ impl ControllerFactory for BoundedCubic {
     }
 }
 
-/// A window that disables pacing. quinn does not pace a window that exceeds 32 bits.
+/// A congestion window value that is reported to quinn in order to disable pacing. quinn does not
+/// pace packets if the window does not fit in 32 bits.
 const UNPACED_WINDOW: u64 = 1 << 32;
 
-/// The number of acknowledged bytes that raise the floor by one byte. Each lost byte lowers it by
-/// one, so the floor is stable at a loss rate of 1 in 17.
+/// The number of bytes that must be acknowledged to raise the lower bound of the congestion window
+/// by one byte. Each lost byte lowers the bound by one byte, so the bound stays constant when 1
+/// packet in 17 is lost.
 const ARRIVED_PER_LOST: u64 = 16;
 
-/// The lower bound on the window, which isolated packet losses do not reduce for long.
+/// The lower bound of the congestion window. Isolated packet losses reduce this bound only briefly.
 ///
-/// CUBIC treats every loss as a queue overflow. On a path with 1% random loss, it settles at about
-/// a dozen packets for all groups together, so even groups that lost nothing must wait.
+/// CUBIC treats every loss as a queue overflow. On a path with 1% random loss, its window settles
+/// at about a dozen packets for all groups together. Even groups that lost no packets must then
+/// wait.
 ///
-/// The floor starts at the initial window: what is safe to send into an unknown path is also safe
-/// to send once per round trip later. It is a window rather than a rate, so a growing queue still
-/// slows the sender, and CUBIC still reacts to every loss above the floor. A congested path loses
-/// more than isolated packets, which lowers the floor until at most 1 packet in 17 is lost.
-/// Persistent congestion, where everything is lost for three probe timeouts, resets the floor to
-/// zero as RFC 9002 (7.6.2) requires.
+/// The bound starts at the initial window. That amount of data is considered safe to send into an
+/// unknown path, so it is also safe to send once per round trip later. Because the bound is a
+/// window and not a rate, a growing queue still slows the sender. CUBIC also still reacts to every
+/// loss while its window is above the bound.
+///
+/// A congested path loses many packets, which lowers the bound until at most 1 packet in 17 is
+/// lost. Persistent congestion, where all packets are lost for three probe timeouts, resets the
+/// bound to zero as RFC 9002 (7.6.2) requires.
 #[derive(Clone, Copy, Debug)]
 struct Floor {
     full: u64,
     now: u64,
-    /// Acknowledged bytes that have not raised the floor yet.
+    /// The number of acknowledged bytes that are left over because they were too few to raise the
+    /// lower bound by another byte.
     arrived: u64,
 }
 
@@ -98,12 +104,14 @@ struct Bounded {
     cubic: Cubic,
     floor: Floor,
     cap: WindowCap,
-    /// Bytes in flight: the number at the last acknowledgement plus the bytes sent since.
+    /// The number of bytes in flight. This is the number reported with the last acknowledgement,
+    /// plus the bytes sent since then.
     in_flight: u64,
 }
 
 impl Bounded {
-    /// Returns the loss-based window, which is CUBIC's window or the floor, whichever is larger.
+    /// Returns the congestion window before the upper bound is applied. This is CUBIC's window or
+    /// the lower bound, whichever is larger.
     fn left(&self) -> u64 {
         self.cubic.window().max(self.floor.now)
     }
@@ -192,9 +200,12 @@ impl Controller for Bounded {
         self.cubic.on_mtu_update(new_mtu);
     }
 
-    /// Returns the window, or a value that disables pacing if the path is short and a full send
-    /// still fits. The margin is needed because quinn asks before each packet, but reports sent
-    /// bytes only after a whole send.
+    /// Returns the congestion window to report to quinn.
+    ///
+    /// On a low-latency path, this returns a very large value that disables pacing, as long as one
+    /// more maximum-size send fits in the real window. That margin is needed because quinn queries
+    /// the window before each packet, but reports the sent bytes only after a whole batch of
+    /// packets.
     fn window(&self) -> u64 {
         let allowed = self.allowed();
         let after_a_send = self.in_flight.saturating_add(UDP_PAYLOAD_BYTES_MAX as u64);
@@ -240,7 +251,7 @@ mod tests {
         (Arc::new(BoundedCubic::new(INITIAL)).build(now, MTU), now)
     }
 
-    /// Returns a controller for an empty path with the given round-trip time.
+    /// Returns a congestion controller for an uncongested path with the given round-trip time.
     fn empty(min_rtt: Duration) -> Box<Bounded> {
         let (controller, start) = controller();
         assert_eq!(
@@ -262,7 +273,7 @@ mod tests {
         assert_eq!(short.metrics().congestion_window, INITIAL);
     }
 
-    /// Pacing is disabled only while one more full send fits in the window.
+    /// Pacing is disabled only while the congestion window has room for one more maximum-size send.
     #[test]
     fn window_is_enforced_without_pacing() {
         let mut short = empty(MS);

@@ -1,9 +1,11 @@
-//! Combines the transmits of a busy connection into one system call.
+//! Combines several of quinn's transmits (groups of datagrams) from a busy connection into one
+//! system call.
 //!
 //! quinn passes at most ten datagrams to the socket at a time, or seven if jumbo frames are
-//! enabled. Segmentation offload can handle 45 ordinary datagrams at almost the same cost, on both
-//! sides. A full transmit is therefore held until the connection's current poll ends, and later
-//! transmits are appended to it. No datagram waits for a later poll unless the socket is full.
+//! enabled. Segmentation offload can handle 45 ordinary datagrams at almost the same cost, for both
+//! the sender and the receiver. A full transmit is therefore held back until the current poll of
+//! the connection's task ends, and later transmits are appended to it. No datagram waits for a
+//! later poll unless the socket's send buffer is full.
 
 use std::cell::RefCell;
 use std::io;
@@ -18,8 +20,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::limits::UDP_PAYLOAD_BYTES_MAX;
 
-/// The maximum number of consecutive polls of a connection while its batch has room. quinn ends
-/// each poll after 20 datagrams.
+/// The maximum number of times in a row that a connection's task is polled to fill one batch of
+/// datagrams. More than one poll is useful because quinn stops after sending 20 datagrams per poll.
 const POLLS_MAX: usize = 2;
 
 tokio::task_local! {
@@ -31,11 +33,13 @@ tokio::task_local! {
 #[derive(Debug)]
 pub(super) struct OpenSocket {
     pub(super) inner: Arc<dyn AsyncUdpSocket>,
-    /// Declared last, so that it is dropped after the socket.
+    /// A token that makes a shutdown wait for this socket. The field is declared last, so that the
+    /// token is dropped after the socket.
     pub(super) held: TaskTrackerToken,
 }
 
-/// Datagrams with the same size and destination. The last one may be shorter.
+/// A batch of datagrams to send in one system call. All datagrams have the same destination and the
+/// same size, except that the last datagram may be shorter.
 struct Batch {
     socket: Arc<OpenSocket>,
     destination: SocketAddr,
@@ -47,8 +51,9 @@ struct Batch {
 }
 
 impl Batch {
-    /// Starts a batch from a transmit of full segments, if another transmit of that size would also
-    /// fit.
+    /// Starts a new batch with the datagrams of `transmit`. Returns `None` if batching would not
+    /// help, because the transmit does not consist of full-size segments or a second transmit of
+    /// the same size would not fit.
     fn begin(socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> Option<Self> {
         let (segment_size, bytes) = (transmit.segment_size?, transmit.contents.len());
         let bytes_max = segment_size.saturating_mul(socket.inner.max_transmit_segments());
@@ -74,8 +79,9 @@ impl Batch {
         held.is_multiple_of(self.segment_size) && held + bytes <= self.bytes_max
     }
 
-    /// Appends a transmit if all its datagrams would be sent unchanged. Returns whether it was
-    /// appended.
+    /// Appends the datagrams of `transmit` to the batch, and returns whether that was possible. The
+    /// datagrams must fit, have the same addresses and ECN marking as the batch, and keep their
+    /// boundaries when split at the batch's segment size.
     fn join(&mut self, transmit: &Transmit<'_>) -> bool {
         let bytes = transmit.contents.len();
         let way = (transmit.destination, transmit.ecn, transmit.src_ip);
@@ -161,8 +167,8 @@ impl SendBatching {
         polled
     }
 
-    /// Sends a batch once the socket is writable. Errors amount to packet loss, which quinn detects
-    /// by itself.
+    /// Tries to send a batch, and returns `Pending` if the socket is not writable yet. A send error
+    /// has the same effect as packet loss, which quinn detects by itself.
     fn poll_send(&mut self, context: &mut Context<'_>, batch: &Batch) -> Poll<io::Result<()>> {
         loop {
             match batch.try_send() {

@@ -1,88 +1,105 @@
-//! A delay-based cap on the bytes in flight, so that urgent data does not wait behind a long queue.
+//! A delay-based cap on the congestion window, so that urgent data does not wait behind a long
+//! queue on the network path.
 //!
-//! The cap estimates the path's bandwidth from recent acknowledgements, and its base delay from the
-//! recent minimum round-trip time (RTT). Any data in flight beyond the product of the two is
-//! queued. The cap allows a queue of 0.5 or 2 ms, or slightly more on long paths, and never falls
-//! below the initial window. There is no cap until a queue has been observed.
+//! The path's bandwidth is estimated from recent acknowledgements, and its base delay from the
+//! recent minimum round-trip time (RTT). Any data in flight beyond the product of these two values
+//! is waiting in a queue. The cap allows a queueing delay of 0.5 ms or 2 ms, or slightly more on
+//! high-latency paths. The cap never falls below the initial window, and does not apply until a
+//! queue has been observed.
 //!
-//! If a queue persists even though the sender has slowed down, the sender drains its own share for
-//! one round. Any delay that remains is treated as noise from then on, because it comes from other
-//! senders or from jitter.
+//! If a queue persists even though the sender has slowed down, the sender sends less for one
+//! measurement round, so that its own packets leave the queue. Any delay that remains must come
+//! from other senders or from jitter, and is ignored from then on.
 
 use std::time::{Duration, Instant};
 
-/// The queueing delay allowed on a paced path. 2 ms is one of quinn's bursts. A shorter queue would
-/// run empty while the sender sleeps between bursts.
+/// The queueing delay that is allowed on a path whose packets are paced. quinn sends paced packets
+/// in bursts of 2 ms. A shorter queue would run empty while the sender sleeps between bursts.
 pub(super) const QUEUE_MIN: Duration = Duration::from_millis(2);
 
-/// The lowest minimum RTT at which packets are paced.
+/// Packets are paced only if the path's minimum round-trip time is at least this long.
 ///
-/// quinn sends 2 ms bursts and sleeps in between, using timers that fire up to a millisecond late.
-/// On a shorter path, one burst is the whole window and arrives long before the timer fires, so the
-/// sender would spend much of its time asleep. On such paths, acknowledgements alone drive sending.
+/// quinn sends bursts of 2 ms and sleeps in between, using timers that fire up to a millisecond
+/// late. On a path with a shorter round-trip time, one burst is the whole window and arrives long
+/// before the timer fires. The sender would then spend much of its time asleep. On such paths,
+/// arriving acknowledgements alone determine when more data is sent.
 pub(super) const PACED_RTT_MIN: Duration = Duration::from_millis(2);
 
 /// The queueing delay allowed on an unpaced path. A longer queue delays heartbeats without
 /// improving throughput.
 const QUEUE_UNPACED: Duration = Duration::from_micros(500);
 
-/// On long paths, the allowed queueing delay is the RTT divided by this, such as 3 ms at 100 ms.
-/// Pacing timers have millisecond resolution, and their bursts must not be mistaken for a queue.
+/// The divisor that determines the allowed queueing delay on high-latency paths. The allowed delay
+/// is the round-trip time divided by this value, for example 3 ms on a 100 ms path. The allowance
+/// is needed because pacing timers have millisecond resolution, and the resulting bursts must not
+/// be mistaken for a queue.
 const QUEUE_PART: u32 = 32;
 
-/// The number of consecutive late acknowledgements that indicate a queue. At 10 packets per
-/// acknowledgement, this is 80 packets. A single late one may just be a scheduling delay.
+/// The number of consecutive delayed acknowledgements after which the path is assumed to have a
+/// queue. At 10 packets per acknowledgement, this is 80 packets. A single delayed acknowledgement
+/// may just be caused by thread scheduling.
 const LATE_MAX: u32 = 8;
 
-/// The minimum duration of a round, over which bandwidth is measured. A thread that had to wait for
-/// a CPU processes its backlog in a burst, which would inflate a shorter measurement.
+/// The minimum duration of one bandwidth measurement (a round). A thread that had to wait for a CPU
+/// processes its backlog in a burst, which would inflate the result of a shorter measurement.
 const ROUND_MIN: Duration = Duration::from_millis(10);
 
-/// The period of the bandwidth estimate. A sample expires after one to two periods.
+/// The interval at which old bandwidth samples are discarded. A sample is kept for between one and
+/// two intervals.
 const RATE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The period of the minimum RTT estimate. At the end of each period, the queue is drained for one
-/// round trip, so that a standing queue is not mistaken for a longer path.
+/// The interval at which old samples of the minimum round-trip time are discarded. At the end of
+/// each interval, the sender lets the path's queue drain for one round trip. Otherwise, a permanent
+/// queue would be mistaken for a higher base latency.
 const RTT_PERIOD: Duration = Duration::from_secs(10);
 
-/// After each round without a queue, the cap grows by at least itself divided by this. At an RTT of
-/// 100 ms, that adds 0.8 ms, which is less than the allowed queue.
+/// The divisor that determines the minimum growth of the window cap. After each measurement round
+/// without a queue, the cap grows by at least `cap / STEP_PART`. At a round-trip time of 100 ms,
+/// one such step adds 0.8 ms of delay, which is less than the allowed queueing delay.
 const STEP_PART: u64 = 128;
 
-/// The growth step doubles after this many rounds without a queue. Adapting to twice the bandwidth
-/// then takes twenty rounds.
+/// The amount by which the window cap grows per round is doubled after this many measurement rounds
+/// without a queue. With this value, the cap adapts to a doubled bandwidth in twenty rounds.
 const DOUBLED_EVERY: u32 = 4;
 
-/// The fraction of the cap that a round must deliver for the cap to grow.
+/// The window cap grows only if at least this fraction of the cap was acknowledged during a
+/// measurement round.
 ///
-/// A round can reach the cap without filling it, because a receiver that is slower than the path
-/// grants credit in bursts. Growing the cap then would only add a queue and delay heartbeats.
+/// A sender can briefly reach the cap without using most of it, because a receiver that is slower
+/// than the path grants flow control credit in bursts. Growing the cap in that case would only add
+/// a queue and delay heartbeats.
 const FILLED_PART: (u64, u64) = (3, 4);
 
-/// The fraction of the best rate below which a persistent queue is investigated. A correct
-/// reduction shortens the queue without lowering the rate, so a lower rate suggests that this
-/// sender is not causing the queue.
+/// If a queue persists while throughput falls below this fraction of the best measured throughput,
+/// the sender checks whether it really causes the queue. Lowering the window cap should shorten the
+/// queue without lowering throughput. Lower throughput therefore suggests that the delay has
+/// another cause.
 const BEST_PART: (u64, u64) = (9, 10);
 
-/// quinn paces packets at 5/4 of a window per round trip (RFC 9002, 7.7). A burst smaller than the
-/// window is limited only by pacing, so it would exceed the path's rate. The cap of a bursty sender
-/// is therefore divided by this factor.
+/// The factor by which quinn's pacing rate exceeds one window per round trip, which is 5/4 (RFC
+/// 9002, 7.7). A burst that is smaller than the window is limited only by pacing, so it would be
+/// sent faster than the path can carry it. To compensate, the window cap of a bursty sender is
+/// divided by this factor.
 const PACING_GAIN: (u64, u64) = (5, 4);
 
-/// The lowest minimum RTT at which bursts get special treatment. A burst queues for at most a fifth
-/// of the RTT, which on shorter paths is within [`QUEUE_MIN`].
+/// The window cap is reduced for a bursty sender only if the path's minimum round-trip time is at
+/// least this long. A burst is queued for at most a fifth of the round-trip time. On paths with
+/// lower latency, that delay is already within [`QUEUE_MIN`].
 const BURSTS_RTT_MIN: Duration = Duration::from_millis(10);
 
-/// The phase of the check for whether this sender causes the delay. The delay may instead come from
-/// other senders or from jitter, and reacting to that would slow the sender down indefinitely.
+/// The current step of a test that determines whether this sender causes the observed queueing
+/// delay. The delay may instead come from other senders or from jitter. Reacting to such delay
+/// would slow the sender down indefinitely.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Look {
     #[default]
     No,
-    /// For this round, the bytes in flight are limited to the given number, which is less than the
-    /// path holds, so that this sender's queue drains.
+    /// The sender is letting its own packets drain from the path's queue. For one measurement
+    /// round, the bytes in flight are limited to the given number, which is less than the path can
+    /// hold without queueing.
     Draining(u64),
-    /// Any delay measured in this round is not caused by this sender.
+    /// The sender is measuring the delay that remains after its own packets have drained from the
+    /// queue. That delay must have another cause.
     Looking,
 }
 
@@ -91,7 +108,7 @@ enum Look {
 pub(super) enum Limit {
     /// The sender has nothing more to send.
     Nothing,
-    /// A limit other than the cap.
+    /// The sender is held back by the loss-based congestion window, not by the delay-based cap.
     Other,
     WindowCap,
 }
@@ -101,28 +118,31 @@ pub(super) enum Limit {
 pub(super) struct WindowCap {
     /// The lowest value that the cap can have.
     floor: u64,
-    /// The minimum RTT of the current and the previous period.
+    /// The minimum round-trip time seen in the current sampling period and in the previous period.
     min_rtt: [Duration; 2],
     min_rtt_since: Option<Instant>,
-    /// The highest rate of the current and the previous period, in bytes per second.
+    /// The highest delivery rate seen in the current sampling period and in the previous period, in
+    /// bytes per second.
     rate: [u64; 2],
     rate_since: Option<Instant>,
     round: Round,
-    /// Whether the previous round was [`Round::full`].
+    /// Whether the sender had more data than it was allowed to send during the previous measurement
+    /// round (see [`Round::full`]).
     was_full: bool,
-    /// Whether the sender has recently been both idle and limited, which means that it sends in
-    /// bursts.
+    /// Whether the sender sends in bursts. This is assumed if it has recently been idle at some
+    /// times and held back by its window at other times.
     in_bursts: bool,
     /// The number of the last packet sent.
     sent: u64,
     /// The RTT of the newest packet in the acknowledgement being processed.
     newest: Option<Duration>,
-    /// The number of consecutive late acknowledgements.
+    /// The number of consecutive acknowledgements that were delayed by more than the allowed
+    /// queueing delay.
     late: u32,
-    /// The packet that must be acknowledged before the next reduction, because the last one has no
-    /// visible effect until then.
+    /// The number of the packet that must be acknowledged before the cap may be reduced again.
+    /// Until then, the effect of the previous reduction cannot be measured.
     cut_at: u64,
-    /// The time of the last reduction.
+    /// The time at which the cap was last reduced because of a queue.
     cut_since: Option<Instant>,
     /// The cap in bytes, or `None` until a queue has been observed.
     allowed: Option<u64>,
@@ -130,12 +150,14 @@ pub(super) struct WindowCap {
     step: u64,
     /// The number of rounds since a queue was last observed.
     clean: u32,
-    /// The extra delay last measured while this sender's own queue was drained.
+    /// The extra delay that is not caused by this sender. It was last measured while the sender's
+    /// own packets had drained from the queue.
     noise: Duration,
-    /// The highest rate since `noise` was measured.
+    /// The highest delivery rate, in bytes per second, since `noise` was last measured.
     best: u64,
     look: Look,
-    /// Whether to drain the queue at the end of this round, because an RTT period has ended.
+    /// Whether to let the path's queue drain after the current measurement round. This is set when
+    /// a sampling period for the minimum round-trip time ends.
     due: bool,
 }
 
@@ -151,7 +173,8 @@ struct Round {
     count: u32,
     /// Whether the sender had more to send than it was allowed to.
     full: bool,
-    /// Whether the sender had nothing to send while a long path was half empty.
+    /// Whether the sender ran out of data during the round while a high-latency path was less than
+    /// half full.
     idle: bool,
     /// Whether the cap, rather than another limit, held the sender back.
     held: bool,
@@ -167,8 +190,8 @@ impl WindowCap {
         }
     }
 
-    /// Returns the number of bytes that may be in flight, or `u64::MAX` if no queue has been
-    /// observed.
+    /// Returns the current cap on the bytes in flight, or `u64::MAX` if no queue has been observed
+    /// on the path yet.
     pub(super) fn bytes(&self) -> u64 {
         let Some(allowed) = self.allowed else {
             return u64::MAX;
@@ -189,15 +212,17 @@ impl WindowCap {
         self.sent = packet;
     }
 
-    /// Records the acknowledgement of `bytes` bytes that were sent at `sent`.
+    /// Records that a packet was acknowledged. `bytes` is the packet's size, and `sent` is the time
+    /// at which the packet was sent.
     pub(super) fn acknowledged(&mut self, now: Instant, sent: Instant, bytes: u64) {
         self.round.acknowledged = self.round.acknowledged.saturating_add(bytes);
         let trip = now.saturating_duration_since(sent);
         self.newest = Some(self.newest.map_or(trip, |newest| newest.min(trip)));
     }
 
-    /// Finishes processing an acknowledgement. `in_flight` is the number of bytes still in flight,
-    /// `packet` is the highest acknowledged packet, and `limit` is what limits the sender.
+    /// Updates the cap after all packets in an acknowledgement have been recorded. `in_flight` is
+    /// the number of bytes still in flight, `packet` is the highest acknowledged packet number, and
+    /// `limit` indicates what currently holds the sender back.
     pub(super) fn ended(&mut self, now: Instant, in_flight: u64, packet: u64, limit: Limit) {
         let waits = limit != Limit::Nothing;
         let Some(trip) = self.newest.take() else {
@@ -239,7 +264,8 @@ impl WindowCap {
         }
     }
 
-    /// Returns whether a long path is less than half full without having been drained on purpose.
+    /// Returns whether the bytes in flight fill less than half of a high-latency path. Returns
+    /// `false` while the sender is deliberately letting the path's queue drain.
     fn is_half_empty(&self, in_flight: u64) -> bool {
         let is_known = self.allowed.is_some() && self.look == Look::No;
         is_known && self.min_rtt() >= BURSTS_RTT_MIN && in_flight < self.carried(Duration::ZERO) / 2
@@ -255,8 +281,9 @@ impl WindowCap {
         };
     }
 
-    /// Checks, at the end of a round, whether reductions have slowed the sender without removing
-    /// the queue.
+    /// Advances the test for queueing delay that this sender does not cause. This is called at the
+    /// end of each measurement round. A test starts periodically, and also when reducing the cap
+    /// has slowed the sender without removing the queue.
     fn look(&mut self, elapsed: Duration) {
         let rate = self.rate();
         self.best = self.best.max(rate);
@@ -295,10 +322,10 @@ impl WindowCap {
     /// Lowers the cap to `window` after a packet loss. `sent` is the send time of the last lost
     /// packet.
     ///
-    /// Packets sent before the last reduction are ignored, because that reduction already covers
-    /// them: slow start overflows the path's queue one round trip after the queue is detected.
-    /// Reacting twice would leave a third of the path unused, and the growing steps that refill it
-    /// would then overshoot.
+    /// The loss is ignored if the packet was sent before the last reduction of the cap, because
+    /// that reduction already addressed the cause. This happens in slow start, which overflows the
+    /// path's queue one round trip after the queue is detected. Reducing the cap twice would leave
+    /// a third of the path's capacity unused, and the cap would then overshoot while growing back.
     pub(super) fn lost(&mut self, sent: Instant, window: u64) {
         let answered = self.cut_since.is_some_and(|cut| sent <= cut);
         if !answered && self.allowed.is_some_and(|allowed| allowed > window) {
@@ -334,14 +361,16 @@ impl WindowCap {
         self.queue_min().max(self.min_rtt() / QUEUE_PART) + self.noise
     }
 
-    /// Returns the number of bytes that the path delivers in the minimum RTT plus `longer`.
+    /// Returns the number of bytes that the path delivers at its estimated bandwidth during the
+    /// minimum round-trip time plus the extra duration `longer`.
     fn carried(&self, longer: Duration) -> u64 {
         let time = self.min_rtt().saturating_add(longer);
         let bytes = u128::from(self.rate()) * time.as_micros() / 1_000_000;
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Records an RTT sample. Returns `true` if a period has ended.
+    /// Records a round-trip time sample. Returns `true` if this starts a new sampling period for
+    /// the minimum round-trip time.
     fn note_rtt(&mut self, now: Instant, trip: Duration) -> bool {
         let since = *self.min_rtt_since.get_or_insert(now);
         let over = now.saturating_duration_since(since) >= RTT_PERIOD;
@@ -353,8 +382,9 @@ impl WindowCap {
         over
     }
 
-    /// Records the rate of the current round. Only rounds in which the sender was `limited` expire
-    /// older samples, because an idle link's rate says nothing about the path.
+    /// Records the delivery rate of the current measurement round. Older samples are discarded only
+    /// if `limited` is true, which means that the sender had more data than it was allowed to send.
+    /// The rate of an idle link does not reflect the path's bandwidth.
     fn note_rate(&mut self, now: Instant, elapsed: Duration, limited: bool) {
         let rate = per_second(self.round.acknowledged, elapsed);
         let since = *self.rate_since.get_or_insert(now);
@@ -374,9 +404,12 @@ impl WindowCap {
         (self.cut_at, self.cut_since) = (self.sent, Some(now));
     }
 
-    /// Raises the cap after a round without a queue, using steps that start small and double. An
-    /// unused cap does not grow, because it would allow an arbitrarily long queue once the other
-    /// limit is lifted.
+    /// Raises the cap after a measurement round in which no queue was observed. The increase starts
+    /// small and doubles every few rounds.
+    ///
+    /// The cap is not raised if the sender did not use it. Otherwise, the cap could grow without
+    /// bound while something else limits the sender, and would allow a very long queue once that
+    /// other limit is lifted.
     fn grow(&mut self) {
         let Some(allowed) = self.allowed else { return };
         let (part, whole) = FILLED_PART;

@@ -33,7 +33,8 @@ struct Path {
     /// burst has used.
     next_at: Instant,
     credit: Duration,
-    /// The packets in flight, each with its send time and acknowledgement time.
+    /// The packets in flight. Each entry holds the time at which the packet was sent and the time
+    /// at which it will be acknowledged.
     flying: VecDeque<(Instant, Instant)>,
     sent: u64,
     acknowledged: u64,
@@ -48,7 +49,8 @@ struct Path {
 #[derive(Debug)]
 struct Seen {
     bytes: u64,
-    /// The queueing delay of the last packet of each acknowledgement.
+    /// One queueing delay sample per acknowledgement, measured for the last packet that the
+    /// acknowledgement covers.
     queues: Vec<Duration>,
 }
 
@@ -109,9 +111,9 @@ impl Path {
             .mul_f64((self.random >> 40) as f64 / f64::from(1 << 24))
     }
 
-    /// Sends all packets that may be sent now, and returns the next send time if pacing is the
-    /// limit. Long paths are paced like quinn does: at 5/4 of a window per round trip, in bursts of
-    /// 2 ms.
+    /// Sends all packets that may be sent now. If pacing prevents further sending, returns the time
+    /// at which the next packet may be sent. High-latency paths are paced in the same way as in
+    /// quinn: at 5/4 of a window per round trip, in bursts of 2 ms.
     fn fill(&mut self) -> Option<Instant> {
         while self.in_flight() + PACKET <= self.may() {
             if self.now < self.next_at {
@@ -228,7 +230,8 @@ fn initial_window_is_always_allowed() {
     assert!(path.cap.bytes() < FLOOR * 5 / 4);
 }
 
-/// Doubled bandwidth is soon used, and halved bandwidth causes no lasting queue.
+/// When the path's bandwidth doubles, the sender soon uses the extra bandwidth. When the bandwidth
+/// halves, no lasting queue builds up.
 #[test]
 fn cap_adapts_to_path_changes() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
@@ -249,9 +252,9 @@ fn cap_adapts_to_path_changes() {
     assert!(seen.bytes > 34_000_000, "{}", seen.bytes);
 }
 
-/// Jitter is not a queue caused by this sender, so it must not slow the sender indefinitely. The
-/// largest jitter here exceeds the round-trip time, and no sender can reliably tell it from a
-/// queue.
+/// Jitter must not be mistaken for a queue and slow the sender down indefinitely. The expected
+/// throughput is lower for the largest jitter, which exceeds the round-trip time, because no sender
+/// can reliably distinguish such jitter from a queue.
 #[test]
 fn a_path_whose_delay_varies_keeps_its_speed() {
     for (jitter, least) in [(2, 0.8), (5, 0.8), (20, 0.8), (60, 0.45)] {
@@ -264,7 +267,8 @@ fn a_path_whose_delay_varies_keeps_its_speed() {
     }
 }
 
-/// Other senders fill a queue that this sender cannot shorten by slowing down.
+/// The sender keeps its throughput when other senders cause a queue, which this sender could not
+/// shorten by slowing down.
 #[test]
 fn queue_of_other_senders_does_not_reduce_throughput() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
@@ -289,8 +293,9 @@ fn unused_cap_does_not_grow() {
     assert!(after < before * 5 / 4, "{after} of {before}");
 }
 
-/// A receiver that is slower than the path grants credit in bursts. Each burst briefly reaches the
-/// cap, but only half of the cap is delivered per round.
+/// The cap does not grow if the sender reaches it only briefly. The test simulates a slow receiver
+/// that grants flow control credit in bursts. Each burst reaches the cap, but only half of the cap
+/// is delivered per round.
 #[test]
 fn cap_reached_only_in_bursts_does_not_grow() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
@@ -308,8 +313,9 @@ fn cap_reached_only_in_bursts_does_not_grow() {
     assert!(after < before * 21 / 20, "{after} of {before}");
 }
 
-/// Returns the cap on a saturated path, and its minimum over five rounds of short bursts with an 8
-/// ms queue.
+/// Returns two values of the window cap. The first is measured on a saturated path. The second is
+/// the lowest value during five further rounds in which short bursts cause a queueing delay of 8
+/// ms.
 fn behind_bursts() -> (u64, u64) {
     let mut path = Path::new(12_500_000, 100 * MS, 16 << 20);
     path.run(Duration::from_secs(5));
@@ -329,8 +335,8 @@ fn behind_bursts() -> (u64, u64) {
     (before, least)
 }
 
-/// With a receiver that is slower than the path, bursts are paced at the path's rate and no slower.
-/// A window below the bytes in flight would delay heartbeats.
+/// When a slow receiver makes the sender bursty, the cap is lowered just enough to pace the bursts
+/// at the path's bandwidth. Lowering the window below the bytes in flight would delay heartbeats.
 #[test]
 fn bursts_that_make_a_queue_are_paced_at_the_rate_of_the_path() {
     let (before, least) = behind_bursts();
@@ -353,8 +359,8 @@ fn only_a_long_enough_path_counts_as_half_empty() {
     assert!(!is_half_empty(BURSTS_RTT_MIN - Duration::from_nanos(1)));
 }
 
-/// Losses of packets sent before a reduction come from the queue that the reduction already
-/// handled.
+/// Losing packets that were sent before the cap was reduced does not reduce the cap again, because
+/// the same queue caused both the reduction and the losses.
 #[test]
 fn one_queue_causes_only_one_reduction() {
     let mut path = Path::new(12_500_000, 100 * MS, 16 << 20);
@@ -385,8 +391,8 @@ fn idle_path_keeps_its_cap() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
-    /// On any path, the cap stays at or above the floor, no queue persists, and the bandwidth is
-    /// used.
+    /// On any simulated path, the cap never falls below its minimum, no queue persists, and the
+    /// sender uses the available bandwidth.
     #[test]
     fn any_path_is_filled_without_a_lasting_queue(
         megabits in 20_u64..4_000,
@@ -411,7 +417,7 @@ proptest! {
         prop_assert!(share > 0.9, "{share}");
     }
 
-    /// Arbitrary input never causes a panic or a cap below the floor.
+    /// Arbitrary input never causes a panic, and never lowers the cap below its minimum.
     #[test]
     fn arbitrary_input_keeps_the_cap_above_the_floor(events in prop::collection::vec((0_u64..50_000, 0_u64..50_000, any::<u64>(), any::<u64>(), any::<bool>()), 0..200)) {
         let mut cap = WindowCap::new(FLOOR);
