@@ -481,11 +481,12 @@ fn stamp_changes_when_a_file_is_replaced_by_one_of_equal_size_and_time() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("node.crt");
     let files = CredentialFiles::new(&path, &path, &path);
+    let fixed_time = fs::metadata(directory.path()).unwrap().modified().unwrap();
     let publish = |text: &str| {
         let staged = directory.path().join("staged");
         fs::write(&staged, text).unwrap();
         let file = fs::File::options().write(true).open(&staged).unwrap();
-        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        file.set_modified(fixed_time).unwrap();
         fs::rename(staged, &path).unwrap();
         files.stamp()
     };

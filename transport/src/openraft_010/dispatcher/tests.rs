@@ -530,7 +530,7 @@ async fn method_sent_as_the_wrong_request_kind_is_unknown() {
         method::APPEND,
         method::SNAPSHOT,
         method::APPEND_NAMED,
-        10,
+        11,
         u16::MAX,
     ] {
         let refusal = follower.call(1, method, Bytes::new()).await.unwrap_err();
