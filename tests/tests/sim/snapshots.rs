@@ -9,7 +9,7 @@ use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{SnapshotResponse, VoteRequest};
 use openraft::storage::Snapshot;
 use openraft::testing::log_id;
-use openraft::type_config::alias::CommittedLeaderIdOf;
+use openraft::type_config::alias::SnapshotOf;
 use openraft::{BasicNode, RaftNetworkFactory, SnapshotMeta, Vote};
 use quicraft_tests::raft::TypeConfig;
 use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimNode, SimSpec};
@@ -196,7 +196,7 @@ async fn a_snapshot_survives_a_restart_of_its_receiver() {
 }
 
 /// Returns a snapshot for the test state machine that holds one 8 MiB command.
-fn one_command(byte: u8) -> Snapshot<CommittedLeaderIdOf<TypeConfig>, u64, BasicNode, Data> {
+fn one_command(byte: u8) -> SnapshotOf<TypeConfig, Data> {
     let command = vec![byte; usize::try_from(8 * MIB).expect("the value fits")];
     let mut bytes = Vec::new();
     bytes.put_u64(1_000);
