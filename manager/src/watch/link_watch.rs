@@ -35,7 +35,7 @@ struct PeerTrack {
 struct TimingTrack {
     /// The warning as it was last emitted.
     raised: Option<TimingWarning>,
-    /// The warning for the latest round-trip measurement.
+    /// Set if the latest measured round trip is too long for the configured Raft timeouts.
     current: Option<TimingWarning>,
 }
 

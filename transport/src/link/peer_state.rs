@@ -374,7 +374,7 @@ impl PeerState {
         lock(&self.connections).clone()
     }
 
-    /// Returns the adopted connection with this ID, if it is still open.
+    /// Returns the connection with this ID, if it has completed its handshake and is still open.
     pub(crate) fn connection(&self, id: ConnectionId) -> Option<Arc<Connection>> {
         let connections = lock(&self.connections);
         let found = connections.iter().find(|connection| connection.id() == id);

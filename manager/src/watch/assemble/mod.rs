@@ -66,7 +66,7 @@ fn nodes(
     ids.into_iter().map(view).collect()
 }
 
-/// Each node's report of one group, by node ID.
+/// The reports that the nodes have sent about the same group, by node ID.
 type Reports<'a> = BTreeMap<u64, &'a GroupReport>;
 
 fn groups(reports: &BTreeMap<u64, Result<NodeReport, String>>, meta: &MetaState) -> Vec<GroupView> {

@@ -111,8 +111,8 @@ impl SendQueue {
         wake_writer(queue);
     }
 
-    /// Adds a frame like `push`, but without waking the writer. Use this only from the writer's own
-    /// task, when the writer is polled next.
+    /// Adds a frame like `push`, but without waking the writer. Call this only from the task that
+    /// polls the writer, and poll the writer afterwards.
     pub(crate) fn put(&self, frame: Frame, hold: Option<Hold>) {
         lock(&self.queue).push(frame, hold);
     }

@@ -40,7 +40,7 @@ struct Path {
     acknowledged: u64,
     /// The loss-based window, which grows by slow start up to the ceiling.
     window: u64,
-    /// Whether simulated losses keep `window` from growing.
+    /// If set, the model simulates packet loss, so `window` does not grow.
     losing: bool,
     cap: WindowCap,
 }
