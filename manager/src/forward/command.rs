@@ -101,9 +101,12 @@ fn unsendable(error: CodecError) -> MemberError {
 #[cfg(test)]
 mod tests {
     use openraft::impls::leader_id_adv::LeaderId;
-    use openraft::{Entry, EntryPayload, LogId};
+    use openraft::type_config::alias::EntryPayloadOf;
+    use openraft::{Entry, LogId};
 
     use super::*;
+
+    openraft::declare_raft_types!(Types: D = String, R = (), Node = ());
 
     fn size(value: &(impl Serialize + DeserializeOwned), form: ValueForm) -> usize {
         encode_value(value, form, usize::MAX, &mut BytesMut::new()).unwrap()
@@ -120,7 +123,7 @@ mod tests {
             let command_size = size(&command, form);
             let entry = Entry {
                 log_id: LogId::new(leader, u64::MAX),
-                payload: EntryPayload::<String, u64, ()>::Normal(command),
+                payload: EntryPayloadOf::<Types>::Normal(command),
             };
             let overhead = size(&entry, form) - command_size;
             assert!(overhead <= entry_overhead(form), "{overhead}");
