@@ -72,13 +72,17 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         let Some(target) = self.id_of(to) else {
             return Err(GroupRefusal::NotVoter { node: to });
         };
+        let vote = self.server_now.borrow_watched().vote.clone();
         if self.trigger().transfer_leader(target).await.is_err() {
             return Err(not(None));
         }
         let mut metrics = self.server_metrics();
         let outcome = async {
             loop {
-                let leader = self.named_leader().filter(|&leader| leader != from);
+                // If the target does not take over, this node may be elected again.
+                let has_new_vote = self.server_now.borrow_watched().vote != vote;
+                let leader = self.named_leader();
+                let leader = leader.filter(|&leader| leader != from || has_new_vote);
                 if leader.is_some() || metrics.changed().await.is_err() {
                     return leader;
                 }

@@ -285,6 +285,11 @@ impl<'a> Change<'a> {
             let next = seen.change(goal.clone().dry(), deadline).await?;
             if let Some(step) = ChangeStep::of(&next.step) {
                 self.at(Some(group), step, false).await;
+                // If the learner caught up now, it would be promoted without notice to the observer.
+                if step == ChangeStep::AwaitLag {
+                    self.at(Some(group), step, true).await;
+                    return Ok(Some(step));
+                }
             }
         }
         let changed = seen.change(goal, deadline).await?;
