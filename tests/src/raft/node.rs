@@ -145,6 +145,19 @@ impl<S: SnapshotStore> RaftNode<S> {
         }
     }
 
+    /// Waits until this node has applied the group's initial membership and the first leader's
+    /// entry. On openraft 0.10.2, a follower can know its leader before it has either.
+    ///
+    /// # Panics
+    ///
+    /// If that takes longer than `limit`.
+    pub async fn bootstrapped(&self, limit: Duration) {
+        let wait = self.raft.wait(Some(limit));
+        if let Err(error) = wait.applied_index_at_least(Some(1), "the bootstrap").await {
+            panic!("node {} has not been bootstrapped: {error}", self.id);
+        }
+    }
+
     /// Stops the Raft and waits for its tasks.
     ///
     /// # Panics

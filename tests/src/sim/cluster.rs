@@ -62,6 +62,9 @@ impl SimCluster {
             }
         }
         cluster.led().await;
+        for hosted in cluster.nodes().flat_map(|node| node.groups.values()) {
+            hosted.node.bootstrapped(LIMIT).await;
+        }
         cluster
     }
 

@@ -110,6 +110,12 @@ impl Managed {
         let founder = managed.group(on[0]);
         founder.bootstrap(voters).await.expect("bootstrapped");
         managed.led().await;
+        // On openraft 0.10.2, a follower can know its leader before it has any entry.
+        for member in managed.members.values() {
+            let wait = member.group.raft().wait(Some(LIMIT));
+            let applied = wait.applied_index_at_least(Some(1), "the bootstrap");
+            applied.await.expect("every member is bootstrapped");
+        }
         managed
     }
 

@@ -6,7 +6,9 @@ use quicraft_manager::{
     GroupGoal, GroupOperations as _, GroupRefusal, GroupRole, GroupStep, NodeRecord,
     OperationError, RaftManagerConfig,
 };
+use quicraft_tests::raft::TypeConfig;
 use quicraft_tests::sim::{LIMIT, MS};
+use quicraft_transport::openraft_010::compat::is_alpha;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Managed;
@@ -94,8 +96,8 @@ async fn new_leader_completes_an_interrupted_promotion() {
         let raft = managed.group(follower).raft();
         let wait = raft.wait(Some(LIMIT));
         let joint = wait.metrics(
-            |metrics| metrics.membership_config.get_joint_config().len() == 2,
-            "a joint config",
+            |metrics| metrics.membership_config.voter_ids().any(|id| id == 4),
+            "the promotion",
         );
         joint.await.expect("the promotion begins");
         for node in 1..=4 {
@@ -105,10 +107,9 @@ async fn new_leader_completes_an_interrupted_promotion() {
         }
     };
     let (steps, ()) = tokio::join!(managed.drive(follower, &goal), cut);
-    assert!(
-        steps.ends_with(&[GroupStep::Settle, GroupStep::Done]),
-        "{steps:?}"
-    );
+    // openraft 0.10.2 promotes a single voter without a joint configuration.
+    let settles = steps.ends_with(&[GroupStep::Settle, GroupStep::Done]);
+    assert_eq!(settles, is_alpha::<TypeConfig>(), "{steps:?}");
     managed.cluster.switch.heal();
     managed.settled(&[1, 2, 3, 4], &[]).await;
     managed.led().await;

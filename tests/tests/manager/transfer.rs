@@ -2,7 +2,9 @@
 //! leader.
 
 use quicraft_manager::{GroupOperations as _, GroupRefusal, OperationError, RaftManagerConfig};
+use quicraft_tests::raft::TypeConfig;
 use quicraft_tests::sim::{LIMIT, MS};
+use quicraft_transport::openraft_010::compat::is_alpha;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Managed;
@@ -104,7 +106,13 @@ async fn failed_transfer_names_the_actual_leader() {
     else {
         panic!("{error:?}");
     };
-    assert_eq!((*to, *now), (gone, follower), "{error}");
+    assert_eq!(
+        (*to, *now),
+        (gone, managed.group(follower).status().leader.unwrap_or(0)),
+        "{error}"
+    );
+    // On openraft 0.10.2, the former leader campaigns too.
+    assert!(*now == follower || !is_alpha::<TypeConfig>(), "{error}");
     assert!(error.is_retryable());
 }
 

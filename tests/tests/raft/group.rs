@@ -37,7 +37,7 @@ async fn group<S: SnapshotStore>(network: &ChannelNetwork<S>, snapshots: &S) -> 
     let members: BTreeMap<u64, BasicNode> = (1..=3).map(|id| (id, BasicNode::default())).collect();
     nodes[0].raft.initialize(members).await.unwrap();
     for node in &nodes {
-        node.leader(LIMIT).await;
+        node.bootstrapped(LIMIT).await;
     }
     let leader = nodes[0].leader(LIMIT).await;
     nodes.sort_by_key(|node| (node.id != leader, node.id));

@@ -9,12 +9,13 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn dialer_always_receives_the_close_code() {
     let authority = Authority::new(ClusterName::new("refusals.example").unwrap()).unwrap();
-    let acceptor = start(&authority, 1);
-    for node in 2..200 {
+    // The node with the smaller ID dials without a delay.
+    let acceptor = start(&authority, 200);
+    for node in 1..200 {
         let dialer = start(&authority, node);
         let mut events = dialer.events();
         introduce(&dialer, &acceptor);
-        let _need = dialer.handle().peer(id(1)).keep_link();
+        let _need = dialer.handle().peer(acceptor.node_id()).keep_link();
         let refused = async {
             loop {
                 match events.recv().await.unwrap() {

@@ -87,6 +87,7 @@ mod tests {
     use openraft::type_config::alias::VoteOf;
     use tokio::time::sleep;
 
+    use crate::openraft_010::compat::is_alpha;
     use crate::openraft_010::testing::{
         Log, TestConfig, WiredFactory, context, leader_vote, raft_on, service,
     };
@@ -138,7 +139,12 @@ mod tests {
     /// new node, a node that only voted for a candidate, and a former leader.
     #[tokio::test(start_paused = true)]
     async fn voter_that_granted_no_lease_votes_immediately() {
-        for stored in [None, Some(Vote::new(3, 1)), Some(leader_vote(3, 2))] {
+        // openraft 0.10.2 renews the lease of every committed vote itself, even of the node's own.
+        let former_leader = is_alpha::<TestConfig>().then(|| Some(leader_vote(3, 2)));
+        for stored in [None, Some(Vote::new(3, 1))]
+            .into_iter()
+            .chain(former_leader)
+        {
             let voter = restarted(stored).await;
             sleep(MS).await;
             assert!(votes(&voter, method::VOTE).await, "{stored:?}");

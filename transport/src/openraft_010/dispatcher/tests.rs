@@ -19,6 +19,7 @@ use tokio_util::io::StreamReader;
 use super::*;
 use crate::Event;
 use crate::link::ReadChunks;
+use crate::openraft_010::compat::is_alpha;
 use crate::openraft_010::limits::APPEND_JOINED_FRAMES_MAX;
 use crate::openraft_010::testing::{
     GROUP, Machine, TestConfig, TestRaft, WiredFactory, context, entry, leader_vote, log_id, raft,
@@ -135,6 +136,14 @@ fn codes(replies: &[Result<Bytes, Refusal>]) -> Vec<Option<RefusalCode>> {
         .iter()
         .map(|reply| reply.as_ref().err().map(|refusal| refusal.code))
         .collect()
+}
+
+/// Returns the expected response to a conflict. Only openraft 0.10.2 adds the hint.
+fn conflict(at: LogIdOf<TestConfig>, hint: Vec<LogIdOf<TestConfig>>) -> AppendReply<TestConfig> {
+    match is_alpha::<TestConfig>() {
+        true => AppendReply::Conflict(at),
+        false => AppendReply::HintedConflict(at, hint),
+    }
 }
 
 fn matched(reply: &Result<Bytes, Refusal>) -> AppendReply<TestConfig> {
@@ -369,7 +378,7 @@ async fn merged_frames_are_acknowledged_only_if_accepted() {
         let follower = Follower::start().await;
         let replies = follower.append_stream(1, run_of_frames(5, frames)).await;
         let replies: Vec<_> = replies.iter().map(matched).collect();
-        assert_eq!(replies, [AppendReply::Conflict(log_id(3, 1, 4))]);
+        assert_eq!(replies, [conflict(log_id(3, 1, 4), Vec::new())]);
 
         let replies = follower.append_stream(1, run_of_frames(0, frames)).await;
         let each = (0..frames as u64).map(|index| AppendReply::Matched(Some(log_id(3, 1, index))));
@@ -404,7 +413,7 @@ async fn a_conflict_and_a_higher_vote_end_the_session() {
     let replies: Vec<_> = replies.iter().map(matched).collect();
     let expected = [
         AppendReply::Matched(Some(log_id(3, 1, 0))),
-        AppendReply::Conflict(log_id(3, 1, 9)),
+        conflict(log_id(3, 1, 9), vec![log_id(3, 1, 0)]),
     ];
     assert_eq!(replies, expected);
 

@@ -425,10 +425,12 @@ fn invalid_membership_is_refused() {
     ];
     for (what, membership) in bad {
         for result in [append(&membership), snapshot(&membership)] {
-            assert!(
-                matches!(result, Err(WireError::Implausible(_))),
-                "{what}: {result:?}"
-            );
+            // openraft 0.10.2 already rejects some of these when it deserializes them.
+            let is_refused = match &result {
+                Err(WireError::Implausible(_)) => true,
+                other => other.is_err() && !is_alpha::<TestConfig>(),
+            };
+            assert!(is_refused, "{what}: {result:?}");
         }
     }
 }
