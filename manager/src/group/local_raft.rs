@@ -65,10 +65,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         self.leader_in(metrics.current_leader.as_ref(), metrics.state)
     }
 
-    /// Returns the leader that openraft reports. Returns `None` if the local Raft has stopped and
+    /// Returns the node to send requests to. Returns `None` if the local Raft has stopped and
     /// so cannot learn of a new leader.
     pub(super) fn live_leader(&self) -> Option<u64> {
-        (!self.is_left_to_others()).then(|| self.named_leader())?
+        if self.now.borrow_watched().running_state.is_ok() {
+            return self.named_leader();
+        }
+        // Without other voters, only this node can respond, and it reports why it has stopped.
+        (!self.is_left_to_others()).then(|| self.origin.me())
     }
 
     /// Returns the leader's node ID, given the leader and the server state from openraft's metrics.
