@@ -10,6 +10,11 @@ use quicraft_transport::openraft_010::CodecError;
 use super::format::VERSION;
 use super::limits::{ENTRY_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
+/// The remedy for lost data. The old node ID must not be reused, because other nodes rely on its
+/// votes and entries.
+const REPLACE: &str =
+    "replace this node with one that has a new node ID and an empty directory (replace_node)";
+
 /// An error from opening, reading or writing a log.
 ///
 /// After a failed write or sync, the store rejects every later write with the same error, because
@@ -48,12 +53,10 @@ pub enum LogStoreError {
         /// The segment's format version.
         found: u32,
     },
-    /// Data that had been acknowledged as durable is corrupt. The store did not modify the
-    /// directory.
+    /// Acknowledged data is corrupt or truncated. The directory was not modified.
     #[error(
-        "{} is damaged at byte {offset}, {}, and not by a crash: replace this node with one that \
-         has an empty directory; do not restore a backup, which would lack votes and entries that \
-         other nodes rely on",
+        "{} is damaged or truncated at byte {offset}, {}, and not by a crash: {REPLACE}; do not \
+         restore a backup, which would lack votes and entries that other nodes rely on",
         path.display(),
         whose(*group)
     )]
@@ -67,18 +70,25 @@ pub enum LogStoreError {
     },
     /// A segment file is missing. The directory was not modified.
     #[error(
-        "{} is missing: restore it, or replace this node with one that has an empty directory",
+        "{} is missing: move it back if it was moved, or {REPLACE}",
         path.display()
     )]
     MissingSegment {
         /// The path of the missing segment.
         path: PathBuf,
     },
-    /// A group's log has a gap, although no file is corrupt.
+    /// The directory holds no log, although [`must_exist`](super::LogStoreOptions::must_exist) is
+    /// set.
     #[error(
-        "the log of group {group} lacks entry {index}; replace this node with one that has an \
-         empty directory"
+        "the log in {} is missing: move it back if it was moved, or {REPLACE}",
+        folder.display()
     )]
+    MissingLog {
+        /// The log directory.
+        folder: PathBuf,
+    },
+    /// A group's log has a gap, although no file is corrupt.
+    #[error("the log of group {group} lacks entry {index}; {REPLACE}")]
     Hole {
         /// The group ID.
         group: GroupId,

@@ -12,7 +12,7 @@ use quicraft_transport::GroupId;
 
 use super::disk::{Disk, DiskFile};
 use super::error::LogStoreError;
-use super::format::{HEADER_BYTES, Header, Kind, Record, to_u32, to_usize};
+use super::format::{HEADER_BYTES, Header, Kind, Position, Record, to_u32, to_usize};
 use super::index::Place;
 use super::limits::BATCH_BYTES;
 use super::segment::{Segment, name};
@@ -28,8 +28,6 @@ pub(super) struct Journal {
     end: usize,
     /// The offset up to which the file is synced.
     synced: usize,
-    /// The highest synced offset that any record in the file reports.
-    marked: usize,
     /// The file's length. The bytes after the last record are zeros.
     filled: usize,
     /// The number of zero bytes to preallocate when a write passes the end of the file.
@@ -49,8 +47,6 @@ impl Journal {
             next: Vec::new(),
             end,
             synced: end,
-            // The header already reports this offset as synced.
-            marked: to_usize(current.header.opening_end),
             filled: end,
             ahead,
             current,
@@ -91,9 +87,6 @@ impl Journal {
             Err(io::ErrorKind::FileTooLarge.into())
         };
         written.map_err(LogStoreError::io("write", &self.current.path))?;
-        if end > self.end {
-            self.marked = self.synced;
-        }
         self.end = end;
         self.next.clear();
         // Do not keep the memory of one large write forever.
@@ -111,15 +104,17 @@ impl Journal {
         Ok(())
     }
 
-    /// Writes a `Mark` record that reports how far the file is synced, unless an existing record
-    /// already reports that offset.
-    ///
-    /// Without this record, recovery could mistake corruption of the last write for a write that a
-    /// crash interrupted.
-    pub(super) fn mark(&mut self) -> Result<(), LogStoreError> {
-        if self.marked >= self.synced {
-            return Ok(());
+    /// Returns the position up to which the log is durable.
+    pub(super) fn synced(&self) -> Position {
+        Position {
+            segment: self.current.header.number,
+            offset: to_u32(self.synced),
         }
+    }
+
+    /// Writes a mark with the synced offset. Release `b5741c3` does not read the watermark, and
+    /// needs the mark to distinguish corruption of the last write from a torn write.
+    pub(super) fn mark(&mut self) -> Result<(), LogStoreError> {
         self.put(&Record::new(Kind::Mark, GroupId::new(0), 0, Bytes::new()));
         self.write()
     }

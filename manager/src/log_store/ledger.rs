@@ -23,6 +23,7 @@ use super::queue::{Done, Queued, entry_bytes};
 use super::recover;
 use super::segment::name;
 use super::shared::{Group, Shared, lock};
+use super::watermark::Watermark;
 
 /// Once this many segments are no longer needed, a new segment is started early so that they can be
 /// deleted.
@@ -35,7 +36,8 @@ const IDLE_SEGMENTS: usize = 2;
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub(super) shared: Arc<Shared>,
-    pub(super) journal: Journal,
+    journal: Journal,
+    watermark: Watermark,
     usage: Usage,
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
@@ -55,9 +57,14 @@ impl Ledger {
         options: LogStoreOptions,
     ) -> Result<Self, LogStoreError> {
         let mut recovered = recover::read(&**disk)?;
+        if options.must_exist && recovered.segments.is_empty() {
+            let folder = disk.path("");
+            return Err(LogStoreError::MissingLog { folder });
+        }
         let journal = recovered.resume(disk, options.ahead_bytes())?;
         let mut ledger = Self {
             shared: Arc::new(Shared::new(recovered.groups, recovered.segments)),
+            watermark: Watermark::open(&**disk, journal.synced())?,
             journal,
             usage: recovered.usage,
             options,
@@ -105,12 +112,18 @@ impl Ledger {
         Ok(())
     }
 
-    /// Makes all writes durable before the store closes, and records in the file that they are
-    /// durable.
+    /// Records how far the log has been synced, so that recovery can detect if it has less.
+    pub(super) fn raise_watermark(&mut self) -> Result<(), LogStoreError> {
+        self.watermark.raise(self.journal.synced())
+    }
+
+    /// Syncs the last write and the watermark before the store closes.
     pub(super) fn finish(&mut self) -> Result<(), LogStoreError> {
         self.journal.sync()?;
         self.journal.mark()?;
-        self.journal.sync()
+        self.journal.sync()?;
+        self.raise_watermark()?;
+        self.watermark.sync()
     }
 
     /// Returns the number of the newest segment.

@@ -72,18 +72,32 @@
 //! | 8 | index |
 //! | | body: an entry, a vote or a log ID, encoded as on the wire (PROTOCOL.md, R19) |
 //!
-//! The fields before the body are called the record's head.
+//! The file `synced` is the watermark. It is overwritten after every sync of the log, but is itself
+//! synced only when the store opens and closes. It may lag behind the log, and is never ahead of
+//! it. The store creates the file if it is missing. Release `b5741c3` ignores it.
 //!
-//! A crash may leave the last write incomplete, or torn. Recovery truncates broken data at the end
-//! of the log, unless the head of a later record shows that the data had been synced. When no more
-//! writes are queued, the store appends a mark record to show that the last write was synced.
+//! | bytes | watermark |
+//! | --- | --- |
+//! | 4 | segment number |
+//! | 4 | offset up to which that segment has been synced |
+//! | 4 | checksum of the preceding fields |
 //!
-//! Two kinds of damage cannot be distinguished from a torn write. The first is corruption of the
-//! last write, if the machine also crashed before the mark record reached the disk. The second is
-//! truncation of the newest segment by another program.
+//! A crash may tear the last write. Recovery truncates broken data at the end of the log, unless
+//! the watermark or a later head shows that the data had been synced. A log that ends before the
+//! watermark is rejected.
 //!
 //! When the directory exceeds twice the size of all live entries, the entries of idle groups are
 //! copied to the newest segment so that old segments can be deleted.
+//!
+//! # Losses that the store cannot detect
+//!
+//! - The whole directory is replaced with an older copy of itself.
+//! - The whole directory is deleted or emptied, unless [`LogStoreOptions::must_exist`] is set.
+//! - The end of the log is lost, and the watermark is lost or damaged too.
+//! - The end of the log is lost after a crash, and the watermark had not recorded that part yet. If
+//!   only the process crashed, that is at most the last write. After a power failure, it is the
+//!   writes since the operating system last wrote the watermark back, which Linux does about every
+//!   30 seconds by default.
 
 mod codec;
 mod disk;
@@ -103,6 +117,7 @@ mod shared;
 mod storage;
 mod store;
 mod stored;
+mod watermark;
 mod writer;
 
 #[cfg(test)]

@@ -20,6 +20,12 @@ pub struct LogStoreOptions {
     /// At the limit, the oldest entries are evicted. Entries that have not been written yet stay in
     /// memory regardless of this setting, up to [`QUEUE_BYTES`](super::limits::QUEUE_BYTES).
     pub cache_bytes: usize,
+    /// Whether opening fails if the directory holds no log. Defaults to `false`, which starts an
+    /// empty log.
+    ///
+    /// The store cannot distinguish a directory that was deleted from one that never existed. Open
+    /// the store before you create the state machine's files, and set this whenever they exist.
+    pub must_exist: bool,
 }
 
 impl Default for LogStoreOptions {
@@ -27,6 +33,7 @@ impl Default for LogStoreOptions {
         Self {
             segment_bytes: 64 << 20,
             cache_bytes: 64 << 20,
+            must_exist: false,
         }
     }
 }

@@ -9,10 +9,11 @@ use quicraft_transport::GroupId;
 
 use super::disk::Disk;
 use super::error::LogStoreError;
-use super::format::{Ended, HEADER_BYTES, Header, NoHeader, scan, to_u32, to_usize};
+use super::format::{Ended, HEADER_BYTES, Header, NoHeader, Position, scan, to_u32, to_usize};
 use super::index::{Place, Usage, Written};
 use super::journal::Journal;
 use super::segment::{Segment, name, number_of};
+use super::watermark::Watermark;
 
 /// The state recovered from a directory.
 #[derive(Debug, Default)]
@@ -34,7 +35,10 @@ fn names(disk: &dyn Disk) -> Result<Vec<String>, LogStoreError> {
 /// Reads the directory without modifying it.
 pub(super) fn read(disk: &dyn Disk) -> Result<Recovered, LogStoreError> {
     let mut recovered = Recovered::default();
-    let Some(last) = names(disk)?.iter().filter_map(|name| number_of(name)).max() else {
+    // Read the watermark first, because a store may be extending the log concurrently.
+    let watermark = Watermark::read(disk)?;
+    let listed = names(disk)?.iter().filter_map(|name| number_of(name)).max();
+    let Some(last) = listed.max(watermark.map(|it| it.segment)) else {
         return Ok(recovered);
     };
     let newest = open(disk, last)?;
@@ -44,7 +48,7 @@ pub(super) fn read(disk: &dyn Disk) -> Result<Recovered, LogStoreError> {
     let mut segments = segments.into_iter().peekable();
     while let Some(segment) = segments.next() {
         let sealed = segments.peek().map(|next| next.header.previous_end);
-        recovered.replay(segment, sealed)?;
+        recovered.replay(segment, sealed, watermark)?;
     }
     recovered.groups.retain(|_, written| !written.is_empty());
     for (&group, written) in &recovered.groups {
@@ -87,9 +91,13 @@ fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
 }
 
 impl Recovered {
-    /// Replays the records of one segment. `sealed` is the offset at which the segment ends
-    /// according to the next segment's header, or `None` for the newest segment.
-    fn replay(&mut self, segment: Arc<Segment>, sealed: Option<u32>) -> Result<(), LogStoreError> {
+    /// Replays the records of one segment. `sealed` is its end offset, if a later segment exists.
+    fn replay(
+        &mut self,
+        segment: Arc<Segment>,
+        sealed: Option<u32>,
+        watermark: Option<Position>,
+    ) -> Result<(), LogStoreError> {
         let Header {
             number,
             salt,
@@ -104,7 +112,9 @@ impl Recovered {
             Ok(Bytes::from(bytes))
         };
         let bytes = read().map_err(LogStoreError::io("read", &segment.path))?;
-        let synced = to_usize(sealed.unwrap_or(opening_end));
+        let watermark = watermark.filter(|it| it.segment == number);
+        let recorded = watermark.map_or(0, |it| it.offset);
+        let synced = to_usize(sealed.unwrap_or(opening_end).max(recorded));
         let ended = scan(&bytes, salt, synced, |record, offset| {
             let place = Place {
                 segment: number,
@@ -163,7 +173,7 @@ impl Recovered {
                 file = %path.display(),
                 offset = end,
                 bytes = torn,
-                "truncated a write that was torn by a crash; none of it had been acknowledged",
+                "truncated a write that was torn by a crash",
             );
         }
         // Rewrite possibly unsynced data before anything relies on it. After a failed sync it may

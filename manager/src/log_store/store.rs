@@ -62,11 +62,16 @@ impl LogStore {
     ///
     /// # Errors
     ///
-    /// Returns a [`LogStoreError`] if the directory is already open, is damaged, has a newer
-    /// format, or cannot be read or written. The stored logs are then unchanged.
+    /// Returns a [`LogStoreError`] if the directory is already open, is damaged, has less than it
+    /// had synced, has a newer format, or cannot be read or written. The stored logs are then
+    /// unchanged.
     pub fn open(folder: impl AsRef<Path>, options: LogStoreOptions) -> Result<Self, LogStoreError> {
         options.check()?;
         let folder = folder.as_ref();
+        if options.must_exist && matches!(folder.try_exists(), Ok(false)) {
+            let folder = folder.to_owned();
+            return Err(LogStoreError::MissingLog { folder });
+        }
         make(folder)?;
         let lock = lock_folder(folder)?;
         let disk: Arc<dyn Disk> = Arc::new(folder.to_owned());

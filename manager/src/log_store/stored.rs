@@ -25,6 +25,9 @@ impl StoredLogs {
     /// This takes no lock. If a store is writing to the directory, it may delete a segment during
     /// the read, which results in [`LogStoreError::MissingSegment`]. Retry in that case.
     ///
+    /// A copy that was made while a store was writing may have a watermark that is newer than its
+    /// segments, and is then reported as damaged. Copy the file `synced` first to avoid this.
+    ///
     /// # Errors
     ///
     /// Returns a [`LogStoreError`] if the directory is damaged, has a newer format, or cannot be

@@ -70,9 +70,7 @@ impl Writer {
             queued.done.complete(written.clone());
         }
         written?;
-        if self.receiver.is_empty() {
-            self.ledger.journal.mark()?;
-        }
-        Ok(())
+        // This comes after the notifications, so that it does not delay them.
+        self.ledger.raise_watermark()
     }
 }

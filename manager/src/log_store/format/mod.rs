@@ -1,11 +1,13 @@
-//! The byte format of a segment. This module performs no I/O.
+//! The byte format of the segments and the watermark. This module performs no I/O.
 
 mod header;
+mod position;
 mod record;
 mod scan;
 
 pub(super) use self::{
     header::{HEADER_BYTES, Header, NoHeader, VERSION},
+    position::{POSITION_BYTES, Position},
     record::{Damage, HEAD_BYTES, Kind, Record},
     scan::{Ended, scan},
 };

@@ -1,5 +1,5 @@
 //! Crashes the store at random points on a disk that fails and loses data. Acknowledged data must
-//! survive, and truncated entries must not reappear.
+//! survive, truncated entries must not reappear, and the watermark must never be ahead of the log.
 
 use std::sync::Arc;
 
@@ -32,8 +32,8 @@ fn live(
         if is_durable {
             model.promise();
         }
-        if random.random_range(0..3) == 0 {
-            ledger.journal.mark()?;
+        if random.random_range(0..3) > 0 {
+            ledger.raise_watermark()?;
         }
     }
     ledger.finish()?;

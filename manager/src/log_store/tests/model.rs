@@ -17,6 +17,7 @@ use super::super::ledger::Ledger;
 use super::super::options::LogStoreOptions;
 use super::super::queue::{Done, Queued};
 use super::super::recover;
+use super::super::segment::number_of;
 use super::super::shared::{Shared, lock};
 
 pub(super) const GROUPS: u64 = 4;
@@ -27,6 +28,7 @@ pub(super) fn small(segment_bytes: u64) -> LogStoreOptions {
     LogStoreOptions {
         segment_bytes,
         cache_bytes: 100,
+        must_exist: false,
     }
 }
 
@@ -69,6 +71,13 @@ pub(super) fn read(disk: &Simulated) -> Result<BTreeMap<u64, Log>, LogStoreError
         logs.insert(id.get(), log);
     }
     Ok(logs)
+}
+
+/// Returns the file names of all segments, oldest first.
+pub(super) fn segments(disk: &Simulated) -> Vec<String> {
+    let mut names = disk.names().unwrap();
+    names.retain(|name| number_of(name).is_some());
+    names
 }
 
 /// Opens a disk for writing.

@@ -16,7 +16,7 @@ use super::super::options::LogStoreOptions;
 use super::super::queue::{Done, Message, Queued};
 use super::super::shared::{Shared, lock};
 use super::super::writer::Writer;
-use super::model::{open, queued, read, small};
+use super::model::{open, queued, read, segments, small};
 
 /// Builds an append of `count` entries of 50 bytes each.
 fn append(shared: &Shared, group: u64, first: u64, count: u64, append: u64) -> Queued {
@@ -48,6 +48,19 @@ fn all_groups_that_wait_share_one_sync() {
     writer.run();
     let ends: Vec<_> = ends.try_iter().collect();
     assert_eq!(ends, vec![(true, before + 1); 16]);
+}
+
+#[test]
+fn raising_the_watermark_needs_no_sync() {
+    let disk = Arc::new(Simulated::default());
+    let (mut ledger, shared) = open(&disk, small(1 << 20)).unwrap();
+    let before = disk.syncs();
+    for index in 0..10 {
+        let work = append(&shared, 1, index, 1, index + 1);
+        ledger.write(&[work]).unwrap();
+        ledger.raise_watermark().unwrap();
+    }
+    assert_eq!(disk.syncs(), before + 10);
 }
 
 /// A node may leave and rejoin its groups any number of times without leaking memory.
@@ -164,12 +177,12 @@ fn idle_group_is_copied_forward_and_old_segments_are_deleted() {
         let purge = queued(&shared, 2, 0, vec![purge]);
         ledger.write(&[entries, purge]).unwrap();
         carry(&mut ledger);
-        let files = disk.names().unwrap().len();
+        let files = segments(&disk).len();
         assert!(files <= 5, "round {round}: {files} segments");
     }
     let found = read(&disk).unwrap();
     assert_eq!(found[&1], idle[&1]);
-    assert!(disk.names().unwrap()[0].as_str() > "0000000010.log");
+    assert!(segments(&disk)[0].as_str() > "0000000010.log");
 }
 
 /// Adds one entry to a group's cache and writes it to disk, in the same way as `GroupLog` does.

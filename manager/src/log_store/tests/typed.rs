@@ -130,6 +130,28 @@ async fn directory_and_group_have_one_user_at_a_time() {
 }
 
 #[tokio::test]
+async fn log_that_must_exist_is_not_created() {
+    let parent = tempfile::tempdir().unwrap();
+    let folder = parent.path().join("logs");
+    let options = LogStoreOptions {
+        must_exist: true,
+        ..LogStoreOptions::default()
+    };
+    let assert_refused = || {
+        let error = LogStore::open(&folder, options).unwrap_err();
+        assert!(matches!(error, LogStoreError::MissingLog { .. }), "{error}");
+    };
+    assert_refused();
+    std::fs::create_dir(&folder).unwrap();
+    assert_refused();
+    assert_refused();
+
+    let store = LogStore::open(&folder, LogStoreOptions::default()).unwrap();
+    store.close().await.unwrap();
+    LogStore::open(&folder, options).unwrap();
+}
+
+#[tokio::test]
 async fn deleted_group_stays_empty() {
     let folder = tempfile::tempdir().unwrap();
     let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
