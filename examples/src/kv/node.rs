@@ -130,8 +130,8 @@ pub enum NodeError {
     Registered(#[from] AlreadyRegistered),
     /// The store failed while the node was running.
     #[error(
-        "the store failed and the node has stopped; make sure that {} is writable and has free \
-         space, then restart the node",
+        "the store failed and the node has stopped; unless its data is damaged, make sure that {} \
+         is writable and has free space, then restart the node",
         data.display()
     )]
     StoreFailed {

@@ -17,8 +17,9 @@ const REPLACE: &str =
 
 /// An error from opening, reading or writing a log.
 ///
-/// After a failed write or sync, the store rejects every later write with the same error, because
-/// the state of the disk is unknown until the directory is reopened.
+/// After a failed write or sync, the store accepts no more writes and returns the same error for
+/// every later one, because the state of the disk is unknown until the directory is reopened. The
+/// store also stops writing when it finds a damaged entry.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogStoreError {

@@ -42,11 +42,7 @@ pub(super) struct Ledger {
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
     carry: Vec<(GroupId, u64)>,
-    /// Whether compaction has stopped because an entry could not be read. The segment with that
-    /// entry, and all later segments, are then kept.
-    is_stuck: bool,
-    /// The groups that have cached entries that can be evicted. Each key is the sequence number of
-    /// the append that added the group's oldest cached entry.
+    /// The groups with evictable entries, keyed by the append number of their oldest one.
     evictable: BTreeMap<u64, Arc<Group>>,
 }
 
@@ -69,7 +65,6 @@ impl Ledger {
             usage: recovered.usage,
             options,
             carry: Vec::new(),
-            is_stuck: false,
             evictable: BTreeMap::new(),
         };
         ledger.choose_carry();
@@ -85,13 +80,17 @@ impl Ledger {
     /// Writes all of `work`. No further write is allowed after an error, because the state of the
     /// disk is unknown.
     pub(super) fn write(&mut self, work: &[Queued]) -> Result<(), LogStoreError> {
+        // A reader may have found a damaged entry.
+        if let Some(error) = self.shared.failure.get() {
+            return Err(error.clone());
+        }
         let is_full = self.journal.size() as u64 >= self.options.segment_bytes;
         if is_full || self.usage.idle(self.current()) >= IDLE_SEGMENTS {
             self.roll()?;
         }
         let was_carrying = self.is_carrying();
         let bytes = work.iter().map(|queued| entry_bytes(&queued.records)).sum();
-        let carried = self.carry(CARRY_BYTES.max(bytes));
+        let carried = self.carry(CARRY_BYTES.max(bytes))?;
         let work = || carried.iter().chain(work);
         let records = work().flat_map(|queued| &queued.records);
         let places: Vec<_> = records.map(|record| self.journal.put(record)).collect();
@@ -200,8 +199,7 @@ impl Ledger {
     fn choose_carry(&mut self) {
         self.carry.clear();
         let segment_bytes = self.options.segment_bytes;
-        let segment = self.usage.to_carry(self.current(), segment_bytes);
-        if let Some(segment) = segment.filter(|_| !self.is_stuck) {
+        if let Some(segment) = self.usage.to_carry(self.current(), segment_bytes) {
             for (&id, group) in &*lock(&self.shared.groups) {
                 let places = &lock(&group.state).written.places;
                 let entries = places.in_segment(segment);
@@ -210,9 +208,11 @@ impl Ledger {
         }
     }
 
-    /// Reads the next entries that compaction has to copy, and returns them ready for writing.
-    /// Stops once their total size reaches `bytes`.
-    fn carry(&mut self, bytes: usize) -> Vec<Queued> {
+    /// Reads entries that need to be copied forward, until their total size reaches `bytes`.
+    ///
+    /// An unreadable entry fails the store. Otherwise neither its segment nor any later one could
+    /// be deleted, and the disk would fill up.
+    fn carry(&mut self, bytes: usize) -> Result<Vec<Queued>, LogStoreError> {
         let (mut carried, mut read) = (Vec::new(), 0);
         while read < bytes
             && let Some((id, index)) = self.carry.pop()
@@ -225,27 +225,16 @@ impl Ledger {
             let Ok(stored) = stored else {
                 continue;
             };
-            match stored.load(id) {
-                Ok(entry) => {
-                    let record = Record::new(Kind::Entry, id, index, entry);
-                    read += record.size();
-                    carried.push(Queued {
-                        group,
-                        records: vec![record],
-                        append: 0,
-                        done: Done::tell(drop),
-                        _permit: None,
-                    });
-                }
-                Err(error) => {
-                    // Keep the segment, whose other entries are intact. The next start rejects the
-                    // directory.
-                    tracing::error!(target: "quicraft::log_store", "{error}");
-                    self.is_stuck = true;
-                    self.carry.clear();
-                }
-            }
+            let record = Record::new(Kind::Entry, id, index, stored.load(id)?);
+            read += record.size();
+            carried.push(Queued {
+                group,
+                records: vec![record],
+                append: 0,
+                done: Done::tell(drop),
+                _permit: None,
+            });
         }
-        carried
+        Ok(carried)
     }
 }

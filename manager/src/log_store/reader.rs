@@ -57,8 +57,16 @@ impl<C> GroupLogReader<C> {
         lock(&self.group.state).tail.range.clone()
     }
 
-    /// Decodes the body of `record`, if there is a record. `what` names the kind of value for use
-    /// in errors.
+    /// Fails the whole store if `error` reports damage. The directory will not open again, so the
+    /// other groups must not keep relying on it.
+    fn report(&self, error: &LogStoreError) {
+        if matches!(error, LogStoreError::Damaged { .. }) {
+            // If the store has already failed, keep the first error.
+            drop(self.shared.failure.set(error.clone()));
+        }
+    }
+
+    /// Decodes the value in a record that is held in memory.
     pub(super) fn value<T: DeserializeOwned>(
         &self,
         what: &'static str,
@@ -90,7 +98,8 @@ impl<C: RaftTypeConfig> GroupLogReader<C> {
     fn load(&self, found: Vec<Found>) -> Result<Vec<EntryOf<C>>, LogStoreError> {
         let group = self.group.id;
         let entries = found.into_iter().map(|one| {
-            let entry = decode_entry::<C>(&one.load(group)?);
+            let bytes = one.load(group).inspect_err(|error| self.report(error))?;
+            let entry = decode_entry::<C>(&bytes);
             entry.map_err(LogStoreError::unreadable(group, "log entry"))
         });
         entries.collect()

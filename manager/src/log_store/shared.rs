@@ -31,7 +31,7 @@ pub(super) struct Shared {
     pub(super) held: AtomicUsize,
     /// The number of writes that were synced.
     pub(super) syncs: AtomicU64,
-    /// The error that stopped the writer.
+    /// The first failed write or damaged entry. The writer stops once this is set.
     pub(super) failure: SetOnce<LogStoreError>,
 }
 

@@ -149,8 +149,9 @@ impl LogStore {
     /// Waits until the store fails, and returns the cause. Never completes for a store that is
     /// healthy or was closed.
     ///
-    /// A failed store writes nothing more, so its groups stop one after another. Shut the node
-    /// down, so that its peers elect other leaders.
+    /// The store fails when a write fails or when it finds a damaged entry. It then writes nothing
+    /// more, so its groups stop one after another. Shut the node down, so that its peers elect
+    /// other leaders.
     ///
     /// # Cancel safety
     ///

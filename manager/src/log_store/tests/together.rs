@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::super::LogStoreError;
 use super::super::disk::Disk as _;
 use super::super::disk::simulated::Simulated;
-use super::super::format::Kind;
+use super::super::format::{HEAD_BYTES, HEADER_BYTES, Kind};
 use super::super::ledger::Ledger;
 use super::super::options::LogStoreOptions;
 use super::super::queue::{Done, Message, Queued};
@@ -185,7 +185,26 @@ fn idle_group_is_copied_forward_and_old_segments_are_deleted() {
     assert!(segments(&disk)[0].as_str() > "0000000010.log");
 }
 
-/// Adds one entry to a group's cache and writes it to disk, in the same way as `GroupLog` does.
+#[test]
+fn damaged_entry_found_during_compaction_fails_the_write() {
+    let disk = Arc::new(Simulated::default());
+    let (mut ledger, shared) = open(&disk, small(2_000)).unwrap();
+    ledger.write(&[append(&shared, 1, 0, 1, 1)]).unwrap();
+    let first = "0000000001.log";
+    disk.damage(first, HEADER_BYTES + HEAD_BYTES, 1);
+    let written = (0..200).try_for_each(|round| {
+        let entries = append(&shared, 2, round * 4, 4, round + 2);
+        let purge = (Kind::Purge, round * 4 + 2, Bytes::from_static(b"id"));
+        ledger.write(&[entries, queued(&shared, 2, 0, vec![purge])])
+    });
+    let error = written.unwrap_err();
+    assert!(
+        matches!(&error, LogStoreError::Damaged { path, .. } if *path == disk.path(first)),
+        "{error}"
+    );
+}
+
+/// Caches and writes an append the way a group's storage does.
 fn hold(shared: &Shared, ledger: &mut Ledger, group: u64, first: u64, mark: u64) {
     let queued = append(shared, group, first, 1, mark);
     let state = &queued.group.state;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 
+use futures_util::FutureExt as _;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{
     IOFlushed, RaftLogReader as _, RaftLogStorage as _, RaftLogStorageExt as _,
@@ -15,6 +16,7 @@ use quicraft_transport::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::super::codec::{decode_entry, encode_entry};
+use super::super::format::{HEAD_BYTES, HEADER_BYTES};
 use super::super::limits::{APPEND_BYTES, ENTRY_BYTES_MAX};
 use super::super::{GroupLog, LogStore, LogStoreError, LogStoreOptions, StoredLogs};
 
@@ -149,6 +151,29 @@ async fn log_that_must_exist_is_not_created() {
     let store = LogStore::open(&folder, LogStoreOptions::default()).unwrap();
     store.close().await.unwrap();
     LogStore::open(&folder, options).unwrap();
+}
+
+#[tokio::test]
+async fn damaged_entry_found_by_a_reader_fails_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
+    let mut log = store.group::<Named>(GROUP).unwrap();
+    log.blocking_append([transfer(0)]).await.unwrap();
+    store.close().await.unwrap();
+
+    // After a restart, the entry is not in the cache.
+    let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
+    let path = folder.path().join("0000000001.log");
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[HEADER_BYTES + HEAD_BYTES] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    let mut reader = store.group::<Named>(GROUP).unwrap().get_log_reader().await;
+    reader.try_get_log_entries(..).await.unwrap_err();
+
+    let error = store.failed().now_or_never().unwrap();
+    assert!(matches!(error, LogStoreError::Damaged { .. }), "{error}");
+    let mut other = store.group::<Named>(8.into()).unwrap();
+    other.blocking_append([transfer(0)]).await.unwrap_err();
 }
 
 #[tokio::test]
