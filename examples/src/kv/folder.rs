@@ -17,6 +17,8 @@ const DATABASE: &str = "kv.redb";
 const SNAPSHOTS: &str = "snapshots";
 const LOGS: &str = "logs";
 const MOVE_LOGS: &str = "move-logs";
+/// The directory that ext4 and other file systems create in the root of a new volume.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// The layout of a data directory, which determines where the Raft logs are stored.
 ///
@@ -74,13 +76,16 @@ pub enum FolderError {
     },
     /// The directory is not empty, but has no `identity.toml` to show which node it belongs to.
     #[error(
-        "data directory {} is not empty and has no {STAMP}; use an empty directory or this \
-         node's own (--data)",
-        path.display()
+        "data directory {} is not empty and has no {STAMP} (it contains {}); use an empty \
+         directory or this node's own (--data)",
+        path.display(),
+        entry.display()
     )]
     Unstamped {
         /// The directory's path.
         path: PathBuf,
+        /// The name of one of the unexpected files.
+        entry: PathBuf,
     },
     /// The directory has a layout that this version of the program does not support.
     #[error(
@@ -304,8 +309,8 @@ fn check(folder: &Path, wanted: &Stamp) -> Result<Option<Stamp>, FolderError> {
     Ok(Some(found))
 }
 
-/// Checks that a directory without an `identity.toml` is empty. The lock file and the temporary
-/// `identity.toml.new` are allowed, because a crash during the first start can leave them behind.
+/// Fails if an unstamped directory contains anything but `lost+found`, the lock file and a
+/// temporary stamp. A crash during the first start can leave the last two behind.
 fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
@@ -314,9 +319,10 @@ fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
     };
     for entry in entries {
         let name = entry.map_err(failed("read", folder))?.file_name();
-        if name != LOCK && name != temporary_stamp().as_str() {
+        if name != LOST_AND_FOUND && name != LOCK && name != temporary_stamp().as_str() {
             return Err(FolderError::Unstamped {
                 path: folder.to_owned(),
+                entry: name.into(),
             });
         }
     }

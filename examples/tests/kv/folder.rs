@@ -65,7 +65,16 @@ fn a_directory_with_unrelated_files_is_refused_and_unchanged() {
     let before = content(parent.path());
     let error = DataFolder::open(parent.path(), CLUSTER, 1).unwrap_err();
     assert!(matches!(error, FolderError::Unstamped { .. }), "{error}");
+    assert!(error.to_string().contains("letter.txt"), "{error}");
     assert_eq!(content(parent.path()), before);
+}
+
+#[test]
+fn the_root_of_a_new_volume_is_accepted() {
+    let volume = tempfile::tempdir().unwrap();
+    fs::create_dir(volume.path().join("lost+found")).unwrap();
+    DataFolder::open(volume.path(), CLUSTER, 1).unwrap();
+    assert!(volume.path().join("lost+found").is_dir());
 }
 
 #[test]

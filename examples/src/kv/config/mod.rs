@@ -159,7 +159,7 @@ impl Config {
             nodes: nodes(node, own, &settings.peers)?,
             groups: ranged("groups", settings.groups, 16, 1..=SHARDS as u64)?,
             raft: raft_times(&settings)?,
-            data: required("data", settings.data)?,
+            data: data_folder(settings.data)?,
             certificates: CertificateFiles {
                 ca: required("ca", settings.ca)?,
                 cert: required("cert", settings.cert)?,
@@ -186,6 +186,15 @@ impl Config {
 
 fn required<T>(name: &'static str, value: Option<T>) -> Result<T, ConfigError> {
     value.ok_or(ConfigError::Missing { name })
+}
+
+/// Rejects an empty path, which would put the node's files in the working directory.
+fn data_folder(path: Option<PathBuf>) -> Result<PathBuf, ConfigError> {
+    let path = required("data", path)?;
+    if path.as_os_str().is_empty() {
+        return Err(ConfigError::Empty { name: "data" });
+    }
+    Ok(path)
 }
 
 fn ranged(

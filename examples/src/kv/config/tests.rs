@@ -219,3 +219,12 @@ fn errors_name_the_missing_or_unknown_setting() {
     let unknown = Settings::from_toml("nodee = 1").unwrap_err();
     assert!(unknown.to_string().contains("nodee"), "{unknown}");
 }
+
+#[test]
+fn an_empty_data_path_is_refused() {
+    let empty = error(|s| s.data = Some("".into()));
+    assert!(
+        matches!(empty, ConfigError::Empty { name: "data" }),
+        "{empty}"
+    );
+}
