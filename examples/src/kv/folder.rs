@@ -258,6 +258,12 @@ impl DataFolder {
         self.path.join(DATABASE)
     }
 
+    /// Returns whether the database has been created. A crash during the first start may leave an
+    /// empty file, which does not count.
+    pub(super) fn has_database(&self) -> bool {
+        fs::metadata(self.database()).is_ok_and(|file| file.len() > 0)
+    }
+
     /// Returns the directory that holds the log files of all groups in layout 2.
     pub fn logs(&self) -> PathBuf {
         self.path.join(LOGS)

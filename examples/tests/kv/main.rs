@@ -9,6 +9,7 @@ mod behind;
 mod bounds;
 mod cluster;
 mod crash;
+mod damage;
 mod disk;
 mod entries;
 mod failing;

@@ -10,7 +10,14 @@ use tokio::task::JoinError;
 
 use crate::kv::folder::FolderError;
 
-/// An error from the store.
+/// The remedy for lost data. The old node ID must not be reused, because other nodes rely on its
+/// votes and entries.
+const REPLACE: &str = "remove this node from the cluster (DELETE /admin/nodes/ID), and add the \
+                       machine again with a new node ID and an empty directory";
+
+/// An error from the store. All variants except [`StoreError::TooManyGroups`] are fatal for the
+/// calling group. A failed commit is fatal for all groups, because it leaves the durable state
+/// unknown.
 ///
 /// Every variant except [`StoreError::TooManyGroups`] is fatal for the group that receives it. A
 /// failed commit is fatal for all groups, because it is then unknown which data is on disk.
@@ -28,6 +35,12 @@ pub enum StoreError {
         /// The database's error.
         #[source]
         source: Arc<redb::Error>,
+    },
+    /// The database is missing or empty, although the node has logs.
+    #[error("{} is missing or empty, but this node has logs: {REPLACE}", path.display())]
+    DatabaseMissing {
+        /// The path of the database.
+        path: PathBuf,
     },
     /// The log store, which holds the logs in files, failed.
     #[error("the log store failed")]

@@ -120,10 +120,11 @@ pub struct StoreStats {
 }
 
 /// Opens the log store, which holds the logs of all groups in files.
-fn open_logs(folder: &DataFolder) -> Result<LogStore, StoreError> {
+fn open_logs(folder: &DataFolder, must_exist: bool) -> Result<LogStore, StoreError> {
     let mut options = LogStoreOptions::default();
     options.segment_bytes = LOG_SEGMENT_BYTES;
     options.cache_bytes = LOG_CACHE_BYTES;
+    options.must_exist = must_exist;
     Ok(LogStore::open(folder.logs(), options)?)
 }
 
@@ -146,7 +147,7 @@ impl Store {
     /// # Errors
     ///
     /// Returns a [`StoreError`] if the database, the logs or the snapshot directory cannot be
-    /// opened.
+    /// opened, or if the database or the logs have lost data.
     pub fn open(folder: DataFolder, options: StoreOptions) -> Result<Self, StoreError> {
         let path = folder.database();
         let file = File::options()
@@ -171,10 +172,17 @@ impl Store {
         backend: impl StorageBackend,
         options: StoreOptions,
     ) -> Result<Self, StoreError> {
+        // The log store is created before the database, and the database before any group's log.
+        // Each of the two therefore shows whether the other has been deleted.
         let logs = match folder.layout() {
             Layout::LogsInDatabase => None,
-            Layout::LogsInFiles => Some(open_logs(&folder)?),
+            Layout::LogsInFiles => Some(open_logs(&folder, folder.has_database())?),
         };
+        let path = folder.database();
+        let is_empty = backend.len().map_err(StoreError::file("read", &path))? == 0;
+        if is_empty && logs.as_ref().is_some_and(|logs| !logs.groups().is_empty()) {
+            return Err(StoreError::DatabaseMissing { path });
+        }
         let db = Database::builder()
             .set_cache_size(options.cache_bytes)
             .create_with_backend(backend)

@@ -42,7 +42,7 @@ impl Store {
                 }
                 Ok(()) | Err(_) => {}
             }
-            Ok((groups(&inner)?, open_logs(&inner.folder)?))
+            Ok((groups(&inner)?, open_logs(&inner.folder, false)?))
         })
         .await?;
         for &group in &groups {
