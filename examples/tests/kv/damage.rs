@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use futures_util::FutureExt as _;
+use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
 use quicraft_examples::kv::{DataFolder, Layout, Store, StoreError, StoreOptions};
 use quicraft_manager::log_store::LogStoreError;
 use tempfile::TempDir;
@@ -22,7 +24,12 @@ fn open(path: &Path) -> Result<Store, StoreError> {
 
 /// Returns the data directory of a stopped node that has stored [`VALUE`].
 async fn stopped() -> TempDir {
+    stopped_in(Layout::LogsInFiles).await
+}
+
+async fn stopped_in(layout: Layout) -> TempDir {
     let data = tempfile::tempdir().unwrap();
+    drop(DataFolder::open_up_to(data.path(), CLUSTER, 1, layout).unwrap());
     let store = open(data.path()).unwrap();
     let (mut log, mut machine) = store.group(GROUP).unwrap();
     let entries = vec![put(1, "account", VALUE)];
@@ -63,4 +70,63 @@ fn a_first_start_that_died_before_it_created_the_logs_can_be_repeated() {
     drop(DataFolder::open_up_to(data.path(), CLUSTER, 1, Layout::LogsInFiles).unwrap());
     fs::write(data.path().join("kv.redb"), "").unwrap();
     open(data.path()).unwrap();
+}
+
+/// Flips one bit in every copy of [`VALUE`] in a file.
+fn flip(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    let is_value = |&at: &usize| bytes[at..].starts_with(VALUE.as_bytes());
+    let places: Vec<_> = (0..bytes.len()).filter(is_value).collect();
+    assert!(!places.is_empty());
+    for at in places {
+        bytes[at + 8] ^= 8;
+    }
+    fs::write(path, bytes).unwrap();
+}
+
+fn truncate(path: &Path) {
+    let bytes = fs::read(path).unwrap();
+    fs::write(path, &bytes[..bytes.len() / 2]).unwrap();
+}
+
+fn zero(path: &Path) {
+    fs::write(path, vec![0; fs::read(path).unwrap().len()]).unwrap();
+}
+
+#[tokio::test]
+async fn a_database_that_was_damaged_while_stopped_is_refused_at_every_start() {
+    for damage in [flip, truncate, zero] {
+        // A log store would unlock its directory only some time after a failed start.
+        let data = stopped_in(Layout::LogsInDatabase).await;
+        damage(&data.path().join("kv.redb"));
+        for _ in 0..2 {
+            let error = open(data.path()).unwrap_err();
+            assert!(
+                matches!(error, StoreError::DatabaseDamaged { .. }),
+                "{error:?}"
+            );
+            assert!(error.to_string().contains("kv.redb"), "{error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_value_that_is_damaged_while_running_is_neither_served_nor_copied() {
+    for is_snapshot in [false, true] {
+        let data = stopped().await;
+        let store = open(data.path()).unwrap();
+        let (_log, mut machine) = store.group(GROUP).unwrap();
+        flip(&data.path().join("kv.redb"));
+        if is_snapshot {
+            let mut builder = machine.get_snapshot_builder().await;
+            builder.build_snapshot().await.unwrap_err();
+        } else {
+            store.get(GROUP, "account".into()).await.unwrap_err();
+        }
+        let error = store.failed().now_or_never().unwrap();
+        assert!(
+            matches!(error, StoreError::DatabaseDamaged { .. }),
+            "{error}"
+        );
+    }
 }

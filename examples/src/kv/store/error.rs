@@ -42,6 +42,15 @@ pub enum StoreError {
         /// The path of the database.
         path: PathBuf,
     },
+    /// The database does not match its checksums.
+    #[error("{} is damaged: {REPLACE}", path.display())]
+    DatabaseDamaged {
+        /// The path of the database.
+        path: PathBuf,
+        /// The failed check.
+        #[source]
+        source: Arc<redb::Error>,
+    },
     /// The log store, which holds the logs in files, failed.
     #[error("the log store failed")]
     Log(#[from] LogStoreError),

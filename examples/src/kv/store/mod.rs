@@ -20,6 +20,7 @@
 //! | `apply`, `memtable` | applying entries; applied rows that are not in the database yet |
 //! | `commits`, `behind`, `tables`, `sweep` | committing to the database and removing old rows |
 //! | `schema`, `digest`, `limits` | the storage format; the state digest; all limits |
+//! | `verified` | detecting damage to the database |
 //! | `error`, `failure` | the error type; reporting the first failure |
 
 mod apply;
@@ -45,6 +46,7 @@ mod schema;
 mod snapshot;
 mod sweep;
 mod tables;
+mod verified;
 mod writer;
 
 use std::fs::File;
@@ -55,8 +57,8 @@ use bytes::Bytes;
 use quicraft_manager::Meta;
 use quicraft_manager::log_store::{LogStore, LogStoreOptions};
 use quicraft_transport::GroupId;
+use redb::StorageBackend;
 use redb::backends::FileBackend;
-use redb::{Database, StorageBackend};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
@@ -70,6 +72,7 @@ use self::limits::{
 };
 use self::memtable::MemTables;
 use self::operation::Message;
+use self::verified::open_database;
 use self::writer::Writer;
 use super::folder::{DataFolder, Layout};
 use crate::kv::lock::lock;
@@ -141,8 +144,7 @@ pub struct Store {
 impl Store {
     /// Opens the database and the logs in `folder`, creating them if necessary.
     ///
-    /// Blocks, possibly for a long time: log files are read in full, and after a crash redb checks
-    /// its whole file.
+    /// Blocks, possibly for a long time: every file is read in full to verify its checksums.
     ///
     /// # Errors
     ///
@@ -183,10 +185,8 @@ impl Store {
         if is_empty && logs.as_ref().is_some_and(|logs| !logs.groups().is_empty()) {
             return Err(StoreError::DatabaseMissing { path });
         }
-        let db = Database::builder()
-            .set_cache_size(options.cache_bytes)
-            .create_with_backend(backend)
-            .map_err(StoreError::database("open the database"))?;
+        let failure = Arc::new(Failure::new());
+        let db = open_database(&path, backend, options.cache_bytes, Arc::clone(&failure))?;
         create_tables(&db)?;
         if folder.has_old_logs() {
             drop_logs(&db)?;
@@ -198,10 +198,7 @@ impl Store {
         let found = snapshot::find_all(&snapshots)?;
         let folder = Arc::new(folder);
         let (sender, receiver) = mpsc::channel(QUEUE_OPERATIONS);
-        let (memtables, failure) = (
-            Arc::new(MemTables::new(options.memtable_bytes)),
-            Arc::new(Failure::new()),
-        );
+        let memtables = Arc::new(MemTables::new(options.memtable_bytes));
         let commits = Commits::new(
             Arc::clone(&db),
             Arc::clone(&memtables),
