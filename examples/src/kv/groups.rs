@@ -160,13 +160,14 @@ impl Groups {
             group: name.clone(),
             source,
         })?;
+        let snapshots = self.snapshots.for_machine(&machine);
         Ok(GroupSpec::new(
             name,
             GroupId::new(id),
             raft,
             log,
             machine,
-            self.snapshots.clone(),
+            snapshots,
         ))
     }
 

@@ -1,55 +1,75 @@
-//! Validates each incoming snapshot in full before passing it to openraft.
+//! Validates each incoming snapshot in full before passing it to openraft, and each outgoing
+//! snapshot as it is sent.
 //!
-//! openraft stops a group that fails to install a snapshot. Without this validation, a corrupt
-//! snapshot on the leader's disk would therefore stop the group on healthy followers.
-//!
-//! With it, the follower refuses the transfer and keeps running. The leader retries at least once
-//! per second, until a newer snapshot replaces the corrupt snapshot.
+//! openraft stops a group that fails to install a snapshot, so a corrupt snapshot on the leader's
+//! disk would stop its healthy followers. The follower therefore refuses the snapshot instead. The
+//! leader has noticed the damage by then, and builds a new snapshot for its next attempt. It does
+//! not abort the transfer itself, because a read error would stop its own group.
 
 use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, TryStreamExt as _};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{
     FileSnapshotReader, FileSnapshotSink, FileSnapshots, HashedPrefix, LeftPart, SnapshotIo,
     SnapshotSink,
 };
 use tokio::fs::File;
+use tokio::io::{AsyncRead, ReadBuf};
 
-use super::store::check_snapshot;
+use super::store::{DamageFlag, GroupMachine, SnapshotCheck, check_snapshot};
 
 /// A wrapper around [`FileSnapshots`] that validates each received snapshot and refuses corrupt
 /// snapshots.
 #[derive(Debug, Clone)]
-pub struct CheckedSnapshots(FileSnapshots);
+pub struct CheckedSnapshots {
+    files: FileSnapshots,
+    damage: DamageFlag,
+}
 
 impl CheckedSnapshots {
-    /// Creates a wrapper that uses `files` to send and receive the snapshots.
-    pub const fn new(files: FileSnapshots) -> Self {
-        Self(files)
+    /// Wraps `files`, which does the sending and receiving.
+    pub fn new(files: FileSnapshots) -> Self {
+        let damage = DamageFlag::default();
+        Self { files, damage }
+    }
+
+    /// Returns a copy that makes `machine` rebuild its snapshot after a damaged one was sent.
+    #[must_use]
+    pub fn for_machine(&self, machine: &GroupMachine) -> Self {
+        Self {
+            files: self.files.clone(),
+            damage: machine.snapshot_damage(),
+        }
     }
 }
 
 impl SnapshotIo for CheckedSnapshots {
     type Data = File;
-    type Source = FileSnapshotReader;
+    type Source = CheckedSource;
     type Sink = CheckedSink;
 
-    async fn open(&self, data: File) -> io::Result<(u64, FileSnapshotReader)> {
-        self.0.open(data).await
+    async fn open(&self, data: File) -> io::Result<(u64, CheckedSource)> {
+        let (length, file) = self.files.open(data).await?;
+        let check = SnapshotCheck::new(length, self.damage.clone());
+        Ok((length, CheckedSource { file, check }))
     }
 
     fn chunks(
         &self,
-        source: FileSnapshotReader,
+        source: CheckedSource,
         length: u64,
     ) -> impl Stream<Item = io::Result<Bytes>> + Send + Unpin {
-        self.0.chunks(source, length)
+        let CheckedSource { file, mut check } = source;
+        let chunks = self.files.chunks(file, length);
+        chunks.inspect_ok(move |chunk| check.update(chunk))
     }
 
     async fn receive(&self, length: u64) -> io::Result<CheckedSink> {
-        self.0.receive(length).await.map(CheckedSink)
+        self.files.receive(length).await.map(CheckedSink)
     }
 
     async fn receive_lasting(
@@ -58,12 +78,12 @@ impl SnapshotIo for CheckedSnapshots {
         label: [u8; 32],
         length: u64,
     ) -> io::Result<CheckedSink> {
-        let sink = self.0.receive_lasting(group, label, length).await;
+        let sink = self.files.receive_lasting(group, label, length).await;
         sink.map(CheckedSink)
     }
 
     async fn left(&self, group: GroupId) -> io::Result<Option<LeftPart<CheckedSink>>> {
-        let left = self.0.left(group).await?;
+        let left = self.files.left(group).await?;
         Ok(left.map(|LeftPart { label, sink }| LeftPart {
             label,
             sink: CheckedSink(sink),
@@ -71,7 +91,28 @@ impl SnapshotIo for CheckedSnapshots {
     }
 
     async fn forget(&self, group: GroupId) -> io::Result<()> {
-        self.0.forget(group).await
+        self.files.forget(group).await
+    }
+}
+
+/// A source that reads one snapshot and verifies its hash along the way.
+#[derive(Debug)]
+pub struct CheckedSource {
+    file: FileSnapshotReader,
+    check: SnapshotCheck,
+}
+
+/// A resumed transfer reads the part that the follower already has through this implementation.
+impl AsyncRead for CheckedSource {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.file).poll_read(cx, buffer))?;
+        self.check.update(&buffer.filled()[before..]);
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -1,15 +1,21 @@
 //! Lost or damaged files are detected. The store then refuses to work, or rebuilds the file.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use futures_util::FutureExt as _;
-use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
+use futures_util::{FutureExt as _, TryStreamExt as _};
+use openraft::storage::{
+    RaftLogStorage as _, RaftSnapshotBuilder as _, RaftStateMachine as _, StorageHelper,
+};
+use quicraft_examples::kv::received::CheckedSnapshots;
+use quicraft_examples::kv::store::{GroupMachine, check_snapshot};
 use quicraft_examples::kv::{DataFolder, Layout, Store, StoreError, StoreOptions};
 use quicraft_manager::log_store::LogStoreError;
+use quicraft_transport::openraft_010::{FileSnapshots, SnapshotIo as _};
 use tempfile::TempDir;
+use tokio::io::AsyncReadExt as _;
 
-use crate::entries::{CLUSTER, append, apply, put};
+use crate::entries::{CLUSTER, append, apply, log_id, put};
 
 const GROUP: u64 = 5;
 const VALUE: &str = "balance=1000";
@@ -129,4 +135,72 @@ async fn a_value_that_is_damaged_while_running_is_neither_served_nor_copied() {
             "{error}"
         );
     }
+}
+
+/// Builds a snapshot and returns the path of its file.
+async fn build(machine: &mut GroupMachine, data: &Path) -> PathBuf {
+    let mut builder = machine.get_snapshot_builder().await;
+    builder.build_snapshot().await.unwrap();
+    let mut files = fs::read_dir(data.join("snapshots")).unwrap();
+    files.next().unwrap().unwrap().path()
+}
+
+/// Reads the current snapshot as a transfer does that resumes after `resumed` bytes.
+async fn send(machine: &mut GroupMachine, data: &Path, resumed: u64) -> Vec<u8> {
+    let snapshots = CheckedSnapshots::new(FileSnapshots::new(data)).for_machine(machine);
+    let current = machine.get_current_snapshot().await.unwrap().unwrap();
+    let (length, mut source) = snapshots.open(current.snapshot).await.unwrap();
+    let mut bytes = Vec::new();
+    let mut prefix = (&mut source).take(resumed);
+    prefix.read_to_end(&mut bytes).await.unwrap();
+    let mut chunks = snapshots.chunks(source, length - resumed);
+    while let Some(chunk) = chunks.try_next().await.unwrap() {
+        bytes.extend_from_slice(&chunk);
+    }
+    bytes
+}
+
+#[tokio::test]
+async fn a_snapshot_is_rebuilt_only_after_a_transfer_finds_it_damaged() {
+    let data = stopped().await;
+    let store = open(data.path()).unwrap();
+    let (_log, mut machine) = store.group(GROUP).unwrap();
+    let path = build(&mut machine, data.path()).await;
+    let whole = fs::read(&path).unwrap();
+    for resumed in [0, 10] {
+        for damage in [flip, truncate, zero] {
+            damage(&path);
+            assert_ne!(send(&mut machine, data.path(), resumed).await, whole);
+            assert_eq!(send(&mut machine, data.path(), resumed).await, whole);
+        }
+    }
+    fs::remove_file(&path).unwrap();
+    assert_eq!(send(&mut machine, data.path(), 0).await, whole);
+
+    // A rebuilt snapshot would contain this entry.
+    apply(&mut machine, vec![put(2, "later", "value")])
+        .await
+        .unwrap();
+    for resumed in [10, 0, 0] {
+        assert_eq!(send(&mut machine, data.path(), resumed).await, whole);
+    }
+    assert!(store.failed().now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn a_snapshot_that_was_damaged_while_stopped_is_rebuilt_at_the_start() {
+    let data = stopped().await;
+    let store = open(data.path()).unwrap();
+    let (mut log, mut machine) = store.group(GROUP).unwrap();
+    let path = build(&mut machine, data.path()).await;
+    log.purge(log_id(1)).await.unwrap();
+    store.close().await.unwrap();
+    drop((store, log, machine));
+
+    flip(&path);
+    let store = open(data.path()).unwrap();
+    let (mut log, mut machine) = store.group(GROUP).unwrap();
+    let mut storage = StorageHelper::new(&mut log, &mut machine).with_id(1);
+    storage.get_initial_state().await.unwrap();
+    check_snapshot(&fs::File::open(&path).unwrap()).unwrap();
 }

@@ -15,6 +15,7 @@ use super::schema::{
     generation_of, read_record,
 };
 use super::snapshot::SnapshotFile;
+use super::snapshot_check::DamageFlag;
 use super::sweep::Garbage;
 use crate::kv::lock::lock;
 use crate::kv::types::{Entry, LogId, StoredMembership, Vote};
@@ -27,6 +28,8 @@ pub(super) struct Group {
     machine: Mutex<Machine>,
     vote: Mutex<Option<Vote>>,
     pub(super) snapshot: Mutex<Option<SnapshotFile>>,
+    /// Set when a transfer finds that the snapshot file is damaged.
+    pub(super) snapshot_damage: DamageFlag,
     pub(super) growth: Arc<Growth>,
     /// The cluster state. This field is only used by the `meta` group.
     pub(super) cluster: Meta,
@@ -99,6 +102,7 @@ impl Group {
             machine: Mutex::new(Machine { state, membership }),
             vote: Mutex::new(vote),
             snapshot: Mutex::new(snapshot),
+            snapshot_damage: DamageFlag::default(),
             cluster: Meta::restored(cluster(&tx, id, state.generation)?.unwrap_or_default()),
             next_generation: AtomicU64::new(newest + 1),
         };

@@ -5,7 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt as _};
-use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
+use openraft::storage::{
+    ApplyResponder, EntryResponder, RaftSnapshotBuilder as _, RaftStateMachine, Snapshot,
+};
 use openraft::{EntryPayload, OptionalSend};
 
 use super::builder::GroupSnapshotBuilder;
@@ -15,6 +17,7 @@ use super::group::Group;
 use super::inner::{Inner, blocking};
 use super::limits::{APPLY_BYTES, APPLY_ENTRIES, META_BYTES};
 use super::operation::Operation;
+use super::snapshot_check::DamageFlag;
 use crate::kv::lock::lock;
 use crate::kv::types::{Command, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
@@ -32,6 +35,21 @@ pub(super) type GroupSnapshot =
 impl GroupMachine {
     pub(super) const fn new(store: Arc<Inner>, group: Arc<Group>) -> Self {
         Self { store, group }
+    }
+
+    /// Returns the flag that makes this state machine rebuild its snapshot file.
+    pub(crate) fn snapshot_damage(&self) -> DamageFlag {
+        self.group.snapshot_damage.clone()
+    }
+
+    /// Builds a snapshot in place of one whose file is unusable. openraft is waiting for a snapshot
+    /// to send, so the group applies no entries in the meantime.
+    async fn rebuild_snapshot(&mut self, reason: &str) -> Result<GroupSnapshot, io::Error> {
+        tracing::warn!(
+            target: "quicraft::kv", group = self.group.id,
+            "the snapshot file is {reason}; building a new one from the database"
+        );
+        self.get_snapshot_builder().await.build_snapshot().await
     }
 
     async fn apply_or_end(&self, piece: &mut Piece) -> Result<(), io::Error> {
@@ -139,6 +157,9 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<GroupSnapshot>, io::Error> {
+        if self.group.snapshot_damage.take() {
+            return self.rebuild_snapshot("damaged").await.map(Some);
+        }
         let opened = with_descriptors(|| {
             let group = Arc::clone(&self.group);
             blocking(move || {
@@ -150,7 +171,12 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
                     .transpose()
             })
         });
-        let opened = opened.await.map_err(|error| self.store.fatal(error))?;
+        let opened = match opened.await {
+            Err(StoreError::File { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                return self.rebuild_snapshot("missing").await.map(Some);
+            }
+            opened => opened.map_err(|error| self.store.fatal(error))?,
+        };
         Ok(opened.map(|(meta, file)| Snapshot {
             meta,
             snapshot: tokio::fs::File::from_std(file),

@@ -20,7 +20,7 @@
 //! | `apply`, `memtable` | applying entries; applied rows that are not in the database yet |
 //! | `commits`, `behind`, `tables`, `sweep` | committing to the database and removing old rows |
 //! | `schema`, `digest`, `limits` | the storage format; the state digest; all limits |
-//! | `verified` | detecting damage to the database |
+//! | `verified`, `snapshot_check` | detecting damage to the database and to snapshot files |
 //! | `error`, `failure` | the error type; reporting the first failure |
 
 mod apply;
@@ -44,6 +44,7 @@ mod moving;
 mod operation;
 mod schema;
 mod snapshot;
+mod snapshot_check;
 mod sweep;
 mod tables;
 mod verified;
@@ -84,6 +85,7 @@ pub use self::log::{GroupLog, GroupLogReader};
 pub use self::machine::GroupMachine;
 pub use self::schema::AppliedState;
 pub use self::snapshot::check_snapshot;
+pub(crate) use self::snapshot_check::{DamageFlag, SnapshotCheck};
 
 /// Options for opening a store.
 #[derive(Debug, Clone, Copy)]

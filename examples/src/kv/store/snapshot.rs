@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::error::StoreError;
 use super::limits::{INSTALL_BYTES, KEY_BYTES, SNAPSHOT_HEADER_BYTES, VALUE_BYTES};
 use super::schema::{decode, encode};
+use super::snapshot_check::is_intact;
 use crate::kv::types::{LogId, SnapshotMeta, StoredMembership};
 
 const MAGIC: &[u8; 8] = b"QCKVSN01";
@@ -115,8 +116,8 @@ pub(super) fn remove(path: &Path) {
     }
 }
 
-/// Finds each group's newest snapshot in the directory. Deletes older and unfinished snapshots, and
-/// ignores other files.
+/// Finds each group's newest snapshot in the directory. Deletes older, unfinished and damaged
+/// snapshots, and ignores other files. openraft builds a new snapshot if a group needs one.
 pub(super) fn find_all(folder: &Path) -> Result<BTreeMap<u64, SnapshotFile>, StoreError> {
     let mut found = BTreeMap::<u64, Option<SnapshotFile>>::new();
     let failed = || StoreError::file("read", folder);
@@ -130,19 +131,21 @@ pub(super) fn find_all(folder: &Path) -> Result<BTreeMap<u64, SnapshotFile>, Sto
             remove(&path);
         } else if name.ends_with(SUFFIX) {
             let file = File::open(&path).map_err(StoreError::file("open", &path))?;
-            match SnapshotReader::open(io::BufReader::new(file)) {
-                Ok(reader) => {
-                    let header = reader.header;
+            match verified_header(&file) {
+                Ok(header) => {
                     let one = SnapshotFile {
                         meta: header.meta(),
                         path,
                     };
                     replace(found.entry(header.group).or_default(), one);
                 }
-                Err(error) => tracing::warn!(
-                    target: "quicraft::kv", path = %path.display(), error = %error,
-                    "ignoring a damaged snapshot file"
-                ),
+                Err(error) => {
+                    tracing::warn!(
+                        target: "quicraft::kv", path = %path.display(), error = %error,
+                        "deleting a damaged snapshot file"
+                    );
+                    remove(&path);
+                }
             }
         }
     }
@@ -150,6 +153,15 @@ pub(super) fn find_all(folder: &Path) -> Result<BTreeMap<u64, SnapshotFile>, Sto
         .into_iter()
         .filter_map(|(group, file)| Some((group, file?)))
         .collect())
+}
+
+/// Returns the header of a snapshot file, after verifying the hash of the whole file.
+fn verified_header(mut file: &File) -> Result<Header, ReadError> {
+    if !is_intact(file)? {
+        return Err(ReadError::Hash);
+    }
+    file.rewind()?;
+    Ok(SnapshotReader::open(io::BufReader::new(file))?.header)
 }
 
 /// Validates a whole snapshot received from another node, then rewinds the file. Blocks on the
