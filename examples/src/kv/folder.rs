@@ -76,16 +76,13 @@ pub enum FolderError {
     },
     /// The directory is not empty, but has no `identity.toml` to show which node it belongs to.
     #[error(
-        "data directory {} is not empty and has no {STAMP} (it contains {}); use an empty \
-         directory or this node's own (--data)",
-        path.display(),
-        entry.display()
+        "data directory {} is not empty and has no {STAMP}; use an empty directory or this \
+         node's own (--data)",
+        path.display()
     )]
     Unstamped {
         /// The directory's path.
         path: PathBuf,
-        /// The name of one of the unexpected files.
-        entry: PathBuf,
     },
     /// The directory has a layout that this version of the program does not support.
     #[error(
@@ -328,7 +325,6 @@ fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
         if name != LOST_AND_FOUND && name != LOCK && name != temporary_stamp().as_str() {
             return Err(FolderError::Unstamped {
                 path: folder.to_owned(),
-                entry: name.into(),
             });
         }
     }

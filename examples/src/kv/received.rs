@@ -27,14 +27,16 @@ use super::store::{DamageFlag, GroupMachine, SnapshotCheck, check_snapshot};
 #[derive(Debug, Clone)]
 pub struct CheckedSnapshots {
     files: FileSnapshots,
-    damage: DamageFlag,
+    damage: Option<DamageFlag>,
 }
 
 impl CheckedSnapshots {
     /// Wraps `files`, which does the sending and receiving.
-    pub fn new(files: FileSnapshots) -> Self {
-        let damage = DamageFlag::default();
-        Self { files, damage }
+    pub const fn new(files: FileSnapshots) -> Self {
+        Self {
+            files,
+            damage: None,
+        }
     }
 
     /// Returns a copy that makes `machine` rebuild its snapshot after a damaged one was sent.
@@ -42,7 +44,7 @@ impl CheckedSnapshots {
     pub fn for_machine(&self, machine: &GroupMachine) -> Self {
         Self {
             files: self.files.clone(),
-            damage: machine.snapshot_damage(),
+            damage: Some(machine.snapshot_damage()),
         }
     }
 }
@@ -54,7 +56,7 @@ impl SnapshotIo for CheckedSnapshots {
 
     async fn open(&self, data: File) -> io::Result<(u64, CheckedSource)> {
         let (length, file) = self.files.open(data).await?;
-        let check = SnapshotCheck::new(length, self.damage.clone());
+        let check = SnapshotCheck::new(length, self.damage.clone().unwrap_or_default());
         Ok((length, CheckedSource { file, check }))
     }
 

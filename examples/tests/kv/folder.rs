@@ -65,7 +65,6 @@ fn a_directory_with_unrelated_files_is_refused_and_unchanged() {
     let before = content(parent.path());
     let error = DataFolder::open(parent.path(), CLUSTER, 1).unwrap_err();
     assert!(matches!(error, FolderError::Unstamped { .. }), "{error}");
-    assert!(error.to_string().contains("letter.txt"), "{error}");
     assert_eq!(content(parent.path()), before);
 }
 
