@@ -99,6 +99,8 @@ impl StagedFiles {
         let mut options = OpenOptions::new();
         options.write(true).create_new(true);
         // On other platforms, the file inherits the permissions of its directory.
+        #[cfg(not(unix))]
+        let _ = audience;
         #[cfg(unix)]
         if audience == Audience::Owner {
             options.mode(0o600);
