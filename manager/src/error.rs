@@ -185,6 +185,16 @@ pub enum StartGroupError {
         /// openraft's error message.
         reason: String,
     },
+    /// This node may lack entries that it acknowledged in the group, and the cluster, which
+    /// restricts the node until it has caught up, has not been started.
+    #[error(
+        "group {group} cannot start before the cluster, because this node may lack entries that it \
+         acknowledged; call initialize_cluster first, and let the group factory open the group"
+    )]
+    NeedsCluster {
+        /// The group's name.
+        group: GroupName,
+    },
     /// The manager is being shut down.
     #[error("group {group} cannot start: the manager is shutting down")]
     ShuttingDown {

@@ -25,6 +25,8 @@ impl Cluster {
         let known = state.groups.get(name);
         let known = known.filter(|group| group.id == id.get() && *name != self.meta_name);
         match (self.notes.earlier(id.get()), known) {
+            // The group is older than the record, so only its log shows whether data was lost.
+            (Left::Never | Left::Perhaps, _) if self.takes_over(name, id.get()) => Left::Perhaps,
             // The application opened this group outside the cluster, or no node can have left it
             // yet.
             (Left::Perhaps, None) => Left::Never,
@@ -68,7 +70,11 @@ impl Cluster {
                     Err(why) => format!("its rejoin point cannot be stored: {why}"),
                 },
                 // A group's initial voters have no leader to ask until they have voted.
-                Err(_) if !returned.certain && self.has_role(name, id) => {
+                Err(_)
+                    if !returned.certain
+                        && self.has_role(name, id)
+                        && !self.takes_over(name, id) =>
+                {
                     returned.is_new();
                     continue;
                 }

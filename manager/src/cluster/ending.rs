@@ -131,9 +131,8 @@ impl Cluster {
         });
     }
 
-    /// Records that this node is leaving a group that it may later rejoin. Returns `false` if the
-    /// node has been assigned to the group again, or if the group may still rely on the node's
-    /// data.
+    /// Records that this node is leaving a group that it may later open again. Returns `false` if
+    /// the node has been assigned to the group again, or if the group may still rely on it.
     ///
     /// The replica must already be shut down. Otherwise the group could rely on entries that are
     /// then deleted.
@@ -142,7 +141,13 @@ impl Cluster {
             let state = self.meta.state();
             let known = state.groups.get(name).is_some_and(|group| group.id == id);
             let stays = [NodeStanding::Joining, NodeStanding::Member].map(Some);
-            if !known || !stays.contains(&state.standing(self.me())) {
+            if !known {
+                return true;
+            }
+            if !stays.contains(&state.standing(self.me())) {
+                // This node never rejoins, but after a restart it may replay a state in which it
+                // still has a role, and open the group with an empty log.
+                self.note_left(id, name, "").await;
                 return true;
             }
             match self.current(self.ask_by()).await {
@@ -175,7 +180,7 @@ impl Cluster {
         group.is_some_and(|group| group.role(self.me()).is_some())
     }
 
-    async fn shut_down_group(&self, name: &GroupName, id: u64) {
+    pub(super) async fn shut_down_group(&self, name: &GroupName, id: u64) {
         // If the name was reused, the running group is a different one.
         let open = self.manager.operations(name).ok();
         let Some(group) = open.filter(|group| group.id().get() == id) else {

@@ -53,7 +53,18 @@ pub enum ClusterError {
         /// The cluster ID.
         uid: u128,
     },
-    /// This node was removed from the cluster, or is being removed.
+    /// This node has restarted with stored data, but its transport has no
+    /// [persisted incarnation](quicraft_transport::Incarnation::persisted). It therefore has no
+    /// record of the groups that it left, and could lead one of them with an incomplete log.
+    #[error(
+        "node {node} has stored data, but its transport has no data directory; pass \
+         Incarnation::persisted(directory) to the transport's builder"
+    )]
+    NotPersisted {
+        /// This node's ID.
+        node: u64,
+    },
+    /// This node was removed, or is being removed.
     #[error("node {node} is {standing}; IDs are not reused, so it needs a new ID to rejoin")]
     Gone {
         /// This node's ID.

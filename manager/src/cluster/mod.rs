@@ -55,6 +55,7 @@ use crate::{GroupName, RaftManager, RaftManagerConfig, RequestError, control};
 use enter::Entrance;
 use meta_group::MetaGroup;
 use notes::GroupNotes;
+pub(crate) use notes::needs_cluster;
 
 /// This node's progress in joining the cluster.
 #[derive(Clone, Debug)]
@@ -116,6 +117,10 @@ impl Cluster {
         factory: Arc<dyn GroupFactory>,
         entrance: Entrance,
     ) -> Result<Arc<Self>, ClusterError> {
+        // Without a directory, nothing records which logs are incomplete after a restart.
+        if !entrance.blank && manager.transport().epoch() == 0 {
+            return Err(ClusterError::NotPersisted { node: spec.me });
+        }
         let notes = GroupNotes::open(manager.transport(), entrance.blank);
         let notes = notes.map_err(ClusterError::GroupNotes)?;
         manager.follow_meta(&meta);

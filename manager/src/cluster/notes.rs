@@ -142,6 +142,14 @@ impl GroupNotes {
     }
 }
 
+/// Returns whether the record on disk shows that only the cluster can start `group` safely, because
+/// the rejoin rule applies to it. An unreadable record is reported when the cluster starts.
+pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
+    let text = handle.kept(FILE).ok().flatten();
+    let notes = text.and_then(|text| Notes::parse(&text));
+    notes.is_some_and(|notes| notes.left.contains_key(&group))
+}
+
 /// Stores `text` in the incarnation directory without blocking the runtime.
 pub(super) async fn keep(
     handle: &TransportHandle,

@@ -73,7 +73,9 @@ impl Cluster {
             endings.mark_unchanged();
             phases.mark_unchanged();
             let mut founded = true;
-            if state.uid == 0 {
+            if self.has_lost_its_disk() {
+                self.stop_groups().await;
+            } else if state.uid == 0 {
                 self.open_groups(self.taken_over()).await;
             } else if self.group().is_some() {
                 self.end_stored(&state);
@@ -100,8 +102,14 @@ impl Cluster {
         }
     }
 
-    /// Starts opening every group that is assigned to this node or stored on it, unless the group
-    /// is already running.
+    /// Stops every group that runs on this node, and keeps its data.
+    async fn stop_groups(&self) {
+        for group in self.manager.running() {
+            self.shut_down_group(group.name(), group.id().get()).await;
+        }
+    }
+
+    /// Starts opening every closed group that is assigned to this node or stored on it.
     async fn open_placed(self: &Arc<Self>, state: &MetaState) {
         let (stored, ending) = (self.notes.stored(), self.ending.borrow().clone());
         let closed = state.groups.iter().filter(|(name, group)| {
@@ -257,7 +265,7 @@ impl Cluster {
             let group = name.clone();
             note(MetaCommand::NewFounder { group, id, founder }).await?;
         }
-        let begun = if self.takes_over(&name) {
+        let begun = if self.takes_over(&name, id) {
             has_members(group)
         } else {
             let learners = seated(state, &record.learners);
@@ -294,10 +302,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns whether `group` existed before the cluster and is configured to become part of the
-    /// cluster.
-    pub(crate) fn takes_over(&self, group: &GroupName) -> bool {
-        self.spec.taken_over.contains(group)
+    /// Returns whether a group existed before the cluster and is being taken over. A later group
+    /// with the same name has another ID.
+    pub(crate) fn takes_over(&self, name: &GroupName, id: u64) -> bool {
+        let mut groups = self.spec.groups.iter();
+        self.spec.taken_over.contains(name)
+            && groups.any(|it| it.name == *name && it.id == Some(id))
     }
 
     /// Returns the IDs and names of this node's groups that existed before the cluster and are not
@@ -306,7 +316,7 @@ impl Cluster {
         let stored = self.notes.stored();
         let in_cluster = self.handle().cluster_uid() != 0;
         let closed = self.spec.groups.iter().filter_map(|group| {
-            let id = group.id.filter(|_| self.takes_over(&group.name))?;
+            let id = group.id.filter(|&id| self.takes_over(&group.name, id))?;
             let member = group.voters.contains(&self.me()) || group.learners.contains(&self.me());
             // A cluster node that does not store the group has left it.
             let here = member && (!in_cluster || stored.contains_key(&id));

@@ -59,6 +59,14 @@ impl Cluster {
         )
     }
 
+    /// Returns whether this node has learned that it lost its disk.
+    pub(super) fn has_lost_its_disk(&self) -> bool {
+        matches!(
+            *self.phase.borrow(),
+            Phase::Failed(ClusterError::LostIdentity { .. })
+        )
+    }
+
     /// Waits until this node learns that it is excluded from the cluster, or is shut down.
     pub(super) async fn excluded(&self) -> ClusterError {
         let mut phases = self.phase.subscribe();

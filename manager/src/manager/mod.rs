@@ -13,7 +13,7 @@ use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
 use quicraft_transport::{GroupId, TransportHandle};
 use tokio::sync::broadcast;
 
-use crate::cluster::{Cluster, ClusterError, FormationReport};
+use crate::cluster::{Cluster, ClusterError, FormationReport, needs_cluster};
 use crate::config::{InvalidConfig, RaftManagerConfig};
 use crate::forward::{GroupClient, Members, Origin, RemoteGroup};
 use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, Left};
@@ -239,10 +239,15 @@ impl RaftManager {
         let place = self.reserve(&spec.name, spec.id)?;
         let config = Arc::clone(&self.shared.config);
         let cluster = self.cluster().ok();
+        let (transport, id) = (&self.shared.transport, spec.id.get());
+        if cluster.is_none() && needs_cluster(transport, id) {
+            return Err(StartGroupError::NeedsCluster { group: spec.name });
+        }
         let left = cluster.as_ref().map(|it| it.earlier(&spec.name, spec.id));
         let left = left.unwrap_or(Left::Never);
-        let keep_nodes = cluster.as_ref().is_some_and(|it| it.takes_over(&spec.name));
-        let transport = &self.shared.transport;
+        let keep_nodes = cluster
+            .as_ref()
+            .is_some_and(|it| it.takes_over(&spec.name, id));
         let group = Group::start(transport, config, spec, ids, left, keep_nodes).await?;
         let client = group.inner.client.clone();
         if let Err(stopping) = place.fill(Arc::new(group.clone()), client) {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use openraft::storage::RaftLogStorage as _;
 use quicraft_certs::{Authority, ClusterName};
 use quicraft_manager::{
     ChangeOptions, ChangeReport, ClusterSpec, GroupName, GroupSelection, NewGroup, NodeRecord,
@@ -18,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::home::Home;
 use super::load::{Load, Requests, ServingNodes, assert_kept};
+use super::machine::MetaMachine;
 use super::node::{Hosted, ManagedNode, Opened};
 use super::opener::Opener;
 use super::spec::ManagedSpec;
@@ -140,7 +142,7 @@ impl ManagedCluster {
     }
 
     /// Returns the cluster configuration of `node`.
-    fn cluster_spec(&self, node: u64) -> ClusterSpec {
+    pub fn cluster_spec(&self, node: u64) -> ClusterSpec {
         // Sort the members, so that all nodes choose the same bootstrap node for each group.
         let members: BTreeSet<_> = match self.members.get(&node) {
             Some(members) => members.iter().copied().collect(),
@@ -239,7 +241,10 @@ impl ManagedCluster {
             .homes
             .entry(id)
             .or_insert_with(|| Home::new(authority, id));
-        let incarnation = Incarnation::persisted(home.directory.path());
+        let incarnation = match self.spec.persisted {
+            true => Incarnation::persisted(home.directory.path()),
+            false => Ok(Incarnation::unordered()),
+        };
         let incarnation = incarnation.unwrap_or_else(|error| panic!("node {id}: {error}"));
         let versions = self.spec.versions.get(&id).copied();
         let started = Transport::builder(Arc::clone(&home.credentials))
@@ -322,6 +327,20 @@ impl ManagedCluster {
     pub fn start_empty(&mut self, id: u64) {
         self.home_mut(id).lose();
         self.start(id);
+    }
+
+    /// Gives a crashed node an earlier state machine of the meta group, and a log that does not
+    /// record what was committed.
+    ///
+    /// # Panics
+    ///
+    /// Never, because the log is in memory.
+    pub async fn set_meta_back(&mut self, id: u64, machine: MetaMachine) {
+        let disk = &mut self.home_mut(id).disks.meta;
+        disk.machine = machine;
+        if let Err(error) = disk.log.save_committed(None).await {
+            panic!("node {id}: {error}");
+        }
     }
 
     /// Pauses a node like SIGSTOP. See [`Switch::pause`] for what is not modelled.

@@ -38,6 +38,8 @@ pub struct ManagedSpec {
     pub releases: BTreeMap<u64, u64>,
     /// The mapping to openraft's node IDs in application groups.
     pub ids: NodeIds<u64>,
+    /// Whether the transports have a data directory.
+    pub persisted: bool,
 }
 
 impl ManagedSpec {
@@ -59,6 +61,7 @@ impl ManagedSpec {
             versions: BTreeMap::new(),
             releases: BTreeMap::new(),
             ids: NodeIds::same(),
+            persisted: true,
         }
     }
 }

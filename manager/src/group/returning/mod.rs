@@ -27,8 +27,8 @@ use rule::{Floor, Standing};
 pub(crate) enum Left {
     /// The node has never left the group.
     Never,
-    /// The node may have left the group while it ran a version that did not record departures. If
-    /// it did leave, it has no log for the group.
+    /// The node may have left the group before departures were recorded, or have lost the group's
+    /// data. If so, it has no log for the group.
     Perhaps,
     /// The node left the group. The string holds the [encoded](Returned::note) log entry that the
     /// node must reach to rejoin, or is empty if that entry is not known yet.
