@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quicraft_identity::{CredentialFiles, CredentialSettings, CredentialStore, NodeId};
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 
 use crate::config::TransportConfig;
 use crate::connection_state::ConnectionEvent;
@@ -15,7 +15,7 @@ use crate::credential_files::{self, ReloadError};
 use crate::event::Event;
 use crate::incarnation;
 use crate::limits::EVENTS_KEPT_MAX;
-use crate::link::{LinkStatus, LocalNode, Peer, lock};
+use crate::link::{LinkStatus, LocalNode, Peer, RestoreState, lock};
 use crate::service::Service;
 use crate::{GroupId, IncarnationError, Roster};
 
@@ -325,16 +325,37 @@ impl TransportHandle {
         }
     }
 
-    /// Forgets the highest epoch seen from a peer, so that the peer can connect after being
-    /// restored from a backup. The operator must ensure that no newer incarnation of the peer is
-    /// running.
+    /// Allows a peer to connect after being restored from a backup. The operator must ensure that
+    /// no newer incarnation of the peer is running.
+    ///
+    /// The peer is admitted only once it [knows that it is behind](Self::restore_state), so it may
+    /// be refused one more time.
     pub fn forget_peer(&self, node: NodeId) {
+        self.local.forget_incarnation(node);
         if let Some(peer) = self.local.known_peer(node) {
             lock(&peer.state.machine).forget();
         }
     }
 
-    /// Raises an event on behalf of higher-level code, such as the openraft integration.
+    /// Returns a receiver that shows whether this node runs on an older copy of its data directory.
+    ///
+    /// The transport only reports this. In a cluster of the manager, a node that is behind does not
+    /// vote until it has caught up. Other applications have to ensure that themselves.
+    pub fn restore_state(&self) -> watch::Receiver<RestoreState> {
+        self.local.restore.state.subscribe()
+    }
+
+    /// Declares that this node is no longer [behind](RestoreState::Behind). Does nothing if it was
+    /// not.
+    ///
+    /// The manager calls this once all groups have caught up. Call it yourself only if they cannot,
+    /// because the other voters do not form a majority. The node then votes with the data that it
+    /// has, so **writes that it acknowledged after the copy was taken may be lost**.
+    pub fn finish_restore(&self) {
+        self.local.finish_restore();
+    }
+
+    /// Raises an event on behalf of a layer above the link.
     #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
     pub(crate) fn raise(&self, event: Event) {
         if let Event::EntryUndecodable {

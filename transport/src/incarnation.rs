@@ -7,10 +7,12 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use crate::admission::Lineage;
 use crate::folder_lock::{FolderLock, INCARNATION, InUse};
 use crate::{chance, private_file};
 
 const EPOCH_FILE: &str = "epoch";
+pub(crate) const LINEAGE_FILE: &str = "lineage";
 const SECRET_FILE: &str = "reset.key";
 const UID_FILE: &str = "cluster.uid";
 
@@ -60,6 +62,8 @@ pub struct Incarnation {
     epoch: u64,
     secret: [u8; 32],
     cluster_uid: u128,
+    /// The lineage as it was at the start. The transport keeps its own copy up to date.
+    pub(crate) lineage: Lineage,
     folder: Option<PathBuf>,
     /// The directory lock, held for as long as this incarnation owns the directory.
     lock: Option<FolderLock>,
@@ -77,6 +81,7 @@ impl Incarnation {
             epoch: 0,
             secret: chance::random(),
             cluster_uid: 0,
+            lineage: Lineage::default(),
             folder: None,
             lock: None,
         }
@@ -87,13 +92,14 @@ impl Incarnation {
     /// therefore durable before any socket is bound.
     ///
     /// The directory is created if necessary, and a new directory starts at epoch 1. Do not lose
-    /// the directory. Peers that have seen a higher epoch refuse the node with `STALE_INCARNATION`
-    /// until they restart or are told to [forget](crate::TransportHandle::forget_peer) that epoch.
+    /// it or replace it with an older copy: peers that have met an incarnation that the directory
+    /// lacks refuse the node with `STALE_INCARNATION`, until they are told to
+    /// [forget](crate::TransportHandle::forget_peer) it.
     ///
     /// # Errors
     ///
-    /// Returns [`IncarnationError`] on failure. The epoch on disk is unchanged unless the final
-    /// sync failed.
+    /// Returns [`IncarnationError`] on failure. The epoch on disk is unchanged unless one of the
+    /// final writes failed.
     pub fn persisted(folder: &Path) -> Result<Self, IncarnationError> {
         fs::create_dir_all(folder).map_err(io_error("create", folder))?;
         let taken = FolderLock::take(folder, INCARNATION).map_err(io_error("lock", folder))?;
@@ -111,9 +117,15 @@ impl Incarnation {
         let secret = read_or_make_secret(&folder.join(SECRET_FILE))?;
         let uid = |text: &str| u128::from_str_radix(text, 16).ok();
         let cluster_uid = parse(&folder.join(UID_FILE), "32 hexadecimal digits", uid)?;
+        let (boot, lineage_path) = (chance::random(), folder.join(LINEAGE_FILE));
+        let lineage = read_lineage(&lineage_path)?.next(epoch, boot);
+        // The epoch comes first. After a crash between the writes, an older release could otherwise
+        // run this epoch with another boot ID than the stored one.
         replace(&epoch_path, &format!("{epoch}\n"))?;
+        replace(&lineage_path, &lineage.text())?;
         Ok(Self {
-            boot: chance::random(),
+            boot,
+            lineage,
             epoch,
             secret,
             cluster_uid: cluster_uid.unwrap_or(0),
@@ -213,6 +225,19 @@ fn parse<T>(
         expected,
     });
     parsed.map(Some)
+}
+
+/// Reads the stored lineage. A damaged file counts as missing, which causes no refusal.
+fn read_lineage(path: &Path) -> Result<Lineage, IncarnationError> {
+    let Some(bytes) = found(fs::read(path), "read", path)? else {
+        return Ok(Lineage::default());
+    };
+    let lineage = Lineage::parse(&String::from_utf8_lossy(&bytes));
+    Ok(lineage.unwrap_or_else(|| {
+        let path = path.display();
+        tracing::warn!(target: "quicraft::link", %path, "replacing a damaged list of incarnations");
+        Lineage::default()
+    }))
 }
 
 /// Maps a `NotFound` error to `None`, and adds the action and path to any other error.

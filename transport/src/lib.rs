@@ -167,7 +167,7 @@ pub use event::{Event, SnapshotDirection};
 pub use group::{GroupId, TraceContext};
 pub use handle::{AlreadyRegistered, HandshakeStatus, Registration, TransportHandle};
 pub use incarnation::{Incarnation, IncarnationError};
-pub use link::{LinkState, LinkStatus, Peer};
+pub use link::{LinkState, LinkStatus, Peer, RestoreState};
 #[cfg(feature = "openraft-010")]
 pub use openraft;
 #[cfg(feature = "issuing")]

@@ -31,8 +31,12 @@ pub const ENTRY_BYTES_MAX: usize = 4 * MIB;
 /// future additions. A larger message closes the connection with `BAD_HELLO`.
 pub const HELLO_BYTES_MAX: usize = 4 * KIB;
 
-/// Maximum size in bytes of the message that accompanies a refusal or a close code. Longer messages
-/// are truncated.
+/// The number of earlier incarnations that a node lists in a handshake. A peer that has missed more
+/// starts than this cannot detect a restored copy. The list takes 256 bytes, so that a handshake
+/// message still fits in one packet.
+pub const ANCESTORS_MAX: usize = 32;
+
+/// Maximum size in bytes of the text of a refusal or close. Longer texts are truncated.
 pub const REFUSAL_TEXT_BYTES_MAX: usize = 256;
 
 /// Maximum number of bytes that a frame reader requests from quinn in one read. This also bounds

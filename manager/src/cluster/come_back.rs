@@ -1,26 +1,33 @@
-//! Lets a node rejoin a group that it left earlier.
-//!
-//! The node asks the leader for its floor, which is the log entry that the node must reach, and
-//! then waits until its log contains that entry. Until then, the node's part in elections is
-//! restricted.
+//! Brings a node back into a group that it left: fetches its floor (the entry that it must reach)
+//! and waits until the log has reached it. The group's rejoin rule restricts the node until then.
+//! A node that was [restored](super::restore) catches up in the same way.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft::RaftTypeConfig;
 use openraft::raft::linearizable_read::ReadLogId;
 use openraft::storage::RaftStateMachine;
-use quicraft_transport::GroupId;
+use quicraft_transport::{GroupId, NodeId};
 use tokio::time::timeout;
 
 use super::Cluster;
 use super::notes::Notes;
 use crate::GroupName;
-use crate::group::{Group, Left, Returned};
+use crate::group::{Group, InCluster, Left, Returned};
 
 impl Cluster {
-    /// Returns whether this node left the given group at an earlier time. Called while the group is
-    /// being opened.
-    pub(crate) fn earlier(&self, name: &GroupName, id: GroupId) -> Left {
+    /// Returns the cluster's knowledge of a group that this node is opening.
+    pub(crate) fn knows(&self, name: &GroupName, id: GroupId) -> InCluster {
+        InCluster {
+            left: self.earlier(name, id),
+            managed: *name == self.meta_name || self.notes.stores(id.get()),
+            taken_over: self.takes_over(name, id.get()),
+        }
+    }
+
+    /// Returns whether this node was previously a member of a group that it is opening.
+    fn earlier(&self, name: &GroupName, id: GroupId) -> Left {
         let state = self.meta.state();
         let known = state.groups.get(name);
         let known = known.filter(|group| group.id == id.get() && *name != self.meta_name);
@@ -42,10 +49,19 @@ impl Cluster {
         C: RaftTypeConfig,
         SM: RaftStateMachine<C>,
     {
-        if let Some(returned) = group.inner.raft.returned.clone() {
-            let cluster = Arc::clone(self);
-            self.spawn(async move { cluster.come_back(&group, &returned).await });
-        }
+        let cluster = Arc::clone(self);
+        self.spawn(async move {
+            let restrictions = &group.inner.raft.restrictions;
+            // The futures are boxed, because the task waits for as long as the group runs.
+            if let Some(returned) = &restrictions.rejoin {
+                Box::pin(cluster.come_back(&group, returned)).await;
+            }
+            if let Some(returned) = &restrictions.restore
+                && cluster.is_restored_while_running(&group).await
+            {
+                Box::pin(cluster.repair(&group, returned)).await;
+            }
+        });
     }
 
     async fn come_back<C, SM>(&self, group: &Group<C, SM>, returned: &Returned<C>)
@@ -54,11 +70,57 @@ impl Cluster {
         SM: RaftStateMachine<C>,
     {
         let (name, id) = (group.name(), group.id().get());
+        if !self.learns_floor(group, returned).await {
+            return;
+        }
+        let noted = self.notes.earlier(id);
+        if !self.reaches_floor(group, returned).await {
+            return;
+        }
+        self.resume_elections(group);
+        if let Left::Noted(floor) = noted
+            && !floor.is_empty()
+        {
+            // Keep the record if the node has left the group again in the meantime.
+            let whole =
+                |notes: &mut Notes| notes.left.retain(|&it, noted| it != id || *noted != floor);
+            self.have_noted(name, whole).await;
+        }
+    }
+
+    /// Lets the group start elections again, unless another restriction still applies.
+    pub(super) fn resume_elections<C, SM>(&self, group: &Group<C, SM>)
+    where
+        C: RaftTypeConfig,
+        SM: RaftStateMachine<C>,
+    {
+        if group.inner.raft.restrictions.campaigns() {
+            let raft = group.raft();
+            raft.runtime_config().elect(raft.config().enable_elect);
+        }
+        self.problem(group.name(), None);
+    }
+
+    /// Waits until the floor is known. Returns `false` if the group stops first.
+    pub(super) async fn learns_floor<C, SM>(
+        &self,
+        group: &Group<C, SM>,
+        returned: &Returned<C>,
+    ) -> bool
+    where
+        C: RaftTypeConfig,
+        SM: RaftStateMachine<C>,
+    {
+        let (name, id) = (group.name(), group.id().get());
         while returned.is_unknown() {
             if group.inner.client.origin.is_closed() {
-                return;
+                return false;
             }
-            let hindered = match self.ask_floor::<C>(name).await {
+            let hindered = match self.ask_floor::<C>(name, group.id()).await {
+                Ok(point) if !returned.stores_floor() => {
+                    returned.told(&point);
+                    continue;
+                }
                 Ok(point) => match Returned::note(&point) {
                     Ok(floor) => {
                         // Store the floor before the group relies on this node, because after a
@@ -85,31 +147,26 @@ impl Cluster {
             self.waits(name, &hindered);
             self.pause().await;
         }
-        let noted = self.notes.earlier(id);
-        if !self.reaches_floor(group, returned).await {
-            return;
-        }
-        let raft = group.raft();
-        raft.runtime_config().elect(raft.config().enable_elect);
-        if let Left::Noted(floor) = noted
-            && !floor.is_empty()
-        {
-            // Keep the record if the node has left the group again in the meantime.
-            let whole =
-                |notes: &mut Notes| notes.left.retain(|&it, noted| it != id || *noted != floor);
-            self.have_noted(name, whole).await;
-        }
-        self.problem(name, None);
+        true
     }
 
-    /// Asks the group's leader for the log entry that this node must reach to finish rejoining the
-    /// group.
-    async fn ask_floor<C>(&self, group: &GroupName) -> Result<ReadLogId<C>, String>
+    /// Asks the group's leader for this node's floor.
+    async fn ask_floor<C>(&self, name: &GroupName, id: GroupId) -> Result<ReadLogId<C>, String>
     where
         C: RaftTypeConfig,
     {
-        let placed = self.manager.placed::<C>(group);
-        let placed = placed.map_err(|error| error.to_string())?;
+        // The applied state cannot list the current voters of `meta` until `meta` has caught up.
+        let placed = self.manager.placed::<C>(name).ok();
+        let placed = placed.filter(|_| *name != self.meta_name);
+        let placed = placed.unwrap_or_else(|| {
+            let handle = self.handle().clone();
+            let everyone = move || {
+                let mut nodes = BTreeSet::from_iter(handle.roster().members());
+                nodes.insert(handle.node_id());
+                nodes.into_iter().map(NodeId::get).collect()
+            };
+            self.manager.remote_group(name.clone(), id, everyone)
+        });
         let point = placed.read_point(self.ask_by()).await;
         point.map_err(|error| error.to_string())
     }
@@ -123,7 +180,7 @@ impl Cluster {
         self.have_noted(group, left).await;
     }
 
-    async fn have_noted(&self, group: &GroupName, change: impl Fn(&mut Notes)) {
+    pub(super) async fn have_noted(&self, group: &GroupName, change: impl Fn(&mut Notes)) {
         while let Err(why) = self.notes.change(&change).await {
             let why = format!(
                 "node {} cannot record the groups that it left: {why}",
@@ -134,9 +191,12 @@ impl Cluster {
         }
     }
 
-    /// Waits until the local log is durable up to the entry that this node must reach to rejoin the
-    /// group. Returns `false` if the group stops first.
-    async fn reaches_floor<C, SM>(&self, group: &Group<C, SM>, returned: &Returned<C>) -> bool
+    /// Waits until the log is durable up to the floor. Returns `false` if the group stops first.
+    pub(super) async fn reaches_floor<C, SM>(
+        &self,
+        group: &Group<C, SM>,
+        returned: &Returned<C>,
+    ) -> bool
     where
         C: RaftTypeConfig,
         SM: RaftStateMachine<C>,

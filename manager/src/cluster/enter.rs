@@ -67,6 +67,10 @@ impl Cluster {
             }
             self.pause().await;
         };
+        if disk.blank {
+            // The peers have confirmed that this node is new, so it has nothing to catch up on.
+            self.handle().finish_restore();
+        }
         let group = entrance.start.await;
         let group = group.map_err(|error| ClusterError::MetaGroup(error.to_string()))?;
         if founds {

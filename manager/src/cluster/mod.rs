@@ -20,6 +20,7 @@ mod own_address;
 mod place;
 mod removal;
 mod report;
+mod restore;
 mod roster;
 mod sight;
 mod spec;
@@ -87,8 +88,10 @@ pub(crate) struct Cluster {
     ending: watch::Sender<BTreeMap<u64, GroupName>>,
     /// The on-disk record of the groups that this node stores and the groups that it has left.
     notes: GroupNotes,
-    /// Whether the locally applied meta state is at least as new as the state that admitted this
-    /// node. Only then is the list of nodes known to be complete.
+    /// The IDs of the groups that have caught up while this node was behind after a restore.
+    repaired: Mutex<BTreeSet<u64>>,
+    /// Whether the applied state is at least as new as the one that admitted this node, so that its
+    /// node list is complete.
     current: AtomicBool,
     /// The problem that currently blocks each node or group, keyed by the name of that node or
     /// group.
@@ -138,6 +141,7 @@ impl Cluster {
             opening_turns,
             ending: watch::Sender::default(),
             notes,
+            repaired: Mutex::default(),
             current: AtomicBool::new(false),
             problems: Mutex::default(),
             registration: Mutex::default(),
@@ -173,6 +177,7 @@ impl Cluster {
         self.spawn(Arc::clone(&self).follow_roster(Arc::clone(group), floor));
         self.spawn(Arc::clone(&self).tell_address());
         self.spawn(Arc::clone(&self).end_left());
+        self.spawn(Arc::clone(&self).finish_restore());
         self.spawn(Arc::clone(&self).form(Arc::clone(group)));
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::sync::{Mutex, MutexGuard};
 
-use quicraft_transport::TransportHandle;
+use quicraft_transport::{RestoreState, TransportHandle};
 
 use crate::GroupName;
 use crate::group::Left;
@@ -121,7 +121,12 @@ impl GroupNotes {
         self.notes().stored.clone()
     }
 
-    /// Applies `change` to the record, and writes the result if it differs from the record on disk.
+    /// Returns whether the application may have local data for `group`.
+    pub(super) fn stores(&self, group: u64) -> bool {
+        self.notes().stored.contains_key(&group)
+    }
+
+    /// Applies `change`, and writes the record if it differs from the one on disk.
     pub(super) async fn change(&self, change: impl FnOnce(&mut Notes)) -> Result<(), String> {
         let mut written = self.written.lock().await;
         let text = {
@@ -147,7 +152,10 @@ impl GroupNotes {
 pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
     let text = handle.kept(FILE).ok().flatten();
     let notes = text.and_then(|text| Notes::parse(&text));
-    notes.is_some_and(|notes| notes.left.contains_key(&group))
+    let behind = *handle.restore_state().borrow() == RestoreState::Behind;
+    notes.is_some_and(|it| {
+        it.left.contains_key(&group) || (behind && it.stored.contains_key(&group))
+    })
 }
 
 /// Stores `text` in the incarnation directory without blocking the runtime.

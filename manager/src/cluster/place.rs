@@ -214,6 +214,10 @@ impl Cluster {
             since.clear();
             return true;
         }
+        // A restored node starts no election, and so could not complete a bootstrap.
+        if self.is_behind() {
+            return false;
+        }
         // The local state may be stale, especially after a restart. A group that was bootstrapped
         // or deleted long ago must not start again on an empty disk, where it would accept writes
         // and lose them.
@@ -304,7 +308,7 @@ impl Cluster {
 
     /// Returns whether a group existed before the cluster and is being taken over. A later group
     /// with the same name has another ID.
-    pub(crate) fn takes_over(&self, name: &GroupName, id: u64) -> bool {
+    pub(super) fn takes_over(&self, name: &GroupName, id: u64) -> bool {
         let mut groups = self.spec.groups.iter();
         self.spec.taken_over.contains(name)
             && groups.any(|it| it.name == *name && it.id == Some(id))

@@ -131,6 +131,9 @@ impl Cluster {
         let Ok(open) = self.manager.operations(name) else {
             return self.pending(name, "it is not open here yet");
         };
+        if self.is_behind_in(group.id) {
+            return self.pending(name, "this node was restored and has not caught up yet");
+        }
         let status = open.status();
         let mut members = status.voters.iter().chain(&status.learners);
         let member = members.any(|node| *node == self.me());

@@ -82,8 +82,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 
     async fn elect(&self) -> Result<ActionOutcome, MemberError> {
-        let back = self.returned.as_ref();
-        if back.is_some_and(|returned| !returned.campaigns()) {
+        if !self.restrictions.campaigns() {
             return nothing("it has rejoined the group and has not caught up with the log yet");
         }
         // Allow as much time as an election may take.

@@ -22,7 +22,7 @@ use quicraft_transport::{NodeId, Refusal};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
-use super::returning::Returned;
+use super::returning::Restrictions;
 use super::writes::Writes;
 use crate::ClusterNode;
 use crate::forward::{Guide, Origin};
@@ -39,9 +39,7 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) origin: Arc<Origin>,
     /// Whether membership changes keep the `Node` value that the group already stores for a member.
     pub(super) keep_nodes: bool,
-    /// The rejoin state, if this node left the group earlier and has rejoined it. The field keeps
-    /// its value until the group is started again.
-    pub(crate) returned: Option<Arc<Returned<C>>>,
+    pub(crate) restrictions: Arc<Restrictions<C>>,
     pub(super) writes: Writes<C>,
     /// Tracks proposals forwarded by peers that have not received a response yet.
     pub(super) forwarded: TaskTracker,

@@ -43,7 +43,7 @@ use crate::raft_config::staggered;
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
 use lent::MachineTracker;
 pub(crate) use local_raft::LocalRaft;
-pub(crate) use returning::{Left, Returned};
+pub(crate) use returning::{Left, Restrictions, Returned};
 use service::GroupService;
 pub(crate) use service::policy_byte;
 use writes::Writes;
@@ -86,6 +86,25 @@ impl<L, SM, S> GroupSpec<L, SM, S> {
             snapshots,
         }
     }
+}
+
+/// The cluster's knowledge of a group that is starting.
+pub(crate) struct InCluster {
+    /// Whether this node was previously a member of the group.
+    pub(crate) left: Left,
+    /// Whether the cluster manages the group, and therefore repairs it after a restore.
+    pub(crate) managed: bool,
+    /// Whether the group existed before the cluster.
+    pub(crate) taken_over: bool,
+}
+
+impl InCluster {
+    /// Describes a group on a node that has no cluster.
+    pub(crate) const NO: Self = Self {
+        left: Left::Never,
+        managed: false,
+        taken_over: false,
+    };
 }
 
 /// A handle to a group that runs on this node. May be cloned to obtain another handle to the same
@@ -159,8 +178,7 @@ where
         config: Arc<RaftManagerConfig>,
         mut spec: GroupSpec<L, SM, S>,
         ids: NodeIds<C::NodeId>,
-        left: Left,
-        keep_nodes: bool,
+        in_cluster: InCluster,
     ) -> Result<Self, StartGroupError>
     where
         C::Node: ClusterNode,
@@ -180,14 +198,15 @@ where
         let node = handle.node_id();
         let me = ids.try_raft(node);
         let me = me.ok_or_else(|| failed(format!("`NodeIds` has no Raft ID for node {node}")))?;
-        let returned = Returned::of(left, &mut spec.log).await;
-        let returned = returned.map_err(|error| failed(error.to_string()))?;
+        let rejoin = Returned::of(in_cluster.left, &mut spec.log).await;
+        let restore = || Returned::after_restore(handle.restore_state());
+        let restrictions = Arc::new(Restrictions {
+            rejoin: rejoin.map_err(|error| failed(error.to_string()))?,
+            restore: in_cluster.managed.then(restore),
+        });
+        let campaigns = restrictions.campaigns();
         let factory = RaftFactory::with_ids(handle, id, spec.snapshots.clone(), ids.clone());
-        let mut settings = if origin.config.stagger_elections {
-            staggered(&spec.raft, id.get(), handle.node_id().get())
-        } else {
-            openraft::Config::clone(&spec.raft)
-        };
+        let mut settings = raft_settings(&spec.raft, &origin, campaigns);
         let entries_wanted = purging::keep_more(&mut settings, origin.config.catch_up_entries_max);
         let machine = MachineTracker::default();
         let log = machine.lend(spec.log);
@@ -200,8 +219,8 @@ where
             ids,
             standard,
             origin: Arc::clone(&origin),
-            keep_nodes,
-            returned,
+            keep_nodes: in_cluster.taken_over,
+            restrictions,
             writes: Writes::<C>::new(),
             forwarded: TaskTracker::new(),
         });
@@ -213,7 +232,7 @@ where
                 source,
             }
         })?;
-        if raft.returned.is_some() {
+        if !campaigns {
             raft.runtime_config().elect(false);
         }
         raft.run();
@@ -351,4 +370,18 @@ where
             error => origin.error(origin.me(), error.into()),
         }
     }
+}
+
+/// Returns the application's openraft config with the manager's adjustments.
+fn raft_settings(raft: &openraft::Config, origin: &Origin, campaigns: bool) -> openraft::Config {
+    let mut settings = match origin.config.stagger_elections {
+        true => staggered(raft, origin.id.get(), origin.me()),
+        false => raft.clone(),
+    };
+    // Otherwise a leader never resends entries to a follower that has lost them.
+    settings.allow_log_reversion.get_or_insert(true);
+    if !campaigns {
+        settings.enable_leader_restore = Some(false);
+    }
+    settings
 }

@@ -47,11 +47,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupService<C, SM> {
     {
         let (origin, ids) = (&raft.origin, raft.ids.clone());
         let openraft = Raft::clone(&raft);
-        let mut protocol =
-            RaftService::with_ids(&origin.handle, origin.id, openraft, snapshots, ids);
-        if let Some(returned) = &raft.returned {
-            protocol = protocol.guarded(Arc::clone(returned) as _);
-        }
+        let protocol = RaftService::with_ids(&origin.handle, origin.id, openraft, snapshots, ids)
+            .guarded(Arc::clone(&raft.restrictions) as _);
         Self {
             protocol: Box::new(protocol),
             requests: Arc::new(Semaphore::new(origin.config.requests_max)),

@@ -16,7 +16,7 @@ use tokio::sync::broadcast;
 use crate::cluster::{Cluster, ClusterError, FormationReport, needs_cluster};
 use crate::config::{InvalidConfig, RaftManagerConfig};
 use crate::forward::{GroupClient, Members, Origin, RemoteGroup};
-use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, Left};
+use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, InCluster};
 use crate::lock::lock;
 use crate::many::each_group;
 use crate::watch::{Event, NodeReport, Watched, Watcher};
@@ -243,12 +243,9 @@ impl RaftManager {
         if cluster.is_none() && needs_cluster(transport, id) {
             return Err(StartGroupError::NeedsCluster { group: spec.name });
         }
-        let left = cluster.as_ref().map(|it| it.earlier(&spec.name, spec.id));
-        let left = left.unwrap_or(Left::Never);
-        let keep_nodes = cluster
-            .as_ref()
-            .is_some_and(|it| it.takes_over(&spec.name, id));
-        let group = Group::start(transport, config, spec, ids, left, keep_nodes).await?;
+        let in_cluster = cluster.as_ref().map(|it| it.knows(&spec.name, spec.id));
+        let in_cluster = in_cluster.unwrap_or(InCluster::NO);
+        let group = Group::start(transport, config, spec, ids, in_cluster).await?;
         let client = group.inner.client.clone();
         if let Err(stopping) = place.fill(Arc::new(group.clone()), client) {
             drop(group.shutdown().await);

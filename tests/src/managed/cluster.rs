@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::home::Home;
+use super::home::{Backup, Home};
 use super::load::{Load, Requests, ServingNodes, assert_kept};
 use super::machine::MetaMachine;
 use super::node::{Hosted, ManagedNode, Opened};
@@ -327,6 +327,19 @@ impl ManagedCluster {
     pub fn start_empty(&mut self, id: u64) {
         self.home_mut(id).lose();
         self.start(id);
+    }
+
+    /// Crashes a node, copies its data, and starts it again.
+    pub async fn back_up(&mut self, id: u64) -> Backup {
+        self.crash(id);
+        let backup = self.home_mut(id).back_up();
+        self.begin(id).await;
+        backup
+    }
+
+    /// Replaces the data of a crashed node with a backup.
+    pub fn restore(&mut self, id: u64, backup: &Backup) {
+        self.home_mut(id).restore(backup);
     }
 
     /// Gives a crashed node an earlier state machine of the meta group, and a log that does not

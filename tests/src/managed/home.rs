@@ -75,6 +75,13 @@ pub(super) struct Home {
     pub(super) address: SocketAddr,
 }
 
+/// A copy of a node's directory and disks.
+#[derive(Debug)]
+pub struct Backup {
+    directory: TempDir,
+    disks: Disks,
+}
+
 impl Home {
     pub(super) fn new(authority: &Authority, id: u64) -> Self {
         Self {
@@ -90,6 +97,18 @@ impl Home {
     pub(super) fn cut_off(&mut self) {
         self.directory = copied(&self.directory);
         self.disks = self.disks.copy();
+    }
+
+    pub(super) fn back_up(&self) -> Backup {
+        Backup {
+            directory: copied(&self.directory),
+            disks: self.disks.copy(),
+        }
+    }
+
+    pub(super) fn restore(&mut self, backup: &Backup) {
+        self.directory = copied(&backup.directory);
+        self.disks = backup.disks.copy();
     }
 
     /// Erases everything except the credentials.

@@ -25,6 +25,7 @@ mod spec;
 mod types;
 
 pub use self::cluster::ManagedCluster;
+pub use self::home::Backup;
 pub use self::load::{Load, Requests};
 pub use self::machine::MetaMachine;
 pub use self::node::{Hosted, ManagedNode, MetaGroup, OnNode, Opened};

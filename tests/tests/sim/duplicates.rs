@@ -67,8 +67,9 @@ fn assert_refusals_reported(here: &mut Receiver<Event>, there: &mut Receiver<Eve
 
 /// The duplicate has the same epoch, a higher one, or none. While both processes run, the original
 /// keeps its links, serves all calls and is probed at most once a second, and both ends report the
-/// refusals. Once the original is gone, the duplicate is admitted.
-/// Protocol rule A7: duplicates never alternate.
+/// refusals. Once the original is gone, the duplicate is admitted. If it has a directory, that
+/// lacks the original's incarnation, so an operator has to let it in.
+/// A7, A10: duplicates never alternate.
 #[tokio::test(start_paused = true)]
 async fn an_answering_incumbent_is_never_displaced() {
     for (persisted, starts) in [(true, 1), (true, 2), (false, 0)] {
@@ -102,6 +103,18 @@ async fn an_answering_incumbent_is_never_displaced() {
 
         cluster.crash(CLONED).await;
         let admitted = async {
+            for other in [1, 3].into_iter().filter(|_| persisted) {
+                while !matches!(second.peer(id(other)).status().state, LinkState::Parked(_)) {
+                    there.recv().await.expect("events");
+                }
+                let refusal = cluster.node(other).link(CLONED).last_refusal;
+                assert_eq!(
+                    refusal.map(|it| it.reason),
+                    Some(CloseCode::StaleIncarnation.label())
+                );
+                cluster.node(other).transport.forget_peer(id(CLONED));
+                second.unpark(id(other));
+            }
             for other in [1, 3] {
                 while second.peer(id(other)).status().state != LinkState::Up {
                     there.recv().await.expect("events");

@@ -7,6 +7,7 @@ use quicraft_certs::{Authority, CredentialSettings, CredentialStore, IssuedNode,
 use quicraft_tests::sim::{MS, SimCluster, SimNode, SimSpec};
 use quicraft_tests::switch::address;
 use quicraft_transport::close::CloseCode;
+use quicraft_transport::limits::ANCESTORS_MAX;
 use quicraft_transport::{
     Event, Incarnation, LinkState, LinkStatus, Roster, RosterEntry, Transport,
 };
@@ -109,7 +110,8 @@ async fn revoking_a_stolen_key_lets_the_real_node_return() {
     cluster.linked().await;
     cluster.crash(NODE).await;
     let stolen = cluster.credentials(NODE);
-    let thief = process(&cluster, &stolen, 5, address(66));
+    // Its epoch is so high that it need not list the real node's incarnation as an ancestor.
+    let thief = process(&cluster, &stolen, ANCESTORS_MAX as u64 + 2, address(66));
     let one = cluster.node(1);
     linked(one, &thief).await;
     cluster.restart(NODE).await;

@@ -13,6 +13,7 @@
 
 mod hellos;
 mod known;
+mod lineage;
 mod places;
 mod proof;
 mod record;
@@ -23,6 +24,7 @@ mod screen;
 pub use crate::renamed::ProvenNode;
 pub use hellos::Hellos;
 pub use known::{KnownAddresses, Learned};
+pub(crate) use lineage::Lineage;
 pub use places::{Knock, Place, PlaceLimits, Places, PlacesTaken, Reception, receive};
 pub use proof::AuthenticatedNode;
 pub use record::{Candidate, ConnectionId, PeerRecord, ProbeOutcome, Rank, Verdict};

@@ -277,6 +277,8 @@ mod tests {
             frame_bytes_max: 1,
             entry_bytes_max: 1,
             release: 0,
+            restored: false,
+            ancestors: Vec::new(),
         }
     }
 

@@ -150,12 +150,15 @@ fn introduction() -> Introduction {
         frame_bytes_max: 65_545,
         entry_bytes_max: 10,
         release: 11,
+        restored: true,
+        ancestors: vec![12, 13],
     }
 }
 
 const INTRODUCTION: &str = "00000000000000000000000000000001 0000000000000002 \
      00000000000000000000000000000003 0000000000000004 0000000000000005 0000000000000006 \
-     07 0008 00010009 0000000a 0c 70726f642e6578616d706c65 000000000000000b";
+     07 0008 00010009 0000000a 0c 70726f642e6578616d706c65 000000000000000b \
+     01 02 000000000000000c 000000000000000d";
 
 /// Protocol rules H1 to H3: the three handshake messages encode every field in the specified order.
 #[test]
@@ -172,10 +175,10 @@ fn handshake_messages_match_their_golden_bytes() {
         introduction: introduction(),
     };
     let golden = |head: &str| bytes(&format!("{head} {INTRODUCTION}"));
-    let hello_golden = golden("51434654 01 00 006c 0001 0002 000000000000000b");
+    let hello_golden = golden("51434654 01 00 007e 0001 0002 000000000000000b");
     assert_eq!(hello.encode().to_vec(), hello_golden);
     assert_eq!(Hello::decode(&hello_golden[8..]), Ok(hello));
-    let welcome_golden = golden("51434654 02 00 006a 0002 000000000000000b");
+    let welcome_golden = golden("51434654 02 00 007c 0002 000000000000000b");
     assert_eq!(welcome.encode().to_vec(), welcome_golden);
     assert_eq!(Welcome::decode(&welcome_golden[8..]), Ok(welcome));
     let confirm_golden = bytes("51434654 03 00 0008 0102030405060708");

@@ -93,6 +93,11 @@ pub struct Introduction {
     pub entry_bytes_max: u32,
     /// The release number of the sender's application, or 0 if it has not set one.
     pub release: u64,
+    /// Whether the sender has stored that it runs on an older copy of its data directory.
+    pub restored: bool,
+    /// The low 64 bits of the boot IDs of the sender's earlier incarnations, newest first. An
+    /// unknown boot ID is 0. At most 255 are sent.
+    pub ancestors: Vec<u64>,
 }
 
 /// The first handshake message, sent by the dialling node.
@@ -163,7 +168,7 @@ fn sealed(kind: HandshakeMessage, fields: &BytesMut) -> BytesMut {
     message.put_slice(&MAGIC);
     message.put_u8(kind as u8);
     message.put_u8(0);
-    // All fields have a fixed size except the cluster name, which is at most 180 bytes.
+    // The cluster name has at most 180 bytes, the ancestors 2,040, and the rest a fixed size.
     message.put_u16(u16::try_from(fields.len()).unwrap_or(u16::MAX));
     message.put_slice(fields);
     message
@@ -185,10 +190,16 @@ impl Introduction {
         fields.put_u8(u8::try_from(name.len()).unwrap_or(u8::MAX));
         fields.put_slice(name);
         fields.put_u64(self.release);
+        fields.put_u8(self.restored.into());
+        let count = u8::try_from(self.ancestors.len()).unwrap_or(u8::MAX);
+        fields.put_u8(count);
+        for boot in self.ancestors.iter().take(count.into()) {
+            fields.put_u64(*boot);
+        }
     }
 
     fn decode(fields: &mut &[u8]) -> Result<Self, HandshakeError> {
-        let said = Self {
+        let mut said = Self {
             cluster_uid: fields.try_get_u128().map_err(short("cluster uid"))?,
             from: node_id(fields, "from")?,
             boot: fields.try_get_u128().map_err(short("boot"))?,
@@ -205,7 +216,21 @@ impl Introduction {
                 true => 0,
                 false => fields.try_get_u64().map_err(short("release"))?,
             },
+            restored: false,
+            ancestors: Vec::new(),
         };
+        // V6: release `b5741c3` ends the message here.
+        if !fields.is_empty() {
+            said.restored = match fields.try_get_u8().map_err(short("restored"))? {
+                0 => false,
+                1 => true,
+                _ => return Err(HandshakeError::Field("restored")),
+            };
+            for _ in 0..fields.try_get_u8().map_err(short("ancestors"))? {
+                let boot = fields.try_get_u64().map_err(short("ancestors"))?;
+                said.ancestors.push(boot);
+            }
+        }
         let wrong = [
             ("generation", said.generation >= GENERATION_END),
             (
@@ -334,6 +359,8 @@ mod tests {
             frame_bytes_max: 65_545,
             entry_bytes_max: 10,
             release: 11,
+            restored: true,
+            ancestors: vec![12, 13],
         }
     }
 
@@ -388,12 +415,13 @@ mod tests {
         assert_eq!(Hello::decode(&bytes), Ok(hello));
     }
 
-    /// Protocol rule V5: a message without the release field is complete, and its release is 0.
+    /// V5, V6: a message is complete if it ends where that of an earlier release does.
     #[test]
-    fn truncated_hello_is_rejected_unless_only_the_release_is_missing() {
+    fn truncated_hello_is_rejected_unless_an_earlier_release_ends_there() {
         let bytes = fields(&hello().encode(), HandshakeMessage::Hello);
-        let first = bytes.len() - 8;
-        for end in (0..bytes.len()).filter(|&end| end != first) {
+        let second = bytes.len() - 18;
+        let first = second - 8;
+        for end in (0..bytes.len()).filter(|&end| end != first && end != second) {
             assert!(matches!(
                 Hello::decode(&bytes[..end]),
                 Err(HandshakeError::Short(_))
@@ -401,6 +429,9 @@ mod tests {
         }
         let hello = Hello::decode(&bytes[..first]);
         assert_eq!(hello.map(|hello| hello.introduction.release), Ok(0));
+        let said = Hello::decode(&bytes[..second]).unwrap().introduction;
+        assert_eq!((said.release, said.restored), (11, false));
+        assert!(said.ancestors.is_empty());
     }
 
     /// Protocol rule H2: the size limit of a handshake message is checked using only the prefix,

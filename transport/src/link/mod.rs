@@ -23,6 +23,7 @@ mod peer;
 mod peer_state;
 pub(crate) mod quic;
 mod request;
+mod restore;
 mod stats;
 
 pub(crate) use establish::accept::accept_loop;
@@ -40,6 +41,7 @@ pub(crate) use node::{LocalNode, NodeSetup};
 pub use peer::{CallLane, LinkNeed};
 pub use peer_state::Peer;
 pub use request::Request;
+pub use restore::RestoreState;
 pub use stats::{LaneStatus, LastClose, LastRefusal, LinkState, LinkStatus, UndecodableEntry};
 
 #[cfg(feature = "fuzzing")]

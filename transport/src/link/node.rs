@@ -31,6 +31,7 @@ use crate::link::met_versions::MetVersions;
 use crate::link::peer_state::{Peer, PeerState};
 use crate::link::quic::config::QuicSetup;
 use crate::link::quic::udp::Sockets;
+use crate::link::restore::Restore;
 use crate::service::Service;
 use crate::{GroupId, Incarnation, Resolver, Roster, TransportConfig};
 
@@ -86,6 +87,7 @@ pub(crate) struct LocalNode {
     /// See [`TransportHandle::lowest_version`](crate::TransportHandle::lowest_version).
     pub(crate) lowest_version: AtomicU16,
     pub(crate) met_versions: Arc<MetVersions>,
+    pub(crate) restore: Restore,
     services: ArcSwap<Services>,
     peers: Mutex<HashMap<NodeId, Arc<PeerState>>>,
     /// The addresses of known peers, which may use the reserved handshake slots.
@@ -113,6 +115,7 @@ impl LocalNode {
             node,
             boot: incarnation.boot(),
             epoch: incarnation.epoch(),
+            restore: Restore::new(incarnation.lineage.clone()),
             incarnation: Mutex::new(incarnation),
             endpoint: Mutex::new(Some(endpoint)),
             events: Events::new(node),

@@ -205,6 +205,9 @@ impl Peer {
         if code != CloseCode::Superseded {
             self.state.note_refusal(true, code.label(), "");
         }
+        if code == CloseCode::StaleIncarnation {
+            self.local.detect_restore(self.id());
+        }
         let (peer, class) = (self.id(), code.class());
         let event = Event::RefusedByPeer { peer, code, class };
         self.local.events.raise(event);

@@ -110,6 +110,10 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
     Router::new()
         .route("/status", get(status).fallback(wrong_method))
         .route("/peers/{peer}/forget", post(forget).fallback(wrong_method))
+        .route(
+            "/restore/finish",
+            post(finish_restore).fallback(wrong_method),
+        )
         .route("/healthz", get(health).fallback(wrong_method))
         .route("/readyz", get(ready).fallback(wrong_method))
         .route("/metrics", get(admin::metrics).fallback(wrong_method))
@@ -347,8 +351,16 @@ async fn forget(
     Err(Refusal::new(StatusCode::NOT_FOUND, error))
 }
 
-/// The response to a health check. A node is healthy if all its groups are running, even if some
-/// groups have no leader.
+/// Lets this node vote again although it has not caught up after a restore. Writes that it
+/// acknowledged after the backup may be lost.
+async fn finish_restore(State(front): Shared) -> StatusCode {
+    front.host.manager().transport().finish_restore();
+    tracing::warn!(target: "quicraft::kv", "an operator has finished the restore of this node");
+    StatusCode::NO_CONTENT
+}
+
+/// The response to a health check. A node is healthy if all its groups are running, with or without
+/// a leader.
 #[derive(Serialize)]
 struct Health {
     status: &'static str,

@@ -1,6 +1,9 @@
-//! Restricts a node that rejoins a group after deleting its log. The `rule` module defines when
-//! such a node may follow a leader, vote and start elections, and this module applies that rule to
-//! the node's Raft.
+//! Applies the rejoin rule to the Raft of a node that returns to a group, restricting when it
+//! follows, votes and starts elections.
+//!
+//! The rule also covers a node that was restored from an older copy of its data, which has lost
+//! part of its log rather than all of it. The two cases have separate floors, because a floor that
+//! was stored in the copy says nothing about the entries that the node acknowledged later.
 
 mod rule;
 
@@ -8,7 +11,7 @@ mod rule;
 mod explored;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Mutex;
 
 use bytes::BytesMut;
 use openraft::RaftTypeConfig;
@@ -17,7 +20,8 @@ use openraft::storage::{RaftLogReader as _, RaftLogStorage};
 use openraft::type_config::alias::{CommittedLeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec, RaftGuard};
-use quicraft_transport::{Refusal, RefusalCode};
+use quicraft_transport::{Refusal, RefusalCode, RestoreState};
+use tokio::sync::watch;
 
 use crate::lock::lock;
 use rule::{Floor, Standing};
@@ -37,11 +41,32 @@ pub(crate) enum Left {
 
 type StandingOf<C> = Standing<CommittedLeaderIdOf<C>, LogIdOf<C>>;
 
+/// The restrictions that may apply to this node in a group.
+pub(crate) struct Restrictions<C: RaftTypeConfig> {
+    /// Set if this node has rejoined the group.
+    pub(crate) rejoin: Option<Returned<C>>,
+    /// Set for every group of the cluster, because peers may detect a restore at any time.
+    pub(crate) restore: Option<Returned<C>>,
+}
+
+impl<C: RaftTypeConfig> Restrictions<C> {
+    /// Returns whether the node may start an election.
+    pub(crate) fn campaigns(&self) -> bool {
+        self.each().all(Returned::campaigns)
+    }
+
+    fn each(&self) -> impl Iterator<Item = &Returned<C>> {
+        self.rejoin.iter().chain(&self.restore)
+    }
+}
+
 /// Restricts a node that has rejoined a group, until it has caught up with the log.
 pub(crate) struct Returned<C: RaftTypeConfig> {
     standing: Mutex<StandingOf<C>>,
     /// Whether the node is known for certain to have been in the group before.
     pub(crate) certain: bool,
+    /// If set, the restriction applies only while the node is behind after a restore.
+    restore: Option<watch::Receiver<RestoreState>>,
 }
 
 impl<C: RaftTypeConfig> Returned<C> {
@@ -50,7 +75,7 @@ impl<C: RaftTypeConfig> Returned<C> {
     pub(super) async fn of<L: RaftLogStorage<C>>(
         left: Left,
         log: &mut L,
-    ) -> Result<Option<Arc<Self>>, io::Error> {
+    ) -> Result<Option<Self>, io::Error> {
         if left == Left::Never {
             return Ok(None);
         }
@@ -75,15 +100,30 @@ impl<C: RaftTypeConfig> Returned<C> {
             })?;
             Some(floor(&point))
         };
-        Ok(Some(Arc::new(Self {
+        Ok(Some(Self {
             standing: Mutex::new(Standing::at_start(Some(floor), last.as_ref())),
             certain,
-        })))
+            restore: None,
+        }))
+    }
+
+    /// Returns a restriction that applies while `state` shows that the node is behind.
+    pub(crate) const fn after_restore(state: watch::Receiver<RestoreState>) -> Self {
+        Self {
+            standing: Mutex::new(Standing::Unknown),
+            certain: true,
+            restore: Some(state),
+        }
+    }
+
+    /// Returns whether the floor has to be stored. A restored node asks again after a restart.
+    pub(crate) const fn stores_floor(&self) -> bool {
+        self.restore.is_none()
     }
 
     /// Returns whether the node still has to ask the leader which log entry it must reach.
     pub(crate) fn is_unknown(&self) -> bool {
-        *self.standing() == Standing::Unknown
+        self.standing() == Standing::Unknown
     }
 
     /// Returns whether the node may start an election.
@@ -103,13 +143,13 @@ impl<C: RaftTypeConfig> Returned<C> {
     /// Sets the log entry that the node must reach, as reported by the group's leader. Call this
     /// only after `point` has been stored on disk.
     pub(crate) fn told(&self, point: &ReadLogId<C>) {
-        *self.standing() = Standing::Below(floor(point));
+        *lock(&self.standing) = Standing::Below(floor(point));
     }
 
     /// Records that the log is durable up to `last`, and returns whether the node is now an
     /// unrestricted member.
     pub(crate) fn has(&self, last: Option<&LogIdOf<C>>) -> bool {
-        let mut standing = self.standing();
+        let mut standing = lock(&self.standing);
         let now = standing.clone().at(last);
         *standing = now;
         standing.campaigns()
@@ -117,11 +157,14 @@ impl<C: RaftTypeConfig> Returned<C> {
 
     /// Lifts all restrictions, because the node turned out never to have been in the group.
     pub(crate) fn is_new(&self) {
-        *self.standing() = Standing::Whole;
+        *lock(&self.standing) = Standing::Whole;
     }
 
-    fn standing(&self) -> MutexGuard<'_, StandingOf<C>> {
-        lock(&self.standing)
+    fn standing(&self) -> StandingOf<C> {
+        match &self.restore {
+            Some(state) if *state.borrow() != RestoreState::Behind => Standing::Whole,
+            _ => lock(&self.standing).clone(),
+        }
     }
 }
 
@@ -147,20 +190,21 @@ fn refused(allowed: bool, text: &str) -> Result<(), Refusal> {
     allowed.then_some(()).ok_or_else(refusal)
 }
 
-impl<C: RaftTypeConfig> RaftGuard<C> for Returned<C> {
+impl<C: RaftTypeConfig> RaftGuard<C> for Restrictions<C> {
     fn leader(&self, vote: &VoteOf<C>) -> Result<(), Refusal> {
-        let follows = self.standing().follows(&vote.leader_id().to_committed());
+        let leader = vote.leader_id().to_committed();
+        let follows = self.each().all(|it| it.standing().follows(&leader));
         refused(
             follows,
-            "the node left the group after that leader was elected",
+            "the node left the group or lost data, and that leader may be outdated",
         )
     }
 
     fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal> {
-        let votes = self.standing().votes_for(last_log_id);
+        let votes = self.each().all(|it| it.standing().votes_for(last_log_id));
         refused(
             votes,
-            "the node left the group after the candidate's last log entry",
+            "the node left the group or lost data, and the candidate's log may be outdated",
         )
     }
 }

@@ -22,7 +22,7 @@ use super::names::Names;
 use super::node::{Node, Opened, Opener};
 use super::plan::{Plan, begins_alone};
 use super::serving::{ClientAccess, ServingNodes};
-use super::state::{Directory, Next, NodeState, new_directory, node_id, take_epoch};
+use super::state::{Directory, Next, NodeState, new_directory, node_id, supersede};
 use crate::disk::{Power, SyncTime};
 use crate::kv::Version;
 
@@ -511,21 +511,22 @@ impl Cluster {
         self.duplicates.insert(id, (transport, directory, cloned));
     }
 
-    /// Stops a node's second process. If that had a copy of the node's directory, also restarts the
-    /// original with a higher epoch, as an operator would have to.
+    /// Stops a node's second process. If a peer may have admitted that process, also restarts the
+    /// original as its successor. The process ran no groups, so the original has lost nothing.
     pub fn end_duplicate(&mut self, id: u64) {
         let Some((transport, directory, cloned)) = self.duplicates.remove(&id) else {
             return;
         };
+        let mut links = transport.status().into_iter();
+        let linked = links.any(|link| link.boot.is_some() || link.last_close.is_some());
         drop(transport);
-        if !cloned {
+        let runs = self.nodes.contains_key(&id);
+        if runs && !cloned && !linked {
             return;
         }
-        let runs = self.nodes.contains_key(&id);
         self.crash(id, Tail::Kept);
         if let Some(state) = self.states.get(&id) {
-            // Copy only the epoch. The rest of the directory must match the node's current disks.
-            take_epoch(&directory, &state.directory);
+            supersede(&directory, &state.directory);
         }
         if runs {
             self.start(id);

@@ -117,11 +117,21 @@ impl NodeState {
     }
 }
 
-/// Copies the epoch file, so that the next incarnation in `to` has a higher epoch than `from`.
-pub(super) fn take_epoch(from: &TempDir, to: &TempDir) {
-    let epoch = |directory: &TempDir| directory.path().join("epoch");
-    if let Err(error) = fs::copy(epoch(from), epoch(to)) {
-        panic!("the epoch cannot be copied: {error}");
+/// Makes the next incarnation in `to` acceptable to peers that have admitted the one in `from`: it
+/// gets a higher epoch, and no record of its ancestors.
+pub(super) fn supersede(from: &TempDir, to: &TempDir) {
+    let path = |directory: &TempDir| directory.path().join("epoch");
+    let epoch = |directory| {
+        fs::read_to_string(path(directory))
+            .ok()?
+            .trim()
+            .parse::<u64>()
+            .ok()
+    };
+    let highest = epoch(from).max(epoch(to)).unwrap_or(0);
+    let written = fs::write(path(to), highest.to_string());
+    if let Err(error) = written.and_then(|()| fs::write(to.path().join("lineage"), "0 0\n")) {
+        panic!("the directory cannot be changed: {error}");
     }
 }
 

@@ -97,6 +97,7 @@ pub(crate) fn adopt(
     drop(local.spawn(watch_end(Arc::clone(&link), end_calls)));
     open_windows(&link.quic, dialled);
     local.meet_version(peer.id(), screened.version);
+    local.remember_incarnation(introduction);
     peer.act(actions);
     let (peer, key_hash) = (peer.id(), link.handshake.certificate.key_hash());
     if config.pin_first_key && local.roster.pin_first(peer, key_hash) {

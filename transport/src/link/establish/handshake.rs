@@ -46,6 +46,8 @@ fn introduce(local: &LocalNode, generation: u64, version: u16) -> Introduction {
         frame_bytes_max: u32::try_from(local.config.frame_bytes_max).unwrap_or(u32::MAX),
         entry_bytes_max: u32::try_from(local.config.entry_bytes_max).unwrap_or(u32::MAX),
         release: local.release,
+        restored: local.restore.is_reported(),
+        ancestors: local.restore.ancestors(),
     }
 }
 
@@ -91,7 +93,8 @@ async fn dial_messages(
     let screened = unproven.screen(local, theirs, welcome.you, Some(peer.id()), versions)?;
     let candidate = candidate(local, theirs, generation, true);
     probe::judge(peer, &candidate).await?;
-    // Protocol rule H6: the dialer adopts at Welcome, the acceptor at Confirm.
+    local.check_lineage(theirs, screened.version)?;
+    // H6: the dialer adopts at Welcome, the acceptor at Confirm.
     let adopted = adopt(peer, unproven, screened, candidate, theirs, true)?;
     if let Err(error) = stream.write(Confirm::new(generation).encode()).await {
         adopted.link.close(CloseCode::ProtocolError);
@@ -156,6 +159,7 @@ async fn accept_messages(
         // If the new connection closes, cancel the probe that it caused.
         error = quic.closed() => return Err(HandshakeFailure::ended(&error)),
     }
+    local.check_lineage(theirs, screened.version)?;
     let welcome = Welcome {
         // Protocol rule V3: the highest version that both sides support.
         version: screened.version,
