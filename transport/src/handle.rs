@@ -250,9 +250,18 @@ impl TransportHandle {
         self.local.cluster_uid()
     }
 
-    /// Stores the cluster's unique ID. Later handshakes send this ID, unless
-    /// [`TransportConfig::cluster_uid`] overrides it. Like [`Incarnation::set_cluster_uid`], this
-    /// blocks on disk I/O.
+    /// Returns a receiver for the ID of another cluster that lists this node, or `None` if no such
+    /// cluster has been seen.
+    ///
+    /// The value is set whenever a peer dials this node by its ID, with a valid certificate but
+    /// another cluster ID, and is refused with `WRONG_CLUSTER`.
+    pub fn expected_by(&self) -> watch::Receiver<Option<u128>> {
+        self.local.expected_by.subscribe()
+    }
+
+    /// Stores the cluster's unique ID. Later handshakes send it, unless the configuration [sets its
+    /// own](TransportConfig::cluster_uid). Like [`Incarnation::set_cluster_uid`], this blocks on
+    /// disk I/O.
     ///
     /// # Errors
     ///

@@ -36,6 +36,7 @@ impl Cluster {
         &self,
         entrance: Entrance,
     ) -> Result<(Arc<dyn MetaGroup>, u64), ClusterError> {
+        self.check_first_cluster()?;
         let mut disk = Disk {
             me: self.me(),
             uid: self.handle().cluster_uid(),

@@ -22,6 +22,7 @@ mod removal;
 mod report;
 mod restore;
 mod roster;
+mod second_cluster;
 mod sight;
 mod spec;
 
@@ -177,6 +178,7 @@ impl Cluster {
         self.spawn(Arc::clone(&self).follow_roster(Arc::clone(group), floor));
         self.spawn(Arc::clone(&self).tell_address());
         self.spawn(Arc::clone(&self).end_left());
+        self.spawn(Arc::clone(&self).watch_for_first_cluster());
         self.spawn(Arc::clone(&self).finish_restore());
         self.spawn(Arc::clone(&self).form(Arc::clone(group)));
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quicraft_manager::{ChangeOptions, ClusterError, GroupSelection, NewGroup, NodeStanding};
 use quicraft_tests::managed::{ManagedCluster, ManagedSpec, meta_name, orders};
 use quicraft_tests::sim::LIMIT;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -223,4 +223,50 @@ async fn a_learner_that_dies_before_its_first_entry_comes_back() {
     cluster.all_formed(LIMIT).await;
     let state = cluster.node(4).state();
     assert_eq!(state.standing(4), Some(NodeStanding::Member));
+}
+
+/// The first node's member list contains only itself, so it bootstraps again on an empty disk.
+#[tokio::test(start_paused = true)]
+async fn second_cluster_stops_once_the_first_dials_its_node() {
+    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1], 1)).await;
+    for id in [2, 3] {
+        cluster.begin(id).await;
+        cluster.add(1, id).await;
+    }
+    let first = cluster.node(2).state().uid;
+    cluster.crash(1);
+    cluster.start_empty(1);
+    cluster.initialize(1).await;
+    for _ in 0..2 {
+        let manager = &cluster.node(1).manager;
+        let excluded = timeout(LIMIT, manager.excluded()).await;
+        let error = excluded.expect("it finds out").expect("started");
+        assert!(
+            matches!(error, ClusterError::LostIdentity { node: 1, uid } if uid == first),
+            "{error}"
+        );
+        let stopped = |_: &ManagedCluster| manager.group_names().is_empty();
+        cluster.until(LIMIT, "its groups stop", stopped).await;
+        // After a restart, it needs no peer to find out.
+        let [one, two, three] = [1, 2, 3].map(|node| cluster.address(node).ip());
+        cluster.switch.partition(&[one], &[two, three]);
+        cluster.crash(1);
+        cluster.begin(1).await;
+    }
+}
+
+/// A node of another cluster dials node 1 by mistake.
+#[tokio::test(start_paused = true)]
+async fn cluster_that_has_grown_is_not_stopped_by_another() {
+    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1], 1)).await;
+    cluster.begin(2).await;
+    cluster.add(1, 2).await;
+    cluster.start(3);
+    let stray = &cluster.node(3).transport;
+    stray.set_cluster_uid(7).expect("stored");
+    let mut expected = cluster.node(1).transport.expected_by();
+    let dialled = timeout(LIMIT, expected.wait_for(|uid| *uid == Some(7))).await;
+    assert!(dialled.is_ok_and(|seen| seen.is_ok()));
+    let excluded = timeout(30 * SECOND, cluster.node(1).manager.excluded()).await;
+    assert!(excluded.is_err(), "{excluded:?}");
 }

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use quicraft_identity::{CredentialStore, NodeId};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -88,6 +88,8 @@ pub(crate) struct LocalNode {
     pub(crate) lowest_version: AtomicU16,
     pub(crate) met_versions: Arc<MetVersions>,
     pub(crate) restore: Restore,
+    /// See [`TransportHandle::expected_by`](crate::TransportHandle::expected_by).
+    pub(crate) expected_by: watch::Sender<Option<u128>>,
     services: ArcSwap<Services>,
     peers: Mutex<HashMap<NodeId, Arc<PeerState>>>,
     /// The addresses of known peers, which may use the reserved handshake slots.
@@ -128,6 +130,7 @@ impl LocalNode {
             reported_release: Mutex::default(),
             lowest_version: AtomicU16::new(met_versions.lowest()),
             met_versions: Arc::new(met_versions),
+            expected_by: watch::Sender::new(None),
             services: ArcSwap::default(),
             peers: Mutex::default(),
             known: Mutex::default(),

@@ -144,7 +144,13 @@ async fn accept_messages(
         .read(HandshakeMessage::Hello, Hello::decode, Duration::ZERO)
         .await?;
     let (theirs, versions) = (&hello.introduction, (hello.version_min, hello.version_max));
-    let screened = unproven.screen(local, theirs, hello.to, None, versions)?;
+    let screened = unproven.screen(local, theirs, hello.to, None, versions);
+    let screened = screened.inspect_err(|refusal| {
+        let has_other_uid = ![0, local.cluster_uid()].contains(&theirs.cluster_uid);
+        if refusal.code == CloseCode::WrongCluster && has_other_uid && hello.to == local.node {
+            local.expected_by.send_replace(Some(theirs.cluster_uid));
+        }
+    })?;
     let peer = local.peer(screened.proven.node());
     let generation = theirs.generation;
     let handshakes = &peer.state.counters.handshakes;
