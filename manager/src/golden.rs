@@ -229,6 +229,12 @@ fn rows_of_groups() -> Vec<Row> {
                  a5696e646578 07 a76170706c696564",
             ),
         ),
+        (
+            "LEASE",
+            0x106,
+            (encoded(&()), ""),
+            (encoded(&300_u64), "fb2c01"),
+        ),
     ]
 }
 

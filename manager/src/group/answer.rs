@@ -41,6 +41,10 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns the log entry that a state machine must have applied before it serves a linearizable
     /// read. Fails unless the local Raft is the leader.
     pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
+        let policy = match policy {
+            ReadPolicy::LeaseRead if !self.is_lease_granted() => ReadPolicy::ReadIndex,
+            policy => policy,
+        };
         let option = linearizer_option(self.config(), policy);
         match self.get_read_linearizer(option).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().clone()),

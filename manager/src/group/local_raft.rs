@@ -22,6 +22,7 @@ use quicraft_transport::{NodeId, Refusal};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
+use super::leases::Leases;
 use super::returning::Restrictions;
 use super::writes::Writes;
 use crate::ClusterNode;
@@ -40,6 +41,7 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     /// Whether membership changes keep the `Node` value that the group already stores for a member.
     pub(super) keep_nodes: bool,
     pub(crate) restrictions: Arc<Restrictions<C>>,
+    pub(super) leases: Leases,
     pub(super) writes: Writes<C>,
     /// Tracks proposals forwarded by peers that have not received a response yet.
     pub(super) forwarded: TaskTracker,

@@ -8,6 +8,7 @@ mod change;
 mod founding;
 mod goal;
 mod leading;
+mod leases;
 mod lent;
 mod local_raft;
 mod operations;
@@ -41,6 +42,7 @@ use crate::config::RaftManagerConfig;
 use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::raft_config::staggered;
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
+use leases::Leases;
 use lent::MachineTracker;
 pub(crate) use local_raft::LocalRaft;
 pub(crate) use returning::{Left, Restrictions, Returned};
@@ -221,6 +223,7 @@ where
             origin: Arc::clone(&origin),
             keep_nodes: in_cluster.taken_over,
             restrictions,
+            leases: Leases::default(),
             writes: Writes::<C>::new(),
             forwarded: TaskTracker::new(),
         });
@@ -285,9 +288,10 @@ where
     /// call. Returns a log index that the state machine has applied. This works on every node that
     /// hosts the group, whether or not the node is the leader.
     ///
-    /// [`ReadPolicy::LeaseRead`] saves the leader a round trip. With that policy, the guarantee
-    /// holds only if the nodes' clocks run at the same rate and no election is forced
-    /// ([`GroupAction::Elect`]) while there is a leader.
+    /// [`ReadPolicy::LeaseRead`] saves the leader a round trip. With it, the guarantee holds only
+    /// if the nodes' clocks run at the same rate and no election is forced ([`GroupAction::Elect`])
+    /// while there is a leader. The leader still uses a round trip for its first lease read, and
+    /// while a voter has a shorter `election_timeout_max` than its own.
     ///
     /// # Errors
     ///

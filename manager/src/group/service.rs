@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use super::LocalRaft;
 use super::goal::GroupRefusal;
 use crate::ClusterNode;
-use crate::forward::{Answer, MemberError, answer_bytes_max, fits_log, method};
+use crate::forward::{Answer, MemberError, answer_bytes_max, encoded, fits_log, method};
 
 /// The service through which peers reach one group on this node.
 pub(super) struct GroupService<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -97,6 +97,10 @@ where
             }
             method::TRANSFER => {
                 or_refusal(self.transfer(decoded(&body)?, deadline).boxed().await).encode()
+            }
+            method::LEASE => {
+                let () = decoded(&body)?;
+                encoded(&self.config().election_timeout_max)
             }
             other => {
                 let text = format!("method {other} is not served here");

@@ -91,8 +91,11 @@ pub fn lan() -> Config {
 /// Groups accept writes again about half a second after their leader dies. See [`lan`] for the
 /// other settings.
 ///
-/// All nodes of a group must have the same election timeouts while [lease
-/// reads](openraft::ReadPolicy::LeaseRead) are in use.
+/// When a cluster changes to this preset, a leader that still has longer timeouts serves [lease
+/// reads](openraft::ReadPolicy::LeaseRead) through the manager with a round trip. It cannot check
+/// voters that run release `b5741c3` or older, so finish an upgrade first. Keep each node down for
+/// the old `election_timeout_max`, because a node that restarts honours only its new lease. Direct
+/// lease reads on openraft need the same timeouts on all nodes.
 pub fn datacenter() -> Config {
     let [heartbeat, min, max] = DATACENTER.map(millis);
     Config {

@@ -202,8 +202,14 @@ impl Peer {
         (version != 0).then_some(version)
     }
 
-    /// Returns whether there is currently a link to the peer. This is cheaper than calling
-    /// [`Self::rtt`], which has to query the QUIC connection.
+    /// Returns the peer's boot ID on the current or last link, or `None` if there has never been
+    /// one.
+    pub fn last_boot(&self) -> Option<u128> {
+        lock(&self.state.machine).record().boot()
+    }
+
+    /// Returns whether there is currently a link. Cheaper than [`Self::rtt`], which queries the
+    /// connection.
     pub fn is_linked(&self) -> bool {
         self.state.usable().is_some()
     }

@@ -133,7 +133,12 @@ impl PeerRecord {
         self.draining.iter().copied()
     }
 
-    /// Returns the highest epoch with which the peer has been admitted so far.
+    /// Returns the boot ID of the most recently adopted connection, even if it has ended.
+    pub const fn boot(&self) -> Option<u128> {
+        self.boot
+    }
+
+    /// Returns the highest epoch admitted so far.
     pub const fn epoch_max(&self) -> u64 {
         self.epoch_max
     }

@@ -1,0 +1,97 @@
+//! Checks that the followers grant as long a lease as the leader relies on.
+//!
+//! openraft assumes that all members have the leader's `election_timeout_max`, which is false while
+//! a cluster changes its timeouts. The leader therefore asks each incarnation of a voter once, and
+//! confirms a lease read with a round trip unless the responses allow the lease.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use openraft::RaftTypeConfig;
+use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::storage::RaftStateMachine;
+use quicraft_transport::link::{CallLane, Request};
+use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
+use quicraft_transport::{NodeId, Peer};
+use tokio::time::Instant;
+
+use super::LocalRaft;
+use crate::forward::method;
+use crate::lock::lock;
+
+/// The first protocol version with [`method::LEASE`].
+const REPORTS_LEASE: u16 = 5;
+
+/// The leases of the other voters. Has one entry for each node that was ever asked.
+#[derive(Default)]
+pub(super) struct Leases(Arc<Mutex<BTreeMap<NodeId, Asked>>>);
+
+/// The last request to a voter.
+struct Asked {
+    boot: Option<u128>,
+    deadline: Instant,
+    /// The response, in milliseconds.
+    lease: Option<u64>,
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
+    /// Returns whether every voter that may count towards this leader's lease grants one that is at
+    /// least as long. Asks those whose lease is unknown, without waiting for them.
+    pub(super) fn is_lease_granted(&self) -> bool {
+        let recent: Vec<_> = {
+            let metrics = self.now.borrow_watched();
+            let acks = metrics.heartbeat.as_ref();
+            let acked = |id: &C::NodeId| {
+                let at = acks.and_then(|all| all.get(id)?.as_ref());
+                *id != metrics.id && at.is_some_and(|at| at.elapsed() <= self.silence())
+            };
+            let voters = metrics.membership_config.voter_ids().filter(acked);
+            voters.map(|id| self.ids.number(&id)).collect()
+        };
+        let voters = recent.into_iter().filter_map(|it| NodeId::new(it).ok());
+        // Count rather than stop at the first, so that all voters are asked concurrently.
+        voters.filter(|&voter| !self.grants_lease(voter)).count() == 0
+    }
+
+    fn grants_lease(&self, voter: NodeId) -> bool {
+        let peer = self.origin.handle.peer(voter);
+        // An older release cannot be asked, and its documentation requires equal timeouts.
+        if peer.version().is_some_and(|it| it < REPORTS_LEASE) {
+            return true;
+        }
+        let (boot, now) = (peer.last_boot(), Instant::now());
+        let mut leases = lock(&self.leases.0);
+        match leases.get(&voter).filter(|asked| asked.boot == boot) {
+            Some(Asked {
+                lease: Some(lease), ..
+            }) => return *lease >= self.config().election_timeout_max,
+            Some(asked) if now < asked.deadline => return false,
+            _ => {}
+        }
+        let deadline = now + self.origin.config.ask_timeout;
+        let asked = Asked {
+            boot,
+            deadline,
+            lease: None,
+        };
+        leases.insert(voter, asked);
+        drop(leases);
+        self.ask_lease(peer, boot, deadline);
+        false
+    }
+
+    /// Spawns a task that asks a voter for its lease, and records the response for `boot`.
+    fn ask_lease(&self, peer: Peer, boot: Option<u128>, deadline: Instant) {
+        let request = Request::new(self.origin.id, method::LEASE, Bytes::new());
+        let leases = Arc::clone(&self.leases.0);
+        drop(self.origin.handle.runtime().spawn(async move {
+            let reply = peer.call(CallLane::Call, request, deadline).await;
+            let lease = reply.ok().and_then(|reply| RaftCodec::decode(&reply).ok());
+            let mut leases = lock(&leases);
+            if let Some(asked) = leases.get_mut(&peer.id()).filter(|it| it.boot == boot) {
+                asked.lease = lease;
+            }
+        }));
+    }
+}
