@@ -192,7 +192,7 @@ fn rows_of_groups() -> Vec<Row> {
                 vec![crate::group::policy_byte(&openraft::ReadPolicy::LeaseRead)],
                 "01",
             ),
-            (done(Some(log_id)), "00 01 030107"),
+            (done(log_id), "00 030107"),
         ),
         (
             "CHANGE",
