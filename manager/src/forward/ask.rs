@@ -116,18 +116,16 @@ impl GroupClient {
                 MemberError::Unknown(_) if question.repeatable => {
                     lost = Some(origin.error(node, error));
                 }
-                _ => return Err(origin.error(node, error)),
+                _ => return Err(reported(question.method, origin.error(node, error), lost)),
             }
         }
-        match lost {
-            // An earlier attempt may have applied the command, even though no later one succeeded.
-            Some(unknown) if question.method == method::PROPOSE => Err(unknown),
-            _ if is_stopped() => Err(origin.stopped()),
-            _ => {
-                let last = last.unwrap_or_else(|| "no leader is known".to_owned());
-                Err(origin.no_leader(guide.leader(), started.elapsed(), last))
-            }
-        }
+        let error = if is_stopped() {
+            origin.stopped()
+        } else {
+            let last = last.unwrap_or_else(|| "no leader is known".to_owned());
+            origin.no_leader(guide.leader(), started.elapsed(), last)
+        };
+        Err(reported(question.method, error, lost))
     }
 
     /// Sends the request to `node` once. `leader` is the node believed to be the leader when the
@@ -241,8 +239,22 @@ impl GroupClient {
     }
 }
 
-/// Returns the total number of links ever established to `peer`, or `None` if the peer is currently
-/// connected.
+/// Returns the error to report for a request that ended with `error`. `lost` is the error of an
+/// earlier attempt whose outcome is unknown, which later attempts cannot undo.
+fn reported(method: u16, mut error: RequestError, lost: Option<RequestError>) -> RequestError {
+    match (method, &mut error, lost) {
+        (method::PROPOSE, error, Some(lost)) if !error.is_unknown() => return lost,
+        (
+            method::CHANGE | method::TRANSFER,
+            RequestError::NoLeader { last, .. },
+            Some(RequestError::Unknown { asked, .. }),
+        ) => *last = format!("{last}; the attempt on {asked} may have taken effect"),
+        _ => {}
+    }
+    error
+}
+
+/// Returns the total number of links ever established to `peer`, or `None` if it has one now.
 fn links_without_one(peer: &Peer) -> Option<u64> {
     let status = (!peer.is_linked()).then(|| peer.status())?;
     (status.links == 0).then_some(status.links_total)
@@ -282,5 +294,71 @@ const fn refused(code: RefusalCode, text: String) -> MemberError {
         // The group may have seen the request. An unknown code from a later version does not reveal
         // the outcome either.
         _ => MemberError::Unknown(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{GroupName, NodeAt};
+
+    fn group() -> GroupName {
+        GroupName::parse("orders/0").unwrap()
+    }
+
+    fn lost() -> Option<RequestError> {
+        Some(RequestError::Unknown {
+            group: group(),
+            asked: NodeAt {
+                node: 2,
+                address: None,
+            },
+            reason: "the link was lost".to_owned(),
+        })
+    }
+
+    fn no_leader() -> RequestError {
+        RequestError::NoLeader {
+            group: group(),
+            leader: None,
+            waited: Duration::ZERO,
+            last: "node 3: it does not lead".to_owned(),
+        }
+    }
+
+    #[test]
+    fn proposal_stays_unknown_whatever_a_later_attempt_reports() {
+        let (size, limit, reason) = (2, 1, "node 3 is too old".to_owned());
+        for error in [
+            no_leader(),
+            RequestError::Stopped { group: group() },
+            RequestError::TooLarge {
+                group: group(),
+                size,
+                limit,
+            },
+            RequestError::Unsendable {
+                group: group(),
+                reason,
+            },
+        ] {
+            assert!(!reported(method::PROPOSE, error.clone(), None).is_unknown());
+            assert!(reported(method::PROPOSE, error, lost()).is_unknown());
+        }
+    }
+
+    #[test]
+    fn interrupted_attempt_is_mentioned_only_if_it_can_have_an_effect() {
+        for (method, has_effect) in [
+            (method::CHANGE, true),
+            (method::TRANSFER, true),
+            (method::READ_POINT, false),
+            (method::PROGRESS, false),
+        ] {
+            let error = reported(method, no_leader(), lost());
+            assert!(error.is_retryable(), "{error}");
+            let is_mentioned = error.to_string().contains("node 2 may have taken effect");
+            assert_eq!(is_mentioned, has_effect, "{error}");
+        }
     }
 }
