@@ -41,6 +41,9 @@ pub struct RaftManagerConfig {
     ///
     /// Defaults to 1,000. Under steady writes a follower is never fully caught up, and a busy group
     /// writes a thousand entries in less than a second.
+    ///
+    /// Before a promotion, the leader also waits up to 5 s for the learner to receive the entries
+    /// that it lacks at that moment, so a learner that makes no progress is never promoted.
     pub promote_lag_max: u64,
     /// The maximum number of log entries that a leader retains for a follower that is receiving a
     /// snapshot. The follower will need the entries that are written during the transfer.

@@ -50,7 +50,10 @@ where
             same: known == Some(&node),
         };
         let seen = self.view(&metrics);
-        let step = next_step(&seen, aim)?;
+        let step = match next_step(&seen, aim)? {
+            GroupStep::Promote => self.confirm_promotion(&id, &metrics, deadline).await,
+            step => step,
+        };
         let votes = seen.votes(aim.node);
         let (mut leader, mut changed) = (seen.me, None);
         let change = change_of(step, id, votes, node).filter(|_| !goal.dry);

@@ -49,7 +49,8 @@ pub enum GroupStep {
     Settle,
     /// Adds the node as a learner, so that it receives the log.
     AddLearner,
-    /// Nothing was changed, because the node lags too far behind to vote. Try again later.
+    /// Nothing was changed, because the node lags too far behind to vote, or has stopped accepting
+    /// entries. Try again later.
     AwaitLag {
         /// The number of entries that the node lacks, or `None` if the node is not responding.
         entries: Option<u64>,

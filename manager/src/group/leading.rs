@@ -8,12 +8,17 @@ use openraft::metrics::RaftMetrics;
 use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 use quicraft_transport::openraft_010::compat::MembershipTypes;
+use tokio::time::{Instant, timeout};
 
 use super::LocalRaft;
-use super::goal::GroupProgress;
+use super::goal::{GroupProgress, GroupStep};
 use super::plan::View;
 use crate::FollowerSample;
 use crate::forward::{MemberError, reaches};
+
+/// The longest that one step waits for a learner to reach the end of the leader's log. A healthy
+/// learner needs a round trip and a disk write, or a few if it lacks `promote_lag_max` entries.
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns the Raft metrics if this node is the leader. Otherwise returns an error that names
@@ -53,6 +58,40 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 .filter_map(|((&node, &lag), _)| Some((node, lag?)))
                 .collect(),
             lag_max: self.origin.config.promote_lag_max,
+        }
+    }
+
+    /// Waits until `learner` has every entry that this leader has in `planned`. Returns
+    /// [`GroupStep::Promote`] if it does so in time, and otherwise [`GroupStep::AwaitLag`].
+    ///
+    /// A small lag is not enough. A learner that is stuck on an entry still responds to heartbeats,
+    /// and in a quiet group it never falls far behind. As a voter, it could stall the group.
+    pub(super) async fn confirm_promotion(
+        &self,
+        learner: &C::NodeId,
+        planned: &RaftMetrics<C>,
+        deadline: Instant,
+    ) -> GroupStep {
+        // `None` means that this node no longer replicates to the learner.
+        let missing = |metrics: &RaftMetrics<C>| {
+            let matched = metrics.replication.as_ref()?.get(learner)?.index()?;
+            Some(planned.last_log_index?.saturating_sub(matched))
+        };
+        let (mut metrics, mut entries) = (self.metrics(), None);
+        let catching_up = async {
+            loop {
+                entries = missing(&metrics.borrow_watched());
+                if matches!(entries, None | Some(0)) || metrics.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
+        // Leave half of the caller's time for the rest of the step.
+        let left = deadline.saturating_duration_since(Instant::now());
+        drop(timeout(CATCH_UP_MAX.min(left / 2), catching_up).await);
+        match entries {
+            Some(0) => GroupStep::Promote,
+            entries => GroupStep::AwaitLag { entries },
         }
     }
 
