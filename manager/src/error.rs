@@ -90,11 +90,9 @@ pub enum RequestError {
         /// The group's name.
         group: GroupName,
     },
-    /// **The command may or may not have been applied.** The command was sent to a leader, but no
-    /// response arrived.
-    ///
-    /// Either the response was late, lost or too large for a frame, or the leader was replaced
-    /// before it had a result.
+    /// **The command may or may not have been applied.** It was sent to a leader, but no response
+    /// arrived. The response missed the deadline, was lost, was too large for a frame or could not
+    /// be encoded or decoded, or the leader was replaced before it had a result.
     #[error("group {group}: it is unknown whether {asked} applied the command: {reason}")]
     Unknown {
         /// The group's name.

@@ -216,7 +216,12 @@ impl GroupClient {
                 .map_err(|refusal| refused(refusal.code, refusal.text))?
         };
         let answer = Answer::decode(&reply, method::form(method));
-        match answer.map_err(|error| MemberError::Unknown(error.in_full()))? {
+        let answer = answer.map_err(|error| match question.method {
+            // A retry would apply the command again, only to get the same response.
+            method::PROPOSE => MemberError::Unanswerable(error.in_full()),
+            _ => MemberError::Unknown(error.in_full()),
+        });
+        match answer? {
             // The group continues without the failed member, so another member may serve the
             // request.
             Answer::Failed(why) if question.repeatable && !(peer.is_none() && self.is_hosted) => {
@@ -287,8 +292,8 @@ const fn refused(code: RefusalCode, text: String) -> MemberError {
         | RefusalCode::OriginMismatch
         | RefusalCode::NotResumable
         | RefusalCode::OtherOpenraft => MemberError::NotNow(text),
-        // A request over this node's limits is never sent, so either the response was too large or
-        // the peer has lower limits. A retry would fail too, so even a repeatable request ends
+        // A request over this node's limits is never sent, so either the response could not be sent
+        // or the peer has lower limits. A retry would fail too, so even a repeatable request ends
         // here.
         RefusalCode::TooLarge => MemberError::Unanswerable(text),
         // The group may have seen the request. An unknown code from a later version does not reveal

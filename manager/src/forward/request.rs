@@ -25,7 +25,7 @@ pub struct RequestOptions {
     ///
     /// If set, a proposal with an unknown outcome is retried. The outcome is then reported as
     /// unknown only if no attempt gets a response before the deadline, or if the response is too
-    /// large to send.
+    /// large or cannot be encoded or decoded.
     pub idempotent: bool,
 }
 

@@ -84,7 +84,8 @@ where
                 drop(body);
                 let _unanswered = self.forwarded.token();
                 let written = self.propose(command, size, deadline).await;
-                Answer::from(written).encode_in(form, answer_bytes_max(config))
+                let answer = Answer::from(written).encode_in(form, answer_bytes_max(config));
+                return answer.map_err(unanswerable);
             }
             method::READ_POINT => Answer::from(self.read_point(policy_of(&body)?).await).encode(),
             method::CHANGE => {
@@ -143,6 +144,15 @@ fn policy_of(body: &[u8]) -> Result<ReadPolicy, Refusal> {
 
 fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
     RaftCodec::decode(body).map_err(undecodable)
+}
+
+/// Returns the refusal for a command whose response cannot be encoded. `TooLarge` is the only code
+/// that makes callers of every release report an unknown outcome without a retry, which would apply
+/// the command again and fail in the same way.
+fn unanswerable(error: CodecError) -> Refusal {
+    let cause = error.in_full();
+    let text = format!("the command was applied, but its response cannot be sent: {cause}");
+    Refusal::new(RefusalCode::TooLarge, text)
 }
 
 fn undecodable(error: CodecError) -> Refusal {

@@ -42,11 +42,14 @@ pub(crate) enum OldCommand {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum ResponseKind {
     Done,
+    Unencodable,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
+    #[serde(skip)]
+    Unencodable,
 }
 
 impl fmt::Display for Command {
@@ -75,7 +78,7 @@ impl Recorder {
         let mut applied = self.applied.lock().expect("no panic");
         applied.push(format!("{command:?}"));
         match (command as &dyn Any).downcast_ref::<Command>() {
-            Some(Command::Respond(ResponseKind::Done)) => Response::Done,
+            Some(Command::Respond(ResponseKind::Unencodable)) => Response::Unencodable,
             _ => Response::Done,
         }
     }
@@ -154,6 +157,18 @@ impl TypedCluster {
             recorders: cluster.nodes().map(|_| Recorder::default()).collect(),
             cluster,
         }
+    }
+
+    /// Starts the group on the first three nodes of `spec`, with node 1 as its leader.
+    pub(crate) async fn with_group(spec: SimSpec) -> (Self, [TypedGroup; 3]) {
+        let nodes = Self::start(spec).await;
+        let groups = [
+            nodes.open(1).await,
+            nodes.open(2).await,
+            nodes.open(3).await,
+        ];
+        nodes.bootstrap(&groups[0]).await;
+        (nodes, groups)
     }
 
     pub(crate) fn record(&self, node: u64) -> NodeRecord {
