@@ -75,7 +75,8 @@ pub enum RequestError {
         /// The size limit in bytes.
         limit: usize,
     },
-    /// The command cannot be encoded. It had no effect.
+    /// The command cannot be encoded, or some node would not decode it to the same value. It had no
+    /// effect.
     #[error("group {group}: the command cannot be sent: {reason}")]
     Unsendable {
         /// The group's name.

@@ -222,7 +222,7 @@ fn rows_of_groups() -> Vec<Row> {
             (value(&"command".to_owned()), "00 a7 636f6d6d616e64"),
             (
                 Answer::Done((log_id, "applied".to_owned()))
-                    .encode_in(ValueForm::Named, usize::MAX)
+                    .encode_in(ValueForm::Named.encoder(), usize::MAX)
                     .unwrap()
                     .to_vec(),
                 "00 00 92 82 a96c65616465725f6964 82 a47465726d 03 a76e6f64655f6964 01 \

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quicraft_transport::link::{CallLane, Peer, Request};
-use quicraft_transport::openraft_010::ValueForm;
+use quicraft_transport::openraft_010::{ValueEncoder, ValueForm};
 use quicraft_transport::{CallError, NodeId, RefusalCode, chance};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -48,9 +48,8 @@ pub(super) struct Question<'b, H> {
     pub(super) repeatable: bool,
     pub(super) deadline: Instant,
     pub(super) here: Option<H>,
-    /// Encodes the request body. The argument is the encoding that the target node expects for
-    /// application types.
-    pub(super) body: &'b (dyn Fn(ValueForm) -> Result<Bytes, MemberError> + Send + Sync),
+    /// Encodes the body, given the encoder for application types that suits the target node.
+    pub(super) body: &'b (dyn Fn(ValueEncoder) -> Result<Bytes, MemberError> + Send + Sync),
 }
 
 /// How long to wait for a former leader to respond to a liveness probe. Three round-trip times are
@@ -202,9 +201,9 @@ impl GroupClient {
         question: &Question<'_, impl AskHere<T>>,
         peer: Option<&Peer>,
     ) -> Result<T, MemberError> {
-        let form = peer.map_or(ValueForm::Named, ValueForm::of);
-        let body = (question.body)(form)?;
-        let method = method::in_form(question.method, form);
+        let encoder = peer.map_or(const { ValueForm::Named.encoder() }, ValueEncoder::for_peer);
+        let body = (question.body)(encoder)?;
+        let method = method::in_form(question.method, encoder.form());
         let reply = if let Some(peer) = peer {
             let request = Request::new(self.origin.id, method, body);
             let reply = peer.call(CallLane::Call, request, question.deadline);

@@ -1,8 +1,11 @@
 //! Encodes commands for forwarding, and limits their size so that followers accept the resulting
 //! log entries.
 
+use std::cell::Cell;
+use std::ops::RangeInclusive;
+
 use bytes::{Bytes, BytesMut};
-use quicraft_transport::openraft_010::{CodecError, ValueForm, encode_value, written_form};
+use quicraft_transport::openraft_010::{CodecError, ValueEncoder, ValueForm, written_form};
 use quicraft_transport::{TransportConfig, TransportHandle};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -53,56 +56,92 @@ pub(crate) fn fits_log(
     }
 }
 
-/// Encodes a command for a leader that accepts [`ValueForm::Named`], the encoding with field names.
-///
-/// Returns an error if followers would reject the command's log entry. Such an entry would stall
-/// the group: no follower would accept that entry or any later entry, and the leader would not be
-/// replaced.
-pub(super) fn encode_command<T: Serialize + DeserializeOwned>(
-    handle: &TransportHandle,
-    command: &T,
-) -> Result<BytesMut, MemberError> {
-    let mut bytes = BytesMut::with_capacity(256);
-    let named_max = command_bytes_max(handle.config(), ValueForm::Named);
-    encode_value(command, ValueForm::Named, named_max, &mut bytes).map_err(unsendable)?;
-    if ValueForm::of_cluster(handle) == ValueForm::Positional {
-        // A follower that only reads the positional form would fail on this command, or decode a
-        // different one.
-        encode_value(command, ValueForm::Positional, 0, &mut BytesMut::new())
-            .map_err(unsendable)?;
-    }
-    fits_log(handle.config(), ValueForm::Named, &bytes)?;
-    Ok(bytes)
+/// A command that every node of the cluster can decode, and whose entry followers accept.
+pub(crate) struct Checked<T> {
+    /// The command as other nodes will decode it. The leader applies this copy too, so that the
+    /// replicas agree even on what `Serialize` does not show, such as a skipped field.
+    pub(crate) command: T,
+    /// The size of the encoded command in bytes.
+    pub(super) size: usize,
+    /// The encoded command and its encoder, if they were kept.
+    encoded: Option<(ValueEncoder, Bytes)>,
 }
 
-/// Encodes `command` in `form`, which is the encoding that the target node expects. If the caller
-/// already has the result of [`encode_command`], it passes those bytes as `encoded`.
-pub(super) fn command_body<T: Serialize + DeserializeOwned>(
-    handle: &TransportHandle,
-    command: &T,
-    encoded: Option<&Bytes>,
-    form: ValueForm,
-) -> Result<Bytes, MemberError> {
-    match (form, encoded) {
-        (ValueForm::Named, Some(encoded)) => Ok(encoded.clone()),
-        (ValueForm::Named, None) => Ok(encode_command(handle, command)?.freeze()),
-        (ValueForm::Positional, _) => {
-            let mut body = BytesMut::new();
-            encode_value(command, form, 0, &mut body).map_err(unsendable)?;
-            Ok(body.freeze())
+/// The initial and the largest capacity of [`BUFFER`], in bytes.
+const BUFFER_BYTES: RangeInclusive<usize> = 256..=(16 << 10);
+
+thread_local! {
+    /// Holds a command that is encoded only to check it, which saves the leader an allocation.
+    static BUFFER: Cell<BytesMut> = Cell::default();
+}
+
+impl<T: Serialize + DeserializeOwned> Checked<T> {
+    /// Checks `command`, and keeps its encoding if it `will_be_sent` to another node.
+    ///
+    /// Fails if followers would reject the entry. Such an entry would stall the group: no follower
+    /// would accept it or any later entry, while the leader would stay in office.
+    pub(crate) fn new(
+        handle: &TransportHandle,
+        command: T,
+        will_be_sent: bool,
+    ) -> Result<Self, MemberError> {
+        let encoder = ValueEncoder::for_cluster(handle);
+        let mut bytes = BUFFER.take();
+        bytes.reserve(*BUFFER_BYTES.start());
+        let command = encode(handle.config(), encoder, &command, &mut bytes)?;
+        let (size, mut encoded) = (bytes.len(), None);
+        if will_be_sent {
+            encoded = Some((encoder, bytes.freeze()));
+        } else if BUFFER_BYTES.contains(&bytes.capacity()) {
+            bytes.clear();
+            BUFFER.set(bytes);
         }
+        Ok(Self {
+            command,
+            size,
+            encoded,
+        })
+    }
+
+    /// Returns the body of a request that proposes the command to a node that `encoder` suits.
+    pub(super) fn body(
+        &self,
+        config: &TransportConfig,
+        encoder: ValueEncoder,
+    ) -> Result<Bytes, MemberError> {
+        if let Some((used, bytes)) = &self.encoded
+            && *used == encoder
+        {
+            return Ok(bytes.clone());
+        }
+        let mut bytes = BytesMut::new();
+        encode(config, encoder, &self.command, &mut bytes)?;
+        Ok(bytes.freeze())
     }
 }
 
-fn unsendable(error: CodecError) -> MemberError {
-    MemberError::Unsendable(error.in_full())
+/// Encodes `command` into the empty buffer `into`, checks its size, and returns its decoded copy.
+fn encode<T: Serialize + DeserializeOwned>(
+    config: &TransportConfig,
+    encoder: ValueEncoder,
+    command: &T,
+    into: &mut BytesMut,
+) -> Result<T, MemberError> {
+    let limit = command_bytes_max(config, encoder.form());
+    let encoded = encoder.encode(command, limit, into);
+    let (_, decoded) = encoded.map_err(|error| match error {
+        CodecError::TooLong { size, .. } => MemberError::TooLarge { size, limit },
+        error => MemberError::Unsendable(error.in_full()),
+    })?;
+    fits_log(config, encoder.form(), into)?;
+    Ok(decoded)
 }
 
 #[cfg(test)]
 mod tests {
     use openraft::impls::leader_id_adv::LeaderId;
-    use openraft::type_config::alias::EntryPayloadOf;
-    use openraft::{Entry, LogId};
+    use openraft::{Entry, EntryPayload, LogId};
+    use quicraft_transport::openraft_010::encode_value;
 
     use super::*;
 

@@ -23,7 +23,7 @@ pub use client::GroupClient;
 pub use remote_group::RemoteGroup;
 pub use request::{Proposed, RequestOptions};
 
-pub(crate) use command::{answer_bytes_max, fits_log};
+pub(crate) use command::{Checked, answer_bytes_max, fits_log};
 pub(crate) use guide::{Guide, Members};
 pub(crate) use member_error::MemberError;
 pub(crate) use origin::{Origin, reaches};

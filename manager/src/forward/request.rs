@@ -8,7 +8,7 @@ use openraft::{RaftTypeConfig, ReadPolicy};
 use tokio::time::Instant;
 
 use super::ask::{AskHere, Question};
-use super::command::{command_body, encode_command};
+use super::command::Checked;
 use super::{GroupClient, MemberError, method};
 use crate::RequestError;
 use crate::group::policy_byte;
@@ -81,7 +81,7 @@ impl GroupClient {
         A: Future<Output = Result<Written<C>, MemberError>> + Send,
     {
         let measure = self.origin.meter.begin(method::PROPOSE);
-        let written = self.written::<C, A>(&command, options, here.as_ref()).await;
+        let written = self.written::<C, A>(command, options, here.as_ref()).await;
         measure.end(written.as_ref().err());
         let (leader, (log_id, response)) = written?;
         Ok(Proposed {
@@ -95,7 +95,7 @@ impl GroupClient {
     /// result.
     async fn written<C: RaftTypeConfig, A>(
         &self,
-        command: &C::D,
+        command: C::D,
         options: RequestOptions,
         here: Option<&ProposeHere<impl Fn(&C::D, usize) -> A + Sync>>,
     ) -> Result<(u64, Written<C>), RequestError>
@@ -103,12 +103,11 @@ impl GroupClient {
         A: Future<Output = Result<Written<C>, MemberError>> + Send,
     {
         let (origin, me) = (&*self.origin, self.origin.me());
-        let encoded = encode_command(&origin.handle, command);
-        let encoded = encoded.map_err(|error| origin.error(me, error))?;
-        let size = encoded.len();
         let leader = here.filter(|here| here.seems_to_lead);
-        // The local Raft does not need the encoded bytes, so free them: it may hold many proposals.
-        let encoded = leader.is_none().then(|| encoded.freeze());
+        // The local Raft does not need the encoded bytes, and it may hold many proposals.
+        let checked = Checked::new(&origin.handle, command, leader.is_none());
+        let checked = checked.map_err(|error| origin.error(me, error))?;
+        let (command, size) = (&checked.command, checked.size);
         let _permit = origin.admit()?;
         // An idempotent proposal moves on when the leader is replaced, so it needs a route from the
         // start.
@@ -124,7 +123,7 @@ impl GroupClient {
             repeatable: options.idempotent,
             deadline: options.deadline,
             here: here.map(|here| || (here.propose)(command, size)),
-            body: &|form| command_body(&origin.handle, command, encoded.as_ref(), form),
+            body: &|encoder| checked.body(origin.handle.config(), encoder),
         };
         // Boxed to keep the future small for proposals made on the leader.
         Box::pin(self.answered(&question)).await

@@ -7,7 +7,7 @@
 
 use bytes::{Bytes, BytesMut};
 use quicraft_transport::openraft_010::{
-    Codec as _, CodecError, RaftCodec, ValueForm, decode_value, encode_value,
+    Codec as _, CodecError, RaftCodec, ValueEncoder, ValueForm, decode_value,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -102,14 +102,18 @@ impl<T: Serialize + DeserializeOwned> Answer<T> {
         encoded(self)
     }
 
-    /// Encodes a response whose result is an application type. The result is encoded in `form`, and
-    /// kept within `bytes_max` bytes if possible.
-    pub(crate) fn encode_in(&self, form: ValueForm, bytes_max: usize) -> Result<Bytes, CodecError> {
+    /// Encodes a response whose result is an application type, staying within `bytes_max` if
+    /// possible.
+    pub(crate) fn encode_in(
+        &self,
+        encoder: ValueEncoder,
+        bytes_max: usize,
+    ) -> Result<Bytes, CodecError> {
         let Self::Done(result) = self else {
             return self.encode();
         };
         let mut bytes = BytesMut::from(&[DONE][..]);
-        encode_value(result, form, bytes_max, &mut bytes)?;
+        encoder.encode(result, bytes_max, &mut bytes)?;
         Ok(bytes.freeze())
     }
 }
@@ -147,10 +151,14 @@ mod tests {
             Answer::Failed("the disk is full".to_owned()),
         ];
         for answer in answers {
-            let named = answer.encode_in(ValueForm::Named, usize::MAX).unwrap();
+            let named = answer
+                .encode_in(ValueForm::Named.encoder(), usize::MAX)
+                .unwrap();
             let plain = answer.encode().unwrap();
             assert_eq!(
-                answer.encode_in(ValueForm::Positional, usize::MAX).unwrap(),
+                answer
+                    .encode_in(ValueForm::Positional.encoder(), usize::MAX)
+                    .unwrap(),
                 plain
             );
             for (form, bytes) in [(ValueForm::Named, named), (ValueForm::Positional, plain)] {

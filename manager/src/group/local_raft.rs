@@ -16,6 +16,7 @@ use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Raft, RaftTypeConfig, ServerState};
+use quicraft_transport::frame::PROTOCOL_VERSION;
 use quicraft_transport::openraft_010::NodeIds;
 use quicraft_transport::openraft_010::compat::StandardMembership;
 use quicraft_transport::{NodeId, Refusal};
@@ -162,6 +163,6 @@ where
         body: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        self.serve(method, body, deadline).boxed()
+        self.serve(method, PROTOCOL_VERSION, body, deadline).boxed()
     }
 }

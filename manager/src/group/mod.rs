@@ -258,6 +258,9 @@ where
     /// deadline. A command whose outcome is unknown is not sent again, unless it is marked
     /// [`RequestOptions::idempotent`].
     ///
+    /// The command is encoded and decoded first, and is refused if the result differs. Every state
+    /// machine, including the leader's, receives the decoded copy.
+    ///
     /// Proposals that arrive while two batches are in flight are collected into the next batch.
     /// They wait for at most 1 ms, or 25 ms if the round trip to every voter is at most 1 ms.
     ///

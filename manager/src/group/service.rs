@@ -15,7 +15,8 @@ use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftTypeConfig, ReadPolicy};
 use quicraft_transport::link::SnapshotStreamBody;
 use quicraft_transport::openraft_010::{
-    Codec as _, CodecError, RaftCodec, RaftService, SnapshotIo, decode_value,
+    Codec as _, CodecError, RaftCodec, RaftService, SnapshotIo, ValueEncoder, ValueForm,
+    decode_value,
 };
 use quicraft_transport::service::{
     AppendStreamReplies, AppendStreamRequests, CallContext, Service,
@@ -28,7 +29,7 @@ use tokio::time::Instant;
 use super::LocalRaft;
 use super::goal::GroupRefusal;
 use crate::ClusterNode;
-use crate::forward::{Answer, MemberError, answer_bytes_max, encoded, fits_log, method};
+use crate::forward::{Answer, Checked, MemberError, answer_bytes_max, fits_log, method};
 
 /// The service through which peers reach one group on this node.
 pub(super) struct GroupService<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -63,13 +64,13 @@ where
     C::Node: ClusterNode,
     SM: RaftStateMachine<C>,
 {
-    /// Handles an encoded request for the group's leader, and returns the encoded response.
-    ///
-    /// The futures of rarely used methods are boxed. This keeps the returned future small, which
-    /// matters because every forwarded proposal creates one.
+    /// Handles an encoded request for the group's leader and returns the encoded response.
+    /// `version` is the caller's protocol version. Futures for rare requests are boxed, to keep the
+    /// future of every proposal small.
     pub(super) async fn serve(
         self: Arc<Self>,
         method: u16,
+        version: u16,
         body: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Refusal> {
@@ -80,11 +81,13 @@ where
                 fits_log(config, form, &body)
                     .map_err(|error| Refusal::new(RefusalCode::TooLarge, error.to_string()))?;
                 let command = decode_value(form, &body).map_err(undecodable)?;
+                let command = self.check_for_older_nodes(command)?;
                 let size = body.len();
                 drop(body);
                 let _unanswered = self.forwarded.token();
                 let written = self.propose(command, size, deadline).await;
-                let answer = Answer::from(written).encode_in(form, answer_bytes_max(config));
+                let encoder = ValueEncoder::new(form, version);
+                let answer = Answer::from(written).encode_in(encoder, answer_bytes_max(config));
                 return answer.map_err(unanswerable);
             }
             method::READ_POINT => Answer::from(self.read_point(policy_of(&body)?).await).encode(),
@@ -109,6 +112,19 @@ where
             }
         };
         answer.map_err(|error| Refusal::new(RefusalCode::Internal, error.in_full()))
+    }
+
+    /// Checks that nodes on an older protocol version can decode a forwarded command. The sender
+    /// checked that too, but it may not have met those nodes.
+    fn check_for_older_nodes(&self, command: C::D) -> Result<C::D, Refusal> {
+        let handle = &self.origin.handle;
+        if ValueEncoder::for_cluster(handle) == ValueForm::Named.encoder() {
+            return Ok(command);
+        }
+        let checked = Checked::new(handle, command, false);
+        let checked =
+            checked.map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()));
+        Ok(checked?.command)
     }
 }
 
@@ -178,7 +194,8 @@ where
         async move {
             let text = "too many forwarded requests for the group";
             let _turn = admitted.map_err(|_| Refusal::new(RefusalCode::Busy, text))?;
-            raft.serve(context.method, body, context.deadline).await
+            raft.serve(context.method, context.version, body, context.deadline)
+                .await
         }
         .boxed()
     }

@@ -1,6 +1,8 @@
-//! Encodes a group's values for the disk. Values are encoded with field names, as they are on the
-//! wire. That encoding supports any type that serde_json can round-trip, and lets a later version
-//! of the application add fields.
+//! Encodes a group's values for the disk, in the same named form as on the wire. That form supports
+//! any type that serde_json can round-trip, and lets a later version of the application add fields.
+//! Only the release that writes a log needs to read it, so the encodings of the latest protocol
+//! version are used whatever the peers support. An earlier release reports an error for an encoding
+//! that it does not know.
 //!
 //! An entry is laid out as described in R19 of PROTOCOL.md. The disk format will keep this layout
 //! even if the wire format changes.
@@ -17,11 +19,9 @@ use serde::de::DeserializeOwned;
 
 use super::limits::ENTRY_BYTES_MAX;
 
-/// The tag byte of an entry in the compact layout, which is a log ID without field names followed
-/// by a command.
-///
-/// Other entries start with 0 or 1, like any encoded value. The compact layout exists because the
-/// field names of a log ID would take more space than a small command.
+/// The first byte of an entry that is stored as a log ID followed by a command. Other entries start
+/// with the tag of their encoding, like any value. The compact layout exists because the field
+/// names of a log ID would cost more than a small command.
 const COMMAND: u8 = 2;
 
 /// Encodes `value`. Returns an error if the bytes would not decode to the same value.

@@ -45,7 +45,8 @@ fn allocated(runtime: &Runtime, writers: u64, write: impl AsyncFn(Command)) -> [
     let all = || {
         let writer = async |_| {
             for _ in 0..COMMANDS / writers {
-                write(Command::new("a command")).await;
+                // A real command owns its bytes, as its decoded copy does.
+                write(Command::new(b"a command".to_vec())).await;
             }
         };
         runtime.block_on(join_all((0..writers).map(writer)));
@@ -76,7 +77,7 @@ fn overhead(writers: u64) -> [f64; 2] {
     [proposed[0] - written[0], proposed[1] - written[1]]
 }
 
-/// The overhead is 1.00 allocations and 176 bytes, for encoding the command to check its size.
+/// The overhead is the decoded copy of the command, which checks its encoding.
 #[test]
 fn single_proposal_stays_within_the_allocation_limit() {
     let [allocations, bytes] = overhead(1);
@@ -84,8 +85,7 @@ fn single_proposal_stays_within_the_allocation_limit() {
     assert!(bytes <= 200.0, "{bytes} bytes more");
 }
 
-/// The overhead is 2.60 allocations and 682 bytes, for the encoded command and its entry in the
-/// queue.
+/// The overhead is the decoded copy of the command, and its entry in the queue.
 #[test]
 fn concurrent_proposals_stay_within_the_allocation_limit() {
     let [allocations, bytes] = overhead(64);

@@ -5,6 +5,7 @@ use std::fmt::{self, Debug};
 use std::io::{self, Cursor};
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{
@@ -19,7 +20,7 @@ use quicraft_tests::raft::MemLog;
 use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::MemorySnapshots;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::Instant;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,6 +32,29 @@ pub(crate) enum Command {
     },
     /// Returns the given response.
     Respond(ResponseKind),
+    Set(Cell),
+    Clear(Option<Option<u8>>),
+    Count(#[serde(deserialize_with = "narrow")] u128),
+    Trace {
+        #[serde(skip)]
+        span: u64,
+    },
+}
+
+/// MessagePack decodes bytes that are valid UTF-8 as the first variant, and every encoding decodes
+/// a small `Large` as `Small`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Cell {
+    Text(String),
+    Blob(Bytes),
+    Small(u8),
+    Large(u64),
+}
+
+/// Reads a `u64` where a `u128` was written, which MessagePack does not support.
+fn narrow<'de, D: Deserializer<'de>>(from: D) -> Result<u128, D::Error> {
+    u64::deserialize(from).map(u128::from)
 }
 
 /// The commands of the previous release, which has only `Put`, without `ttl`.
@@ -42,12 +66,14 @@ pub(crate) enum OldCommand {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum ResponseKind {
     Done,
+    Null,
     Unencodable,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
+    Value(Option<serde_json::Value>),
     #[serde(skip)]
     Unencodable,
 }
@@ -79,6 +105,9 @@ impl Recorder {
         applied.push(format!("{command:?}"));
         match (command as &dyn Any).downcast_ref::<Command>() {
             Some(Command::Respond(ResponseKind::Unencodable)) => Response::Unencodable,
+            Some(Command::Respond(ResponseKind::Null)) => {
+                Response::Value(Some(serde_json::Value::Null))
+            }
             _ => Response::Done,
         }
     }

@@ -51,7 +51,7 @@ const fn whole(form: ValueForm) -> FrameLimits {
     FrameLimits {
         frame_bytes: usize::MAX,
         entry_bytes: CODEC_INPUT_BYTES_MAX,
-        form,
+        encoder: form.encoder(),
     }
 }
 

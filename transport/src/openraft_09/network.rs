@@ -174,11 +174,10 @@ where
         let frame = encode_append(request, limits);
         match frame.map_err(|error| failed(route.wire(error).into()))? {
             AppendFrame::Whole(frame) => {
-                let method = limits.form.method(method::APPEND, method::APPEND_NAMED);
+                let form = limits.encoder.form();
+                let method = form.method(method::APPEND, method::APPEND_NAMED);
                 let open = || peer.append_stream(route.group, method, limit);
-                self.appends
-                    .get_mut()
-                    .begin(range, frame, limits.form, open);
+                self.appends.get_mut().begin(range, frame, form, open);
                 Ok(())
             }
             AppendFrame::TooMany(fits) => Err(PayloadTooLarge::new_entries_hint(fits).into()),

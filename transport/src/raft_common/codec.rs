@@ -3,9 +3,9 @@
 //! The input comes from a peer. Decoding must never panic, allocate much more than the input's
 //! length, or leave trailing bytes.
 //!
-//! Application values are normally [encoded with field names](super::host_value). They use this
-//! codec only if the peer is on protocol version 3, or if the encoding with field names is too
-//! large. Two hazards depend on the application's types and cannot be prevented here:
+//! Application values use this codec only for peers on protocol version 3, or when no [encoding
+//! with field names](super::host_value) is suitable. Two hazards depend on the application's types
+//! and cannot be prevented here:
 //!
 //! - **Collections of zero-sized elements** (`Vec<()>`, `Vec<Unit>`) take almost no space on the
 //!   wire whatever their length, so no byte limit bounds the time to decode them. Do not use such

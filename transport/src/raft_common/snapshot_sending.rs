@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::client::Client;
 use super::errors::{CallFailure, RaftCallError};
-use super::host_value::ValueForm;
+use super::host_value::ValueEncoder;
 use super::limits::SNAPSHOT_OFFER_INTERVAL;
 use super::line::RaftTypes;
 use super::snapshot::{HashedChunks, HashedPrefix, Offer, SnapshotIo, hash_prefix};
@@ -208,10 +208,10 @@ where
                 io::Error::other("the snapshot is too large to send (nearly 2^64 bytes)").into(),
             );
         };
-        let (form, (positional, named)) = (ValueForm::of(self.peer), C::SNAPSHOT);
-        let head = encode_head(&(self.head)(length, offset), form);
+        let (encoder, (positional, named)) = (ValueEncoder::for_peer(self.peer), C::SNAPSHOT);
+        let head = encode_head(&(self.head)(length, offset), encoder);
         let head = head.map_err(|error| route.wire(error))?;
-        let request = Request::new(route.group, form.method(positional, named), head);
+        let request = Request::new(route.group, encoder.form().method(positional, named), head);
         let what = Watched {
             peer: self.peer.id(),
             group: route.group,

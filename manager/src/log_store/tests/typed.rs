@@ -271,3 +271,98 @@ fn entry_encoding_is_stable() {
         assert_eq!(decode_entry::<Named>(&bytes).unwrap(), entry);
     }
 }
+
+/// A command whose `email` is left alone, cleared or set, and whose `timeout` is written as a
+/// `u128` but read as a `u64`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Update {
+    email: Option<Option<String>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "narrow")]
+    timeout: Option<u128>,
+}
+
+fn narrow<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<u128>, D::Error> {
+    Ok(Option::<u64>::deserialize(from)?.map(u128::from))
+}
+
+/// [`Update`] in the application's next release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct NextUpdate {
+    #[serde(default)]
+    phone: Option<String>,
+    email: Option<Option<String>>,
+    #[serde(default, deserialize_with = "narrow")]
+    timeout: Option<u128>,
+}
+
+macro_rules! update_types {
+    ($($config:ident $command:ident;)*) => {$(
+        impl fmt::Display for $command {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("update")
+            }
+        }
+
+        openraft::declare_raft_types!(
+            $config: D = $command, R = (), AsyncRuntime = <Named as RaftTypeConfig>::AsyncRuntime,
+        );
+    )*};
+}
+
+update_types! {
+    Updates Update;
+    NextUpdates NextUpdate;
+}
+
+/// Appends `update` to an empty log, and reads the log with the types of the next release.
+async fn append_and_upgrade(update: Update) -> (io::Result<()>, Vec<EntryOf<NextUpdates>>) {
+    let folder = tempfile::tempdir().unwrap();
+    let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
+    let mut log = store.group::<Updates>(GROUP).unwrap();
+    let entry = EntryOf::<Updates>::new_normal(log_id::<Updates>(1, 1, 0), update);
+    let appended = log.append([entry], IOFlushed::noop()).await;
+    drop(log);
+    store.close().await.unwrap();
+
+    let store = LogStore::open(folder.path(), LogStoreOptions::default()).unwrap();
+    let mut log = store.group::<NextUpdates>(GROUP).unwrap();
+    log.get_log_state().await.unwrap();
+    let mut reader = log.get_log_reader().await;
+    (appended, reader.try_get_log_entries(..).await.unwrap())
+}
+
+#[tokio::test]
+async fn entry_in_any_named_encoding_is_read_after_a_field_is_added() {
+    for (email, timeout) in [
+        (Some(Some("a".to_owned())), None),
+        (Some(None), None),
+        (None, Some(30_000)),
+    ] {
+        let update = Update {
+            email: email.clone(),
+            timeout,
+        };
+        let (appended, entries) = append_and_upgrade(update).await;
+        appended.unwrap();
+        let next = NextUpdate {
+            phone: None,
+            email,
+            timeout,
+        };
+        let id = log_id::<NextUpdates>(1, 1, 0);
+        assert_eq!(entries, [EntryOf::<NextUpdates>::new_normal(id, next)]);
+    }
+}
+
+#[tokio::test]
+async fn entry_that_could_not_be_read_back_is_refused() {
+    let (email, timeout) = (None, Some(u128::MAX));
+    let (appended, entries) = append_and_upgrade(Update { email, timeout }).await;
+    let error = appended.unwrap_err();
+    assert!(
+        matches!(source(&error), LogStoreError::Unwritable { .. }),
+        "{error}"
+    );
+    assert!(entries.is_empty());
+}

@@ -28,7 +28,7 @@ use crate::{Refusal, RefusalCode};
 const WIDE: FrameLimits = FrameLimits {
     frame_bytes: 1 << 20,
     entry_bytes: 1 << 20,
-    form: ValueForm::Positional,
+    encoder: ValueForm::Positional.encoder(),
 };
 
 const MS: Duration = Duration::from_millis(1);
@@ -110,7 +110,7 @@ async fn three_rafts_elect_replicate_and_catch_up_with_small_frames() {
     let cluster = Cluster::start(FrameLimits {
         frame_bytes: 200,
         entry_bytes: 150,
-        form: ValueForm::Positional,
+        encoder: ValueForm::Positional.encoder(),
     })
     .await;
     let leader = cluster.leader().await;
@@ -135,7 +135,7 @@ async fn a_node_that_is_far_behind_gets_a_snapshot() {
     let cluster = Cluster::start(FrameLimits {
         frame_bytes: 1 << 20,
         entry_bytes: 1 << 20,
-        form: ValueForm::Positional,
+        encoder: ValueForm::Positional.encoder(),
     })
     .await;
     let leader = cluster.leader().await;

@@ -181,7 +181,7 @@ where
             return Err(RaftCallError::StillAway(route, APPEND_HOLD_LIMIT).into());
         }
         let limits = (context.limits)();
-        if limits.form != context.form {
+        if limits.encoder.form() != context.form {
             // The peer reconnected with a different protocol version, which needs a session with
             // another method.
             return Err(RaftCallError::SessionEnded(route).into());

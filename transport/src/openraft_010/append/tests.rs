@@ -22,7 +22,7 @@ use crate::{NodeId, Refusal, RefusalCode};
 const WIDE: FrameLimits = FrameLimits {
     frame_bytes: 1 << 20,
     entry_bytes: 1 << 20,
-    form: ValueForm::Positional,
+    encoder: ValueForm::Positional.encoder(),
 };
 
 const POSTDATED_MAX: Duration = Duration::from_millis(100);
@@ -99,7 +99,7 @@ impl Played {
             }
             .into(),
             limits: Box::new(move || limits),
-            form: limits.form,
+            form: limits.encoder.form(),
             on_unsendable: Arc::new(on_unsendable),
             // The peer is always reachable.
             outage: Outage::new(|_| Box::pin(std::future::ready(true))),
@@ -127,7 +127,7 @@ impl Played {
             FrameLimits {
                 frame_bytes: 1 << 20,
                 entry_bytes: 1 << 20,
-                form: ValueForm::Positional,
+                encoder: ValueForm::Positional.encoder(),
             },
         )
     }
@@ -320,7 +320,7 @@ fn split() -> (Played, Request) {
     let limits = FrameLimits {
         frame_bytes: 256,
         entry_bytes: 1_000,
-        form: ValueForm::Positional,
+        encoder: ValueForm::Positional.encoder(),
     };
     (Played::start(64, limits), request(10, 14, 100))
 }
@@ -483,7 +483,7 @@ async fn oversized_entry_ends_the_session_after_earlier_entries() {
     let limits = FrameLimits {
         frame_bytes: 1_000,
         entry_bytes: 50,
-        form: ValueForm::Positional,
+        encoder: ValueForm::Positional.encoder(),
     };
     let mut played = Played::start(64, limits);
     let mut long = request(10, 12, 1);
@@ -517,7 +517,7 @@ async fn a_first_entry_that_is_too_large_sends_nothing() {
         FrameLimits {
             frame_bytes: 1_000,
             entry_bytes: 50,
-            form: ValueForm::Positional,
+            encoder: ValueForm::Positional.encoder(),
         },
     );
     played.ask(request(10, 12, 100)).await;

@@ -108,7 +108,7 @@ fn frame(
     let limits = FrameLimits {
         frame_bytes: 1 << 20,
         entry_bytes: 1 << 20,
-        form: ValueForm::Positional,
+        encoder: ValueForm::Positional.encoder(),
     };
     AppendSplitter::new(request, limits)
         .next_frame()

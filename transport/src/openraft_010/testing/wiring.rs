@@ -168,7 +168,7 @@ impl WiredFactory {
         let limits = FrameLimits {
             frame_bytes: 1 << 20,
             entry_bytes: 1 << 20,
-            form: ValueForm::Positional,
+            encoder: ValueForm::Positional.encoder(),
         };
         Self {
             own,

@@ -12,7 +12,7 @@ use openraft::type_config::alias::{CommittedLeaderIdOf, EntryPayloadOf, LogIdOf}
 use openraft::{Entry, EntryPayload, RaftTypeConfig};
 
 use crate::raft_common::codec::{Codec as _, CodecError, RaftCodec};
-use crate::raft_common::host_value::{ValueForm, decode_value, encode_value};
+use crate::raft_common::host_value::{ValueForm, decode_value};
 use crate::raft_common::wire::entries::with_length;
 use crate::raft_common::wire::{self, FrameLimits};
 
@@ -27,7 +27,7 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
     limits: FrameLimits,
     body: &mut BytesMut,
 ) -> Result<usize, CodecError> {
-    let parts = parts::<C>(entry).filter(|_| limits.form == ValueForm::Named);
+    let parts = parts::<C>(entry).filter(|_| limits.encoder.form() == ValueForm::Named);
     let Some((log_id, command)) = parts else {
         return wire::encode_entry(entry, limits, body);
     };
@@ -39,12 +39,12 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(
         match u8::try_from(body.len() - log_id_start) {
             Ok(length) => {
                 body[log_id_start - 1] = length;
-                encode_value(command, limits.form, limits.named_bytes(), body)?;
+                limits.encode_value(command, body)?;
             }
             // The application uses a custom leader ID that is too long for the one-byte length.
             Err(_) => {
                 body.truncate(start);
-                encode_value(entry, limits.form, limits.named_bytes(), body)?;
+                limits.encode_value(entry, body)?;
             }
         }
         Ok(body.len() - start)
@@ -90,7 +90,7 @@ mod tests {
     const NAMED: FrameLimits = FrameLimits {
         frame_bytes: 1 << 10,
         entry_bytes: 1 << 10,
-        form: ValueForm::Named,
+        encoder: ValueForm::Named.encoder(),
     };
 
     fn encoded(entry: &EntryOf<TestConfig>) -> BytesMut {

@@ -38,7 +38,7 @@ fn candidate(term: u64, node: u64) -> VoteOf<TestConfig> {
 const LIMITS: FrameLimits = FrameLimits {
     frame_bytes: 1 << 20,
     entry_bytes: 1 << 20,
-    form: ValueForm::Positional,
+    encoder: ValueForm::Positional.encoder(),
 };
 
 /// Protocol rules R4, V1: the version numbers and method numbers have the specified values.
@@ -503,7 +503,7 @@ proptest::proptest! {
             entries: entries.clone(),
             leader_commit: Some(log_id(2, 1, 8)),
         };
-        let limits = FrameLimits { frame_bytes: frame, entry_bytes: 1_000, form: ValueForm::Positional };
+        let limits = FrameLimits { frame_bytes: frame, entry_bytes: 1_000, ..LIMITS };
         let mut frames = AppendSplitter::new(request, limits);
         let mut prev = Some(log_id(2, 1, 9));
         let mut got = Vec::new();
@@ -538,7 +538,7 @@ fn entry_at_the_limit_is_sent_and_a_larger_one_stops_the_frames() {
     let limits = FrameLimits {
         frame_bytes: 1_000,
         entry_bytes: 105,
-        form: ValueForm::Positional,
+        encoder: ValueForm::Positional.encoder(),
     };
     let mut frames = AppendSplitter::new(request(100), limits);
     let frame = frames.next_frame().unwrap().unwrap();
@@ -578,7 +578,7 @@ fn an_entry_that_no_frame_can_hold_stops_the_frames() {
     let limits = FrameLimits {
         frame_bytes: 121,
         entry_bytes: 1_000,
-        form: ValueForm::Positional,
+        encoder: ValueForm::Positional.encoder(),
     };
     let mut frames = AppendSplitter::new(request.clone(), limits);
     assert_eq!(frames.next_frame().unwrap().unwrap().body.len(), 121);
@@ -586,7 +586,7 @@ fn an_entry_that_no_frame_can_hold_stops_the_frames() {
     let limits = FrameLimits {
         frame_bytes: 120,
         entry_bytes: 1_000,
-        form: ValueForm::Positional,
+        encoder: ValueForm::Positional.encoder(),
     };
     let mut frames = AppendSplitter::new(request, limits);
     assert!(frames.next_frame().unwrap().is_none());

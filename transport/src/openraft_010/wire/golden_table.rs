@@ -46,7 +46,7 @@ fn append_frame(form: ValueForm) -> Bytes {
     let limits = FrameLimits {
         frame_bytes: 1 << 10,
         entry_bytes: 1 << 10,
-        form,
+        encoder: form.encoder(),
     };
     let frame = AppendSplitter::new(append(true), limits).next_frame();
     frame.unwrap().unwrap().body
@@ -96,7 +96,7 @@ fn snapshot(form: ValueForm) -> (Bytes, Bytes) {
     let head = SnapshotHead::<TestConfig>::new(leader_vote(3, 1), meta, 1_000, 7);
     let response = SnapshotResponse::<TestConfig>::new(leader_vote(3, 1));
     (
-        encode_head(&head, form).unwrap(),
+        encode_head(&head, form.encoder()).unwrap(),
         encode(&SnapshotReply::from(response)).unwrap(),
     )
 }

@@ -23,7 +23,7 @@ openraft09::declare_raft_types!(
 const LIMITS: FrameLimits = FrameLimits {
     frame_bytes: 100,
     entry_bytes: 60,
-    form: ValueForm::Positional,
+    encoder: ValueForm::Positional.encoder(),
 };
 
 fn log_id(term: u64, index: u64) -> LogId<u64> {

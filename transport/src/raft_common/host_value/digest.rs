@@ -1,305 +1,291 @@
-//! Compares two values by a digest of their serialized form.
+//! Compares two values of one type by a digest of the calls that their `Serialize` makes.
 //!
-//! Field names, `Option` nesting and lengths affect the digest. The order of the elements in maps
-//! and sequences is ignored, because a hash map or set iterates in a different order after it has
-//! been deserialized.
+//! Application types need not implement `PartialEq`, and comparing their encodings would miss
+//! exactly what an encoding loses. The digest covers `Option` nesting, the width of numbers, and
+//! the names of types, variants and fields. It ignores the order of maps and sequences, because a
+//! deserialized hash map or set iterates in a different order.
 
-use std::fmt::Display;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 
+use serde::de::value::Error;
 use serde::ser::{self, Serialize};
 
-/// A random seed that is chosen once per process, so that nobody can craft two values with the same
-/// digest.
-static SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8));
+/// Random seeds per process, so that colliding values cannot be crafted.
+static SEEDS: LazyLock<[u64; 2]> =
+    LazyLock::new(|| [0_u8, 1].map(|index| RandomState::new().hash_one(index)));
 
-/// The digest of a value's serialized form.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Digest {
-    hash: u64,
-    /// Whether the value contains `Some(None)` or `Some(())`. Most self-describing formats encode
-    /// these in the same way as `None`.
-    pub(super) has_hollow_some: bool,
+/// Computes the digest of `value`. Returns `None` if serialization fails.
+pub(super) fn digest<T: Serialize + ?Sized>(value: &T) -> Option<u64> {
+    value.serialize(Digester(*SEEDS)).ok()
 }
-
-impl Digest {
-    /// Computes the digest of `value`. Returns `None` if serialization fails.
-    pub(super) fn of<T: Serialize + ?Sized>(value: &T) -> Option<Self> {
-        let mut has_hollow_some = false;
-        let hash = value.serialize(Digester {
-            has_hollow_some: &mut has_hollow_some,
-        });
-        Some(Self {
-            hash: hash.ok()?,
-            has_hollow_some,
-        })
-    }
-}
-
-/// The digest of both `None` and `()`. No other value has this digest.
-const NOTHING: u64 = 0;
 
 /// A tag that gives values of different kinds different digests.
 #[derive(Clone, Copy)]
 enum Kind {
-    Some = 1,
+    None,
+    Some,
+    Unit,
     Bool,
-    Number,
-    Float,
+    I8,
+    I16,
+    I32,
+    I64,
+    I128,
+    U8,
+    U16,
+    U32,
+    U64,
+    U128,
+    F32,
+    F64,
+    Char,
     Text,
     Bytes,
     Sequence,
     Tuple,
     Map,
+    Struct,
     Variant,
 }
 
-/// Combines two digests. The order of the arguments matters.
-fn mix(one: u64, other: u64) -> u64 {
-    let product = u128::from(one ^ *SEED) * u128::from(other ^ 0x9e37_79b9_7f4a_7c15);
+/// A serializer that returns a digest. It holds the seeds.
+#[derive(Clone, Copy, Debug)]
+struct Digester([u64; 2]);
+
+impl Digester {
+    /// Combines two digests. The order of the arguments matters.
+    #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
-    let folded = (product as u64) ^ ((product >> 64) as u64);
-    // Never return 0, which is reserved for `NOTHING`.
-    folded.rotate_left(23) | 1
-}
-
-fn leaf(kind: Kind, value: u64) -> u64 {
-    mix(kind as u64, value)
-}
-
-fn bytes(kind: Kind, value: &[u8]) -> u64 {
-    let mut hash = leaf(kind, value.len() as u64);
-    let mut words = value.chunks_exact(8);
-    for word in &mut words {
-        hash = mix(
-            hash,
-            word.iter()
-                .fold(0, |word, &byte| word << 8 | u64::from(byte)),
-        );
+    const fn mix(self, one: u64, other: u64) -> u64 {
+        let product = (one ^ self.0[0]) as u128 * (other ^ self.0[1]) as u128;
+        (product as u64) ^ ((product >> 64) as u64)
     }
-    let rest = words.remainder();
-    mix(
-        hash,
-        rest.iter()
-            .fold(0, |word, &byte| word << 8 | u64::from(byte)),
-    )
-}
 
-#[derive(Debug)]
-struct Digester<'a> {
-    has_hollow_some: &'a mut bool,
-}
+    #[inline]
+    const fn leaf(self, kind: Kind, value: u64) -> u64 {
+        self.mix(kind as u64, value)
+    }
 
-/// The error returned when a value fails to serialize.
-#[derive(Debug, thiserror::Error)]
-#[error("the value could not be serialized")]
-struct SerializeError;
+    #[inline]
+    fn bytes(self, kind: Kind, value: &[u8]) -> u64 {
+        let mut hash = self.leaf(kind, value.len() as u64);
+        let (words, rest) = value.as_chunks();
+        let (pairs, odd) = words.as_chunks();
+        for &[one, other] in pairs {
+            hash = self.mix(hash ^ u64::from_le_bytes(one), u64::from_le_bytes(other));
+        }
+        let odd = odd.first().map_or(0, |&word| u64::from_le_bytes(word));
+        let rest = rest
+            .iter()
+            .fold(0, |word, &byte| word << 8 | u64::from(byte));
+        self.mix(hash ^ odd, rest)
+    }
 
-impl ser::Error for SerializeError {
-    fn custom<T: Display>(_: T) -> Self {
-        Self
+    #[inline]
+    fn name(self, name: &str) -> u64 {
+        self.bytes(Kind::Struct, name.as_bytes())
+    }
+
+    #[inline]
+    fn variant(self, name: &str, variant: &str) -> u64 {
+        self.mix(
+            self.name(name),
+            self.bytes(Kind::Variant, variant.as_bytes()),
+        )
+    }
+
+    #[inline]
+    const fn parts(self, hash: u64, ordered: bool) -> Parts {
+        Parts {
+            digester: self,
+            ordered,
+            hash,
+            key: 0,
+        }
     }
 }
 
 /// The running digest of a sequence, map or struct.
 #[derive(Debug)]
-struct Parts<'a> {
-    has_hollow_some: &'a mut bool,
+struct Parts {
+    digester: Digester,
     /// Whether the order of the elements affects the digest.
     ordered: bool,
     hash: u64,
-    /// The digest of the latest map key, kept until its value arrives.
+    /// The digest of the latest field name or map key, kept until its value arrives.
     key: u64,
 }
 
-impl<'a> Digester<'a> {
-    const fn parts(self, hash: u64, ordered: bool) -> Parts<'a> {
-        Parts {
-            has_hollow_some: self.has_hollow_some,
-            ordered,
-            hash,
-            key: NOTHING,
-        }
-    }
-}
-
-impl Parts<'_> {
-    fn digest<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<u64, SerializeError> {
-        part.serialize(Digester {
-            has_hollow_some: self.has_hollow_some,
-        })
-    }
-
-    fn add<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), SerializeError> {
-        let part = self.digest(part)?;
+impl Parts {
+    fn add<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), Error> {
+        let part = self.digester.mix(self.key, part.serialize(self.digester)?);
         self.hash = if self.ordered {
-            mix(self.hash, part)
+            self.digester.mix(self.hash, part)
         } else {
-            self.hash.wrapping_add(mix(part, part))
+            self.hash.wrapping_add(part)
         };
-        Ok(())
-    }
-
-    fn add_named<T: Serialize + ?Sized>(
-        &mut self,
-        name: u64,
-        part: &T,
-    ) -> Result<(), SerializeError> {
-        let part = self.digest(part)?;
-        self.hash = self.hash.wrapping_add(mix(name, part));
         Ok(())
     }
 }
 
 macro_rules! leaves {
-    ($($method:ident($type:ty) => $value:expr;)*) => {
-        $(fn $method(self, value: $type) -> Result<u64, SerializeError> {
-            Ok($value(value))
+    ($($method:ident($type:ty) => $combine:ident($kind:ident, $convert:expr);)*) => {
+        $(#[inline]
+        fn $method(self, value: $type) -> Result<u64, Error> {
+            Ok(self.$combine(Kind::$kind, $convert(value)))
         })*
     };
 }
 
-impl<'a> ser::Serializer for Digester<'a> {
+fn signed(value: impl Into<i64>) -> u64 {
+    value.into().cast_unsigned()
+}
+
+impl ser::Serializer for Digester {
     type Ok = u64;
-    type Error = SerializeError;
-    type SerializeSeq = Parts<'a>;
-    type SerializeTuple = Parts<'a>;
-    type SerializeTupleStruct = Parts<'a>;
-    type SerializeTupleVariant = Parts<'a>;
-    type SerializeMap = Parts<'a>;
-    type SerializeStruct = Parts<'a>;
-    type SerializeStructVariant = Parts<'a>;
+    type Error = Error;
+    type SerializeSeq = Parts;
+    type SerializeTuple = Parts;
+    type SerializeTupleStruct = Parts;
+    type SerializeTupleVariant = Parts;
+    type SerializeMap = Parts;
+    type SerializeStruct = Parts;
+    type SerializeStructVariant = Parts;
 
     leaves! {
-        serialize_bool(bool) => |value| leaf(Kind::Bool, u64::from(value));
-        serialize_i8(i8) => |value| leaf(Kind::Number, i64::from(value).cast_unsigned());
-        serialize_i16(i16) => |value| leaf(Kind::Number, i64::from(value).cast_unsigned());
-        serialize_i32(i32) => |value| leaf(Kind::Number, i64::from(value).cast_unsigned());
-        serialize_i64(i64) => |value: i64| leaf(Kind::Number, value.cast_unsigned());
-        serialize_i128(i128) => |value: i128| bytes(Kind::Number, &value.to_le_bytes());
-        serialize_u8(u8) => |value| leaf(Kind::Number, u64::from(value));
-        serialize_u16(u16) => |value| leaf(Kind::Number, u64::from(value));
-        serialize_u32(u32) => |value| leaf(Kind::Number, u64::from(value));
-        serialize_u64(u64) => |value| leaf(Kind::Number, value);
-        serialize_u128(u128) => |value: u128| bytes(Kind::Number, &value.to_le_bytes());
-        serialize_f32(f32) => |value| leaf(Kind::Float, f64::from(value).to_bits());
-        serialize_f64(f64) => |value: f64| leaf(Kind::Float, value.to_bits());
-        serialize_char(char) => |value: char| bytes(Kind::Text, value.encode_utf8(&mut [0; 4]).as_bytes());
-        serialize_str(&str) => |value: &str| bytes(Kind::Text, value.as_bytes());
-        serialize_bytes(&[u8]) => |value| bytes(Kind::Bytes, value);
+        serialize_bool(bool) => leaf(Bool, u64::from);
+        serialize_i8(i8) => leaf(I8, signed);
+        serialize_i16(i16) => leaf(I16, signed);
+        serialize_i32(i32) => leaf(I32, signed);
+        serialize_i64(i64) => leaf(I64, signed);
+        serialize_u8(u8) => leaf(U8, u64::from);
+        serialize_u16(u16) => leaf(U16, u64::from);
+        serialize_u32(u32) => leaf(U32, u64::from);
+        serialize_u64(u64) => leaf(U64, u64::from);
+        serialize_f32(f32) => leaf(F32, |value: f32| u64::from(value.to_bits()));
+        serialize_f64(f64) => leaf(F64, f64::to_bits);
+        serialize_char(char) => leaf(Char, u64::from);
+        serialize_str(&str) => bytes(Text, str::as_bytes);
+        serialize_bytes(&[u8]) => bytes(Bytes, std::convert::identity);
     }
 
-    fn is_human_readable(&self) -> bool {
-        true
+    fn serialize_i128(self, value: i128) -> Result<u64, Error> {
+        Ok(self.bytes(Kind::I128, &value.to_le_bytes()))
     }
 
-    fn serialize_none(self) -> Result<u64, SerializeError> {
-        Ok(NOTHING)
+    fn serialize_u128(self, value: u128) -> Result<u64, Error> {
+        Ok(self.bytes(Kind::U128, &value.to_le_bytes()))
     }
 
-    fn serialize_unit(self) -> Result<u64, SerializeError> {
-        Ok(NOTHING)
+    #[inline]
+    fn serialize_none(self) -> Result<u64, Error> {
+        Ok(self.leaf(Kind::None, 0))
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> Result<u64, SerializeError> {
-        Ok(leaf(Kind::Tuple, 0))
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
+        Ok(self.leaf(Kind::Some, value.serialize(self)?))
     }
 
+    #[inline]
+    fn serialize_unit(self) -> Result<u64, Error> {
+        Ok(self.leaf(Kind::Unit, 0))
+    }
+
+    #[inline]
+    fn serialize_unit_struct(self, name: &'static str) -> Result<u64, Error> {
+        Ok(self.leaf(Kind::Unit, self.name(name)))
+    }
+
+    #[inline]
     fn serialize_unit_variant(
         self,
-        _: &'static str,
-        _: u32,
         name: &'static str,
-    ) -> Result<u64, SerializeError> {
-        Ok(bytes(Kind::Text, name.as_bytes()))
-    }
-
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, SerializeError> {
-        let Self { has_hollow_some } = self;
-        let hash = value.serialize(Digester {
-            has_hollow_some: &mut *has_hollow_some,
-        })?;
-        *has_hollow_some |= hash == NOTHING;
-        Ok(leaf(Kind::Some, hash))
+        _: u32,
+        variant: &'static str,
+    ) -> Result<u64, Error> {
+        Ok(self.variant(name, variant))
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
         self,
-        _: &'static str,
+        name: &'static str,
         value: &T,
-    ) -> Result<u64, SerializeError> {
-        value.serialize(self)
+    ) -> Result<u64, Error> {
+        Ok(self.mix(self.name(name), value.serialize(self)?))
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        _: &'static str,
-        _: u32,
         name: &'static str,
+        _: u32,
+        variant: &'static str,
         value: &T,
-    ) -> Result<u64, SerializeError> {
-        let value = value.serialize(self)?;
-        Ok(mix(bytes(Kind::Variant, name.as_bytes()), value))
+    ) -> Result<u64, Error> {
+        Ok(self.mix(self.variant(name, variant), value.serialize(self)?))
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Parts<'a>, SerializeError> {
-        Ok(self.parts(leaf(Kind::Sequence, 0), false))
+    #[inline]
+    fn serialize_seq(self, _: Option<usize>) -> Result<Parts, Error> {
+        Ok(self.parts(self.leaf(Kind::Sequence, 0), false))
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Parts<'a>, SerializeError> {
-        Ok(self.parts(leaf(Kind::Tuple, 0), true))
+    #[inline]
+    fn serialize_tuple(self, _: usize) -> Result<Parts, Error> {
+        Ok(self.parts(self.leaf(Kind::Tuple, 0), true))
     }
 
-    fn serialize_tuple_struct(
-        self,
-        _: &'static str,
-        _: usize,
-    ) -> Result<Parts<'a>, SerializeError> {
-        Ok(self.parts(leaf(Kind::Tuple, 0), true))
+    #[inline]
+    fn serialize_tuple_struct(self, name: &'static str, _: usize) -> Result<Parts, Error> {
+        Ok(self.parts(self.name(name), true))
     }
 
+    #[inline]
     fn serialize_tuple_variant(
         self,
-        _: &'static str,
-        _: u32,
         name: &'static str,
+        _: u32,
+        variant: &'static str,
         _: usize,
-    ) -> Result<Parts<'a>, SerializeError> {
-        Ok(self.parts(bytes(Kind::Variant, name.as_bytes()), true))
+    ) -> Result<Parts, Error> {
+        Ok(self.parts(self.variant(name, variant), true))
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Parts<'a>, SerializeError> {
-        Ok(self.parts(leaf(Kind::Map, 0), false))
+    #[inline]
+    fn serialize_map(self, _: Option<usize>) -> Result<Parts, Error> {
+        Ok(self.parts(self.leaf(Kind::Map, 0), false))
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Parts<'a>, SerializeError> {
-        Ok(self.parts(leaf(Kind::Map, 0), false))
+    #[inline]
+    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Parts, Error> {
+        Ok(self.parts(self.name(name), false))
     }
 
+    #[inline]
     fn serialize_struct_variant(
         self,
-        _: &'static str,
-        _: u32,
         name: &'static str,
+        _: u32,
+        variant: &'static str,
         _: usize,
-    ) -> Result<Parts<'a>, SerializeError> {
-        Ok(self.parts(bytes(Kind::Variant, name.as_bytes()), false))
+    ) -> Result<Parts, Error> {
+        Ok(self.parts(self.variant(name, variant), false))
     }
 }
 
 macro_rules! unnamed_parts {
     ($($compound:ident $method:ident;)*) => {
-        $(impl ser::$compound for Parts<'_> {
+        $(impl ser::$compound for Parts {
             type Ok = u64;
-            type Error = SerializeError;
+            type Error = Error;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), SerializeError> {
+            fn $method<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), Error> {
                 self.add(part)
             }
 
-            fn end(self) -> Result<u64, SerializeError> {
-                Ok(self.hash | 1)
+            #[inline]
+            fn end(self) -> Result<u64, Error> {
+                Ok(self.hash)
             }
         })*
     };
@@ -314,20 +300,22 @@ unnamed_parts! {
 
 macro_rules! named_parts {
     ($($compound:ident;)*) => {
-        $(impl ser::$compound for Parts<'_> {
+        $(impl ser::$compound for Parts {
             type Ok = u64;
-            type Error = SerializeError;
+            type Error = Error;
 
             fn serialize_field<T: Serialize + ?Sized>(
                 &mut self,
                 name: &'static str,
                 part: &T,
-            ) -> Result<(), SerializeError> {
-                self.add_named(bytes(Kind::Text, name.as_bytes()), part)
+            ) -> Result<(), Error> {
+                self.key = self.digester.name(name);
+                self.add(part)
             }
 
-            fn end(self) -> Result<u64, SerializeError> {
-                Ok(self.hash | 1)
+            #[inline]
+            fn end(self) -> Result<u64, Error> {
+                Ok(self.hash)
             }
         })*
     };
@@ -338,20 +326,21 @@ named_parts! {
     SerializeStructVariant;
 }
 
-impl ser::SerializeMap for Parts<'_> {
+impl ser::SerializeMap for Parts {
     type Ok = u64;
-    type Error = SerializeError;
+    type Error = Error;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), SerializeError> {
-        self.key = self.digest(key)?;
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
+        self.key = key.serialize(self.digester)?;
         Ok(())
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), SerializeError> {
-        self.add_named(self.key, value)
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.add(value)
     }
 
-    fn end(self) -> Result<u64, SerializeError> {
-        Ok(self.hash | 1)
+    #[inline]
+    fn end(self) -> Result<u64, Error> {
+        Ok(self.hash)
     }
 }

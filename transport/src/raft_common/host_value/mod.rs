@@ -1,24 +1,34 @@
 //! Encodes values that contain the application's own types (PROTOCOL.md, R19). Examples are log
 //! entries, forwarded commands and command results.
 //!
-//! Whatever the application's types are, either the peer decodes exactly the value that was
-//! encoded, or encoding fails. Without this guarantee, a follower could silently apply a different
-//! command than its leader.
+//! Whatever the application's types are, either the peer decodes the value that was encoded, or
+//! encoding fails. Otherwise a follower could silently apply a different command than its leader.
+//!
+//! A `Deserialize` implementation is arbitrary code, so nothing short of running it shows what it
+//! returns. Even one type may differ from value to value: an untagged enum of a string and bytes
+//! turns bytes into a string only if they are valid UTF-8. Every value is therefore decoded once
+//! after it is encoded, and compared with the original. If they differ, the next [`Encoding`] is
+//! tried.
 
 mod digest;
+mod encoding;
 mod named;
+mod tree;
 
 use bytes::{BufMut as _, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::digest::Digest;
-use super::codec::{Codec as _, CodecError, RaftCodec};
+use self::encoding::Encoding;
+use super::codec::CodecError;
 use crate::TransportHandle;
+use crate::frame::PROTOCOL_VERSION;
 use crate::link::Peer;
 
 /// The first protocol version that supports [`ValueForm::Named`].
 const NAMED_SINCE: u16 = 4;
+/// The first protocol version that supports [`Encoding::Json`] and [`Encoding::Tree`].
+const ALL_TYPES_SINCE: u16 = 5;
 
 /// The format in which values of the application's types, such as commands, are encoded. The method
 /// number of a message tells the receiver which format the message uses.
@@ -28,8 +38,9 @@ const NAMED_SINCE: u16 = 4;
     reason = "a new encoding requires a new protocol version"
 )]
 pub enum ValueForm {
-    /// MessagePack with field and variant names. This format supports any type that round-trips
-    /// through serde_json, and lets the sender and the receiver differ in which fields they know.
+    /// A tag, followed by the value with its field and variant names, usually in MessagePack. This
+    /// supports any type that round-trips through serde_json, and one end may have more fields than
+    /// the other.
     Named,
     /// bincode (codec ID 1), which identifies fields by their position instead of their name. This
     /// is the only format that protocol version 3 supports.
@@ -40,12 +51,17 @@ impl ValueForm {
     /// Returns the encoding to use for values that are sent to `peer`. The choice depends on the
     /// protocol version of the current or most recent link to that peer.
     pub fn of(peer: &Peer) -> Self {
-        Self::of_version(peer.version())
+        ValueEncoder::for_peer(peer).form
     }
 
     /// Returns the encoding that every node in the cluster can decode.
     pub fn of_cluster(handle: &TransportHandle) -> Self {
-        Self::of_version(Some(handle.lowest_version()))
+        ValueEncoder::for_cluster(handle).form
+    }
+
+    /// Returns an encoder that writes this form for a reader on the latest protocol version.
+    pub const fn encoder(self) -> ValueEncoder {
+        ValueEncoder::new(self, PROTOCOL_VERSION)
     }
 
     /// Chooses between two method numbers. Returns `named` if this encoding has field names, and
@@ -56,57 +72,141 @@ impl ValueForm {
             Self::Named => named,
         }
     }
+}
 
-    /// Returns the encoding to use for a peer on protocol `version`. If the version is unknown, the
-    /// peer is assumed to support the encoding with field names.
-    const fn of_version(version: Option<u16>) -> Self {
-        match version {
-            Some(version) if version < NAMED_SINCE => Self::Positional,
-            Some(_) | None => Self::Named,
+/// Encodes application values, using only the encodings that their reader supports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ValueEncoder {
+    form: ValueForm,
+    /// Whether the reader supports the encodings for values that MessagePack does not preserve.
+    has_all_types: bool,
+}
+
+/// The size of an encoded value without its tag, and the value that the reader will decode.
+type Encoded<T> = Result<(usize, T), CodecError>;
+
+impl ValueEncoder {
+    /// Creates an encoder that writes `form` for a reader on the protocol version `version`.
+    pub const fn new(form: ValueForm, version: u16) -> Self {
+        Self {
+            form,
+            has_all_types: matches!(form, ValueForm::Named) && version >= ALL_TYPES_SINCE,
         }
+    }
+
+    /// Creates an encoder for the protocol version of the current or most recent link to `peer`. A
+    /// peer that was never linked is assumed to use the latest version.
+    pub fn for_peer(peer: &Peer) -> Self {
+        Self::for_version(peer.version().unwrap_or(PROTOCOL_VERSION))
+    }
+
+    /// Creates an encoder whose output every node in the cluster can decode.
+    pub fn for_cluster(handle: &TransportHandle) -> Self {
+        Self::for_version(handle.lowest_version())
+    }
+
+    const fn for_version(version: u16) -> Self {
+        if version < NAMED_SINCE {
+            Self::new(ValueForm::Positional, version)
+        } else {
+            Self::new(ValueForm::Named, version)
+        }
+    }
+
+    /// Returns the form that the reader must pass to [`decode_value`].
+    pub const fn form(self) -> ValueForm {
+        self.form
+    }
+
+    /// Appends the encoding of `value` to `into`. Returns its size in bytes, and the value that the
+    /// reader will decode.
+    ///
+    /// The two values are the same as far as their `Serialize` implementation shows. They may still
+    /// differ in a field that is never serialized, for example.
+    ///
+    /// If the encoding is longer than `bytes_max`, a more compact one is used where possible. A
+    /// size over `bytes_max` means that none is small enough.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CodecError::Misread`] if the reader would not decode the same value, and
+    /// [`CodecError::TooLong`] if the value is too large to decode at all. On failure, `into` keeps
+    /// its original length.
+    pub fn encode<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+        bytes_max: usize,
+        into: &mut BytesMut,
+    ) -> Result<(usize, T), CodecError> {
+        let start = into.len();
+        if self.form == ValueForm::Positional {
+            let encoded = Encoding::Positional.encode_exactly(value, into);
+            return encoded.map_err(|error| self.with_advice(error));
+        }
+        let mut best = encode_tagged(Encoding::MessagePack, value, into);
+        for encoding in Encoding::FALLBACKS {
+            let size = match &best {
+                Ok((size, _)) if *size <= bytes_max => break,
+                Ok((size, _)) | Err(CodecError::TooLong { size, .. }) => Some(*size),
+                Err(_) => None,
+            };
+            // These two support more types, but do not make a value smaller.
+            let is_for_types = matches!(encoding, Encoding::Json | Encoding::Tree);
+            if is_for_types && (size.is_some() || !self.has_all_types) {
+                continue;
+            }
+            let mut bytes = BytesMut::new();
+            if let Ok(encoded) = encode_tagged(encoding, value, &mut bytes)
+                && size.is_none_or(|size| encoded.0 < size)
+            {
+                into.truncate(start);
+                into.unsplit(bytes);
+                best = Ok(encoded);
+            }
+        }
+        best.map_err(|error| self.with_advice(error))
+    }
+
+    /// Adds a remedy to the error for a value that the reader would not decode correctly.
+    #[cold]
+    fn with_advice(self, mut error: CodecError) -> CodecError {
+        if let CodecError::Misread { reason } = &mut error {
+            reason.push_str("; use a type that round-trips through serde_json");
+            if !self.has_all_types {
+                reason.push_str(", and upgrade any nodes that use an older protocol version");
+            }
+        }
+        error
     }
 }
 
-/// Under [`ValueForm::Named`], each value starts with a tag byte. `NAMED` means that MessagePack
-/// follows, and `POSITIONAL` means that the sender fell back to bincode.
-const NAMED: u8 = 0;
-const POSITIONAL: u8 = 1;
+/// Appends the tag of `encoding` followed by `value`. Appends nothing on failure.
+fn encode_tagged<T: Serialize + DeserializeOwned>(
+    encoding: Encoding,
+    value: &T,
+    into: &mut BytesMut,
+) -> Encoded<T> {
+    let start = into.len();
+    into.put_u8(encoding.tag());
+    let encoded = encoding.encode_exactly(value, into);
+    encoded.inspect_err(|_| into.truncate(start))
+}
 
 /// Appends the encoding of `value` to `into` and returns its size in bytes.
 ///
-/// If the encoding with field names is longer than `bytes_max`, this falls back to the encoding
-/// without field names ([`ValueForm::Positional`]) where possible. That encoding can halve the size
-/// of a byte vector, so entries that were logged under protocol version 3 still fit.
+/// The reader must support the latest protocol version. For a peer that may not, use
+/// [`ValueEncoder::for_peer`].
 ///
 /// # Errors
 ///
-/// Returns [`CodecError::Misread`] if the peer would not decode the same value. On failure, `into`
-/// keeps its original length.
+/// See [`ValueEncoder::encode`].
 pub fn encode_value<T: Serialize + DeserializeOwned>(
     value: &T,
     form: ValueForm,
     bytes_max: usize,
     into: &mut BytesMut,
 ) -> Result<usize, CodecError> {
-    let before = into.len();
-    if form == ValueForm::Positional {
-        return encode_positional(value, into);
-    }
-    into.put_u8(NAMED);
-    let named = named::encode(value, into).map(|()| is_exact(value, &into[before + 1..]));
-    let size = into.len() - before - 1;
-    if matches!(named, Ok(true)) && size <= bytes_max {
-        return Ok(size);
-    }
-    let mut positional = BytesMut::from(&[POSITIONAL][..]);
-    let encoded = encode_positional(value, &mut positional);
-    if encoded.is_err() && matches!(named, Ok(true)) {
-        return Ok(size);
-    }
-    into.truncate(before);
-    let size = encoded.map_err(|misread| named.err().unwrap_or(misread))?;
-    into.unsplit(positional);
-    Ok(size)
+    Ok(form.encoder().encode(value, bytes_max, into)?.0)
 }
 
 /// Returns the format of `bytes`, which must have been encoded with [`ValueForm::Named`] requested.
@@ -115,11 +215,10 @@ pub fn encode_value<T: Serialize + DeserializeOwned>(
 ///
 /// Returns `None` if `bytes` does not start with a known format tag.
 pub fn written_form(bytes: &[u8]) -> Option<ValueForm> {
-    match *bytes.first()? {
-        NAMED => Some(ValueForm::Named),
-        POSITIONAL => Some(ValueForm::Positional),
-        _ => None,
-    }
+    Some(match Encoding::of_tag(*bytes.first()?)? {
+        Encoding::Positional => ValueForm::Positional,
+        _ => ValueForm::Named,
+    })
 }
 
 /// Decodes a value that occupies all of `bytes`.
@@ -129,41 +228,13 @@ pub fn written_form(bytes: &[u8]) -> Option<ValueForm> {
 /// Returns the decoder's error if `bytes` is not a valid encoding of `T`.
 pub fn decode_value<T: DeserializeOwned>(form: ValueForm, bytes: &[u8]) -> Result<T, CodecError> {
     if form == ValueForm::Positional {
-        return RaftCodec::decode(bytes);
+        return Encoding::Positional.decode(bytes);
     }
-    match (written_form(bytes), bytes) {
-        (Some(ValueForm::Named), [_, value @ ..]) => named::decode(value),
-        (Some(ValueForm::Positional), [_, value @ ..]) => RaftCodec::decode(value),
-        _ => Err(CodecError::Decode("missing or unknown encoding tag".into())),
-    }
-}
-
-/// Returns whether `encoded`, the MessagePack encoding of `value`, decodes to the same value.
-/// Returns `false` if the value contains `Some(None)` or is nested too deeply.
-fn is_exact<T: Serialize>(value: &T, encoded: &[u8]) -> bool {
-    let exact = || Digest::of(value).is_some_and(|digest| !digest.has_hollow_some);
-    named::has_nil(encoded).is_ok_and(|has_nil| !has_nil || exact())
-}
-
-/// Appends the bincode encoding of `value`, which has no field names, and returns its size in
-/// bytes. Fails if the bytes would not decode to the same value.
-fn encode_positional<T: Serialize + DeserializeOwned>(
-    value: &T,
-    into: &mut BytesMut,
-) -> Result<usize, CodecError> {
-    let before = into.len();
-    RaftCodec::encode(value, into)?;
-    let digest = Digest::of(value);
-    let read = RaftCodec::decode::<T>(&into[before..]);
-    let reason = match read {
-        Ok(read) if digest.is_some() && Digest::of(&read) == digest => {
-            return Ok(into.len() - before);
-        }
-        Ok(_) => "without field names it decodes to a different value".to_owned(),
-        Err(error) => error.to_string(),
-    };
-    into.truncate(before);
-    Err(CodecError::Misread { reason })
+    let tagged = bytes.split_first();
+    let tagged = tagged.and_then(|(&tag, value)| Some((Encoding::of_tag(tag)?, value)));
+    let (encoding, value) =
+        tagged.ok_or_else(|| CodecError::Decode("missing or unknown encoding tag".into()))?;
+    encoding.decode(value)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Encodes application values as MessagePack with field and variant names, in serde's
 //! human-readable mode.
 //!
-//! Every type that round-trips through serde_json also round-trips in this encoding, and a newer
+//! Most types that round-trip through serde_json also round-trip in this encoding, and a newer
 //! version of an application can add fields.
 //!
 //! For types with the `tag`, `untagged` or `flatten` attribute, serde decodes from an internal
@@ -12,27 +12,29 @@ use std::io;
 
 use bytes::BytesMut;
 use rmp::Marker;
+use rmp_serde::config::BytesMode;
 use rmp_serde::decode::Deserializer;
 use rmp_serde::encode::Serializer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::super::codec::CodecError;
-use super::super::limits::{CODEC_INPUT_BYTES_MAX, VALUE_DEPTH_MAX};
+use super::super::limits::VALUE_DEPTH_MAX;
 
-/// Appends the encoding of `value`, without a size limit.
+/// Appends the encoding of `value`, without a size limit. A failure may leave a part of it in
+/// `into`.
 pub(super) fn encode<T: Serialize + ?Sized>(
     value: &T,
+    bytes_mode: BytesMode,
     into: &mut BytesMut,
 ) -> Result<(), CodecError> {
-    let before = into.len();
-    let mut serializer = Serializer::new(Appended(&mut *into))
+    let mut serializer = Serializer::new(Appended(into))
         .with_struct_map()
-        .with_human_readable();
-    value.serialize(&mut serializer).map_err(|source| {
-        into.truncate(before);
-        CodecError::Encode(Box::new(source))
-    })
+        .with_human_readable()
+        .with_bytes(bytes_mode);
+    value
+        .serialize(&mut serializer)
+        .map_err(|source| CodecError::Encode(Box::new(source)))
 }
 
 /// An `io::Write` adapter that appends each slice to a `BytesMut` in a single step. Speed matters
@@ -60,13 +62,7 @@ impl io::Write for Appended<'_> {
 
 /// Decodes a value that occupies all of `bytes`.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    if bytes.len() > CODEC_INPUT_BYTES_MAX {
-        return Err(CodecError::TooLong {
-            size: bytes.len(),
-            limit: CODEC_INPUT_BYTES_MAX,
-        });
-    }
-    has_nil(bytes)?;
+    check_shape(bytes)?;
     let mut deserializer = Deserializer::from_read_ref(bytes).with_human_readable();
     T::deserialize(&mut deserializer).map_err(|source| CodecError::Decode(Box::new(source)))
 }
@@ -88,23 +84,22 @@ impl From<ShapeError> for CodecError {
     }
 }
 
-/// Validates the structure of `bytes`, and returns whether it contains a nil (`None`, `()`, or a
-/// `Some` that wraps either).
+/// Validates the structure of `bytes`.
 ///
 /// The input must be exactly one value, at most [`VALUE_DEPTH_MAX`] levels deep, with at least one
 /// byte for each announced element. This keeps the memory and time for decoding proportional to the
 /// input's length.
-pub(super) fn has_nil(bytes: &[u8]) -> Result<bool, CodecError> {
+fn check_shape(bytes: &[u8]) -> Result<(), CodecError> {
     let mut rest = bytes;
-    let has_nil = pass_value(&mut rest, 0)?;
+    pass_value(&mut rest, 0)?;
     match rest.len() {
-        0 => Ok(has_nil),
+        0 => Ok(()),
         rest => Err(CodecError::Trailing { rest }),
     }
 }
 
-/// Skips one value at nesting level `depth`, and returns whether it contains a nil.
-fn pass_value(rest: &mut &[u8], depth: usize) -> Result<bool, ShapeError> {
+/// Skips one value at nesting level `depth`.
+fn pass_value(rest: &mut &[u8], depth: usize) -> Result<(), ShapeError> {
     let marker = Marker::from_u8(take::<1>(rest)?[0]);
     let (data, elements) = follows(marker, rest)?;
     *rest = rest.get(data..).ok_or(ShapeError::Short)?;
@@ -114,11 +109,10 @@ fn pass_value(rest: &mut &[u8], depth: usize) -> Result<bool, ShapeError> {
     if elements > 0 && depth == VALUE_DEPTH_MAX {
         return Err(ShapeError::Deep);
     }
-    let mut has_nil = marker == Marker::Null;
     for _ in 0..elements {
-        has_nil |= pass_value(rest, depth + 1)?;
+        pass_value(rest, depth + 1)?;
     }
-    Ok(has_nil)
+    Ok(())
 }
 
 /// Returns what follows a MessagePack `marker`, as the number of data bytes and the number of

@@ -9,7 +9,7 @@ use super::{WireError, check_leader_vote, decode};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::link::Peer;
 use crate::raft_common::codec::{Codec, CodecError, RaftCodec};
-use crate::raft_common::host_value::{ValueForm, encode_value};
+use crate::raft_common::host_value::ValueEncoder;
 use crate::raft_common::limits::{APPEND_ENTRIES_MAX, CODEC_INPUT_BYTES_MAX};
 use crate::raft_common::line::RaftTypes;
 
@@ -35,8 +35,8 @@ pub(crate) struct FrameLimits {
     pub(crate) frame_bytes: usize,
     /// The maximum size of an encoded entry in bytes.
     pub(crate) entry_bytes: usize,
-    /// The encoding of the entries.
-    pub(crate) form: ValueForm,
+    /// The encoder for the entries.
+    pub(crate) encoder: ValueEncoder,
 }
 
 impl FrameLimits {
@@ -51,7 +51,7 @@ impl FrameLimits {
         Self {
             frame_bytes,
             entry_bytes: frame_bytes.saturating_sub(HEAD_BYTES_MAX),
-            form: ValueForm::of(peer),
+            encoder: ValueEncoder::for_peer(peer),
         }
     }
 
@@ -61,10 +61,15 @@ impl FrameLimits {
         self.entry_bytes.min(CODEC_INPUT_BYTES_MAX).min(room)
     }
 
-    /// Returns the maximum size in bytes of a value that is encoded with field names. Larger values
-    /// are encoded without field names where possible, which takes less time.
-    pub(crate) fn named_bytes(&self) -> usize {
-        self.entry_bytes.min(ENTRY_BYTES_MAX)
+    /// Appends an entry or its command, and returns its size in bytes.
+    pub(crate) fn encode_value<T: Serialize + DeserializeOwned>(
+        &self,
+        value: &T,
+        body: &mut BytesMut,
+    ) -> Result<usize, CodecError> {
+        // Beyond this size, field names are not worth the extra time.
+        let named_bytes = self.entry_bytes.min(ENTRY_BYTES_MAX);
+        Ok(self.encoder.encode(value, named_bytes, body)?.0)
     }
 }
 
@@ -130,9 +135,7 @@ pub(crate) fn encode_entry<E: Serialize + DeserializeOwned>(
     limits: FrameLimits,
     body: &mut BytesMut,
 ) -> Result<usize, CodecError> {
-    with_length(body, |body| {
-        encode_value(entry, limits.form, limits.named_bytes(), body)
-    })
+    with_length(body, |body| limits.encode_value(entry, body))
 }
 
 /// Appends the output of `encode` with a length prefix. Appends nothing if `encode` fails.

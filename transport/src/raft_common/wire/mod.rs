@@ -21,7 +21,7 @@ pub(crate) use self::snapshot::{
 };
 
 use super::codec::{Codec, CodecError, RaftCodec};
-use super::host_value::{ValueForm, encode_value};
+use super::host_value::ValueEncoder;
 use super::limits::CODEC_INPUT_BYTES_MAX;
 use super::line::RaftTypes;
 
@@ -58,10 +58,10 @@ pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, CodecError> {
 /// application's `Node` type, so it is encoded in the same way as other application values.
 pub(crate) fn encode_head<T: Serialize + DeserializeOwned>(
     head: &T,
-    form: ValueForm,
+    encoder: ValueEncoder,
 ) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::with_capacity(256);
-    encode_value(head, form, CODEC_INPUT_BYTES_MAX, &mut bytes)?;
+    encoder.encode(head, CODEC_INPUT_BYTES_MAX, &mut bytes)?;
     Ok(bytes.freeze())
 }
 

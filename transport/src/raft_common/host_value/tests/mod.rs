@@ -1,4 +1,7 @@
-//! Tests the encodings of application values, with and without field names, on many kinds of types.
+//! Tests the encodings with many kinds of types.
+
+mod fallbacks;
+mod shapes;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
@@ -13,6 +16,8 @@ use super::*;
 use crate::raft_common::limits::{CODEC_INPUT_BYTES_MAX, VALUE_DEPTH_MAX};
 
 const WIDE: usize = CODEC_INPUT_BYTES_MAX;
+const NAMED: u8 = Encoding::MessagePack.tag();
+const POSITIONAL: u8 = Encoding::Positional.tag();
 
 fn encoded<T: Serialize + DeserializeOwned>(value: &T, form: ValueForm) -> BytesMut {
     let mut bytes = BytesMut::new();
@@ -175,43 +180,51 @@ fn value_that_would_be_misread_positionally_is_refused() {
     assert!(bytes.is_empty());
 }
 
-/// MessagePack encodes `Some(None)` and `None` identically, so a value that contains `Some(None)`
-/// is encoded with bincode instead.
+/// Protocol version 4 has only MessagePack, which encodes `Some(None)` and `None` identically.
 #[test]
-fn nested_option_falls_back_to_the_positional_encoding() {
+fn nested_option_falls_back_to_the_positional_encoding_in_version_4() {
+    let encoder = ValueEncoder::for_version(4);
     for value in [None, Some(None), Some(Some(1_u8))] {
-        let bytes = encoded(&value, ValueForm::Named);
+        let mut bytes = BytesMut::new();
+        encoder.encode(&value, WIDE, &mut bytes).unwrap();
+        assert_eq!(bytes[0] == POSITIONAL, value == Some(None));
         assert_eq!(
             decode_value::<Option<Option<u8>>>(ValueForm::Named, &bytes).unwrap(),
             value
         );
     }
     let neither = Some(serde_json::Value::Null);
-    let refused = encode_value(&neither, ValueForm::Named, WIDE, &mut BytesMut::new());
+    let refused = encoder.encode(&neither, WIDE, &mut BytesMut::new());
     assert!(matches!(refused, Err(CodecError::Misread { .. })));
 }
 
-/// MessagePack can need twice as many bytes for a `Vec<u8>` as bincode does. If that exceeds the
-/// size limit, the value is encoded with bincode instead, so that it still fits.
+/// A value can be much larger with names. One that fit in the positional encoding must still fit.
 #[test]
-fn value_over_the_limit_falls_back_to_the_positional_encoding() {
-    let value = vec![255_u8; 1_000];
+fn value_over_the_limit_falls_back_to_a_smaller_encoding() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Blob {
+        data: Vec<u8>,
+    }
+    let value = Blob {
+        data: vec![255; 1_000],
+    };
     let bytes = &mut BytesMut::new();
-    // Each element takes two bytes, and the length takes three.
-    assert_eq!(
-        encode_value(&value, ValueForm::Named, 2_003, bytes).unwrap(),
-        2_003
-    );
-    assert_eq!(bytes[0], NAMED);
-    for bytes_max in [2_002, 1_003, 1_002] {
+    // Each element takes two bytes unless it is packed. The length takes three, and the name six.
+    for (bytes_max, tag, size) in [
+        (2_009, NAMED, 2_009),
+        (2_008, NAMED, 1_009),
+        (1_009, NAMED, 1_009),
+        (1_008, POSITIONAL, 1_003),
+        (1_002, POSITIONAL, 1_003),
+    ] {
         bytes.clear();
         assert_eq!(
             encode_value(&value, ValueForm::Named, bytes_max, bytes).unwrap(),
-            1_003
+            size
         );
-        assert_eq!((bytes[0], bytes.len()), (POSITIONAL, 1_004));
+        assert_eq!((bytes[0], bytes.len()), (tag, 1 + size));
         assert_eq!(
-            decode_value::<Vec<u8>>(ValueForm::Named, bytes).unwrap(),
+            decode_value::<Blob>(ValueForm::Named, bytes).unwrap(),
             value
         );
     }
@@ -331,9 +344,9 @@ fn unknown_tag_and_trailing_bytes_are_refused() {
 /// support them.
 #[test]
 fn the_form_follows_from_the_version_of_the_peer() {
-    assert_eq!(ValueForm::of_version(Some(3)), ValueForm::Positional);
-    assert_eq!(ValueForm::of_version(Some(4)), ValueForm::Named);
-    assert_eq!(ValueForm::of_version(None), ValueForm::Named);
+    assert_eq!(ValueEncoder::for_version(3).form(), ValueForm::Positional);
+    assert_eq!(ValueEncoder::for_version(4).form(), ValueForm::Named);
+    assert_eq!(ValueEncoder::for_version(5), ValueForm::Named.encoder());
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,0 +1,111 @@
+//! The encodings of an application value, and the check that one of them preserves a value.
+
+use bytes::{BufMut as _, BytesMut};
+use rmp_serde::config::BytesMode;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::super::codec::{Codec as _, CodecError, RaftCodec};
+use super::super::limits::CODEC_INPUT_BYTES_MAX;
+use super::digest::digest;
+use super::tree::Tree;
+use super::{Encoded, named};
+
+/// One way to encode a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Encoding {
+    /// MessagePack with names, which suits almost every value.
+    MessagePack,
+    /// The same, but with each `Vec<u8>` as a byte string, which takes a third less space. It is
+    /// not the default, because only a reader that asks for a sequence gets one back.
+    PackedMessagePack,
+    /// JSON, so that every value that round-trips through serde_json is supported by construction.
+    Json,
+    /// A [`Tree`], for values such as `Some(None)` that neither MessagePack nor JSON preserves.
+    Tree,
+    /// Codec 1. It is the last resort, because without names the reader needs the identical type.
+    Positional,
+}
+
+impl Encoding {
+    /// The encodings to try after [`Self::MessagePack`], in order.
+    pub(super) const FALLBACKS: [Self; 4] = [
+        Self::PackedMessagePack,
+        Self::Json,
+        Self::Tree,
+        Self::Positional,
+    ];
+
+    /// Returns the byte that precedes a value in this encoding. Tag 2 is taken by log entries.
+    pub(super) const fn tag(self) -> u8 {
+        match self {
+            Self::MessagePack | Self::PackedMessagePack => 0,
+            Self::Positional => 1,
+            Self::Json => 3,
+            Self::Tree => 4,
+        }
+    }
+
+    pub(super) const fn of_tag(tag: u8) -> Option<Self> {
+        match tag {
+            0 => Some(Self::MessagePack),
+            1 => Some(Self::Positional),
+            3 => Some(Self::Json),
+            4 => Some(Self::Tree),
+            _ => None,
+        }
+    }
+
+    /// Appends the encoding of `value` if it decodes to the same value, and otherwise nothing.
+    pub(super) fn encode_exactly<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+        into: &mut BytesMut,
+    ) -> Encoded<T> {
+        let start = into.len();
+        let encoded = self.encode(value, into).and_then(|()| {
+            let bytes = &into[start..];
+            let reason = match self.decode::<T>(bytes) {
+                Ok(read) if digest(value).is_some_and(|it| digest(&read) == Some(it)) => {
+                    return Ok((bytes.len(), read));
+                }
+                Ok(_) => "it decodes to a different value".to_owned(),
+                Err(error @ CodecError::TooLong { .. }) => return Err(error),
+                Err(error) => error.in_full(),
+            };
+            Err(CodecError::Misread { reason })
+        });
+        encoded.inspect_err(|_| into.truncate(start))
+    }
+
+    /// Appends the encoding of `value`. A failure may leave a part of it in `into`.
+    fn encode<T: Serialize>(self, value: &T, into: &mut BytesMut) -> Result<(), CodecError> {
+        match self {
+            Self::MessagePack => named::encode(value, BytesMode::Normal, into),
+            Self::PackedMessagePack => named::encode(value, BytesMode::ForceIterables, into),
+            Self::Json => serde_json::to_writer(into.writer(), value)
+                .map_err(|source| CodecError::Encode(Box::new(source))),
+            Self::Tree => named::encode(&Tree::of(value)?, BytesMode::Normal, into),
+            Self::Positional => RaftCodec::encode(value, into),
+        }
+    }
+
+    /// Decodes a value that occupies all of `bytes`.
+    pub(super) fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, CodecError> {
+        if bytes.len() > CODEC_INPUT_BYTES_MAX {
+            return Err(CodecError::TooLong {
+                size: bytes.len(),
+                limit: CODEC_INPUT_BYTES_MAX,
+            });
+        }
+        match self {
+            Self::MessagePack | Self::PackedMessagePack => named::decode(bytes),
+            // serde_json bounds the depth itself, and JSON has no lengths that could claim memory.
+            Self::Json => {
+                serde_json::from_slice(bytes).map_err(|source| CodecError::Decode(Box::new(source)))
+            }
+            Self::Tree => named::decode::<Tree>(bytes)?.into_value(),
+            Self::Positional => RaftCodec::decode(bytes),
+        }
+    }
+}
