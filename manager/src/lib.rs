@@ -125,6 +125,7 @@ mod shard_family;
 mod shard_hash;
 mod stopping;
 mod watch;
+mod wide_id;
 
 #[cfg(test)]
 mod golden;

@@ -95,6 +95,7 @@ pub enum MetaCommand {
     /// groups, starting with the `meta` group itself.
     Found {
         /// The cluster ID, chosen randomly by the bootstrap node. Never 0.
+        #[serde(with = "crate::wide_id")]
         uid: u128,
         /// The bootstrap node, which is the first member.
         founder: NodeRecord,
@@ -223,6 +224,7 @@ pub enum MetaRefusal {
     #[error("the cluster is already bootstrapped; its ID is {uid:032x}")]
     Founded {
         /// The existing cluster ID.
+        #[serde(with = "crate::wide_id")]
         uid: u128,
     },
     /// The cluster has not been bootstrapped yet.

@@ -93,6 +93,7 @@ fn numbered<'a>(
 #[non_exhaustive]
 pub struct MetaState {
     /// The cluster ID, or 0 before the cluster is bootstrapped.
+    #[serde(with = "crate::wide_id")]
     pub uid: u128,
     /// Every node that was ever in the cluster, including removed ones.
     pub nodes: BTreeMap<u64, NodeEntry>,

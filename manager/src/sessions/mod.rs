@@ -62,6 +62,7 @@ pub use table::{Delivery, SessionTable, StaleCommand};
 )]
 pub struct CommandId {
     /// The client's ID, which is chosen randomly and never reused.
+    #[serde(with = "crate::wide_id")]
     pub client: u128,
     /// A log index that the group had applied before the client's first command. A [`SessionTable`]
     /// uses this index to distinguish a client that it has evicted from a new client.

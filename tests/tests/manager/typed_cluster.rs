@@ -13,8 +13,8 @@ use openraft::type_config::alias::{
 };
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use quicraft_manager::{
-    Group, GroupName, GroupOperations as _, GroupSpec, NodeRecord, RaftManager, RaftManagerConfig,
-    RequestOptions, raft_config,
+    CommandId, Group, GroupName, GroupOperations as _, GroupSpec, Meta, MetaCommand, MetaReply,
+    NodeRecord, RaftManager, RaftManagerConfig, RequestOptions, raft_config,
 };
 use quicraft_tests::raft::MemLog;
 use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
@@ -32,6 +32,7 @@ pub(crate) enum Command {
     },
     /// Returns the given response.
     Respond(ResponseKind),
+    Tagged(Tagged),
     Set(Cell),
     Clear(Option<Option<u8>>),
     Count(#[serde(deserialize_with = "narrow")] u128),
@@ -39,6 +40,31 @@ pub(crate) enum Command {
         #[serde(skip)]
         span: u64,
     },
+}
+
+/// Commands with an internal tag that contain the manager's own types.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "type")]
+pub(crate) enum Tagged {
+    Deposit { id: CommandId, cents: u64 },
+    Cluster(Box<MetaCommand>),
+}
+
+impl From<MetaCommand> for Command {
+    fn from(command: MetaCommand) -> Self {
+        Self::Tagged(Tagged::Cluster(Box::new(command)))
+    }
+}
+
+impl TryFrom<Response> for MetaReply {
+    type Error = ();
+
+    fn try_from(response: Response) -> Result<Self, ()> {
+        match response {
+            Response::Cluster(reply) => Ok(reply),
+            _ => Err(()),
+        }
+    }
 }
 
 /// MessagePack decodes bytes that are valid UTF-8 as the first variant, and every encoding decodes
@@ -73,6 +99,7 @@ pub(crate) enum ResponseKind {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
+    Cluster(MetaReply),
     Value(Option<serde_json::Value>),
     #[serde(skip)]
     Unencodable,
@@ -96,6 +123,7 @@ openraft::declare_raft_types!(pub(crate) OldTypes: D = OldCommand, R = Response)
 /// A state machine that records the debug form of each command.
 #[derive(Clone, Default)]
 pub(crate) struct Recorder {
+    pub(crate) meta: Meta,
     applied: Arc<Mutex<Vec<String>>>,
 }
 
@@ -104,6 +132,9 @@ impl Recorder {
         let mut applied = self.applied.lock().expect("no panic");
         applied.push(format!("{command:?}"));
         match (command as &dyn Any).downcast_ref::<Command>() {
+            Some(Command::Tagged(Tagged::Cluster(command))) => {
+                Response::Cluster(self.meta.apply(command))
+            }
             Some(Command::Respond(ResponseKind::Unencodable)) => Response::Unencodable,
             Some(Command::Respond(ResponseKind::Null)) => {
                 Response::Value(Some(serde_json::Value::Null))
