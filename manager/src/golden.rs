@@ -160,13 +160,8 @@ fn progress() -> GroupProgress {
 }
 
 fn rows_of_groups() -> Vec<Row> {
-    let log_id = LogId::new(
-        LeaderId {
-            term: 3_u64,
-            node_id: 1_u64,
-        },
-        7_u64,
-    );
+    let (term, node_id) = (3_u64, 1_u64);
+    let log_id = LogId::new(LeaderId { term, node_id }, 7_u64);
     let transferred = Transferred {
         from: 1,
         to: 2,

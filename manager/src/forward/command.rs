@@ -140,7 +140,8 @@ fn encode<T: Serialize + DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use openraft::impls::leader_id_adv::LeaderId;
-    use openraft::{Entry, EntryPayload, LogId};
+    use openraft::type_config::alias::EntryPayloadOf;
+    use openraft::{Entry, LogId};
     use quicraft_transport::openraft_010::encode_value;
 
     use super::*;

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use super::LocalRaft;
 use super::goal::GroupRefusal;
 use crate::ClusterNode;
-use crate::forward::{Answer, Checked, MemberError, answer_bytes_max, fits_log, method};
+use crate::forward::{Answer, Checked, MemberError, answer_bytes_max, encoded, fits_log, method};
 
 /// The service through which peers reach one group on this node.
 pub(super) struct GroupService<C: RaftTypeConfig, SM: RaftStateMachine<C>> {

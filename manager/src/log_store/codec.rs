@@ -13,7 +13,9 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use openraft::entry::RaftEntry as _;
 use openraft::type_config::alias::{CommittedLeaderIdOf, EntryPayloadOf, LogIdOf};
 use openraft::{Entry, EntryPayload, RaftTypeConfig};
-use quicraft_transport::openraft_010::{CodecError, ValueForm, decode_value, encode_value};
+use quicraft_transport::openraft_010::{
+    CodecError, ValueEncoder, ValueForm, decode_value, encode_value,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -24,10 +26,12 @@ use super::limits::ENTRY_BYTES_MAX;
 /// names of a log ID would cost more than a small command.
 const COMMAND: u8 = 2;
 
+const ENCODER: ValueEncoder = ValueForm::Named.encoder();
+
 /// Encodes `value`. Returns an error if the bytes would not decode to the same value.
 pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::new();
-    encode_value(value, ValueForm::Named, ENTRY_BYTES_MAX, &mut bytes)?;
+    ENCODER.encode(value, ENTRY_BYTES_MAX, &mut bytes)?;
     Ok(bytes.freeze())
 }
 
@@ -41,11 +45,11 @@ pub(super) fn encode_entry<C: RaftTypeConfig>(entry: &C::Entry) -> Result<Bytes,
     let mut bytes = BytesMut::with_capacity(256);
     match parts::<C>(entry) {
         Some((log_id, command)) if put_log_id::<C>(log_id, &mut bytes) => {
-            encode_value(command, ValueForm::Named, ENTRY_BYTES_MAX, &mut bytes)?;
+            ENCODER.encode(command, ENTRY_BYTES_MAX, &mut bytes)?;
         }
         _ => {
             bytes.clear();
-            encode_value(entry, ValueForm::Named, ENTRY_BYTES_MAX, &mut bytes)?;
+            ENCODER.encode(entry, ENTRY_BYTES_MAX, &mut bytes)?;
         }
     }
     // Copy to an exact allocation, because the entry stays in the cache.

@@ -194,8 +194,8 @@ fn encode_tagged<T: Serialize + DeserializeOwned>(
 
 /// Appends the encoding of `value` to `into` and returns its size in bytes.
 ///
-/// The reader must support the latest protocol version. For a peer that may not, use
-/// [`ValueEncoder::for_peer`].
+/// This uses only the encodings that every reader of `form` supports. [`ValueEncoder`] supports
+/// more types if the reader uses protocol version 5.
 ///
 /// # Errors
 ///
@@ -206,7 +206,8 @@ pub fn encode_value<T: Serialize + DeserializeOwned>(
     bytes_max: usize,
     into: &mut BytesMut,
 ) -> Result<usize, CodecError> {
-    Ok(form.encoder().encode(value, bytes_max, into)?.0)
+    let encoder = ValueEncoder::new(form, NAMED_SINCE);
+    Ok(encoder.encode(value, bytes_max, into)?.0)
 }
 
 /// Returns the format of `bytes`, which must have been encoded with [`ValueForm::Named`] requested.

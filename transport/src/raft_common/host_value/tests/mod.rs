@@ -15,6 +15,23 @@ use serde_json::json;
 use super::*;
 use crate::raft_common::limits::{CODEC_INPUT_BYTES_MAX, VALUE_DEPTH_MAX};
 
+/// Encodes `value` for a reader on the latest protocol version, unlike the public function.
+fn encode_value<T: Serialize + DeserializeOwned>(
+    value: &T,
+    form: ValueForm,
+    bytes_max: usize,
+    into: &mut BytesMut,
+) -> Result<usize, CodecError> {
+    Ok(form.encoder().encode(value, bytes_max, into)?.0)
+}
+
+#[test]
+fn public_encode_value_uses_only_the_tags_of_protocol_4() {
+    let (value, mut bytes) = (Some(None::<u8>), BytesMut::new());
+    super::encode_value(&value, ValueForm::Named, WIDE, &mut bytes).unwrap();
+    assert_eq!(written_form(&bytes), Some(ValueForm::Positional));
+}
+
 const WIDE: usize = CODEC_INPUT_BYTES_MAX;
 const NAMED: u8 = Encoding::MessagePack.tag();
 const POSITIONAL: u8 = Encoding::Positional.tag();
