@@ -323,8 +323,8 @@ pub(crate) fn read_identity(
 /// Returns the number of URIs among a certificate's subject alternative names, including malformed
 /// URIs.
 ///
-/// Refuses the certificate if it may sign certificates or CRLs, or if a name of another type cannot
-/// be parsed.
+/// Refuses the certificate if its key usage permits signing certificates or CRLs, or if a subject
+/// alternative name other than a URI cannot be parsed.
 fn check_names(der: &CertificateDer<'_>) -> Result<usize, CertificateRefusal> {
     /// The context-specific tag of a URI in the subject alternative names.
     const URI_TAG: u32 = 6;

@@ -77,9 +77,10 @@ impl fmt::Debug for CredentialPem<'_> {
 
 /// A node's certificate and private key, together with the CAs that it trusts.
 ///
-/// Credentials are validated on construction: the key matches the certificate, and a peer with the
-/// same [`Trust`] would accept the certificate in both roles. Configuration mistakes therefore
-/// surface when the files are loaded rather than at the first handshake.
+/// Credentials are validated on construction. The key must match the certificate, and a peer with
+/// the same [`Trust`] must accept the certificate from both a TLS client and a TLS server.
+/// Configuration mistakes therefore surface when the files are loaded rather than at the first
+/// handshake.
 ///
 /// The `Debug` output omits the key.
 pub struct Credentials {

@@ -94,7 +94,8 @@ pub enum CrlStage {
     Refusing,
 }
 
-/// The expiry status of the CRL that is due for an update first.
+/// The expiry status of a CRL. If there are several CRLs, this describes the CRL whose next update
+/// is due soonest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrlDue {

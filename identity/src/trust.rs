@@ -21,8 +21,10 @@ pub struct TrustLimits {
     /// The maximum number of intermediates between a node's certificate and a trusted CA.
     ///
     /// Defaults to 1. Values above [`TrustLimits::MAX_INTERMEDIATES`] are refused when credentials
-    /// are loaded. webpki ignores the path length constraint in the certificate of a trusted CA, so
-    /// this setting is the only limit that applies in its place.
+    /// are loaded.
+    ///
+    /// A path length constraint in the trusted CA's own certificate has no effect, because webpki
+    /// ignores it. Use this setting to limit the length of chains instead.
     pub max_intermediates: usize,
     /// How long after a CRL's `nextUpdate` time new handshakes are still accepted.
     ///

@@ -60,8 +60,8 @@ pub(super) fn malformed(detail: impl Into<String>) -> AuthorityError {
     }
 }
 
-/// Parses an authority's certificate, and returns the cluster name from its name constraint
-/// together with the parsed contents.
+/// Parses an authority's certificate. Returns the cluster name, which is taken from the
+/// certificate's name constraint, and the certificate's contents.
 ///
 /// Fails if `key` does not match the certificate. rcgen would sign with any key, but no node would
 /// accept the resulting certificates.

@@ -312,8 +312,11 @@ fn check(folder: &Path, wanted: &Stamp) -> Result<Option<Stamp>, FolderError> {
     Ok(Some(found))
 }
 
-/// Fails if an unstamped directory contains anything but `lost+found`, the lock file and a
-/// temporary stamp. A crash during the first start can leave the last two behind.
+/// Checks that a directory without an `identity.toml` is empty, and so is safe to use as a new data
+/// directory.
+///
+/// Three entries are allowed: `lost+found`, the lock file and the temporary file for
+/// `identity.toml`. A crash during the first start can leave the two files behind.
 fn refuse_unstamped(folder: &Path) -> Result<(), FolderError> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,

@@ -98,7 +98,8 @@ impl Groups {
         }
     }
 
-    /// Returns the specification of the `meta` group and the locally applied cluster state.
+    /// Returns the settings and storage needed to start the `meta` group, which replicates the
+    /// cluster state. Also returns a handle to this node's copy of that state.
     pub(super) async fn meta(&self) -> Result<(KvSpec, Meta), OpenError> {
         let name = meta_name()?;
         // The `meta` group stays small and the manager starts it, so use openraft's own snapshot

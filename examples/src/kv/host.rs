@@ -233,8 +233,8 @@ impl KvHost {
         Some(group)
     }
 
-    /// Returns the HTTP address of another node that is a voter in the group with this ID. A node
-    /// that is currently connected to this node is preferred.
+    /// Returns the HTTP address of another node that is a voter in the group `id`, for redirecting
+    /// a client. A node that is currently connected to this node is preferred.
     ///
     /// Returns `None` if the cluster state lists this node itself as a voter in the group.
     pub fn node_with(&self, id: u64) -> Option<String> {
@@ -251,8 +251,8 @@ impl KvHost {
         Some(state.nodes.get(node)?.record.data.clone())
     }
 
-    /// Returns whether this node is being removed or has been removed from the cluster. If the node
-    /// was offline when it was removed, its peers tell it about the removal.
+    /// Returns whether this node is being removed or has been removed from the cluster. This
+    /// includes a removal that happened while the node was offline, once a peer has reported it.
     fn is_leaving(&self) -> bool {
         let standing = self.cluster.state().standing(self.config.node);
         matches!(

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
-/// The handle of our recorder, or `None` if another global recorder was installed first.
+/// The handle of the Prometheus metrics recorder, or `None` if another global recorder was
+/// installed first.
 static RECORDER: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
 /// How often the recorder aggregates its buffered samples into summary metrics.

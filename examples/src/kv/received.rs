@@ -39,7 +39,8 @@ impl CheckedSnapshots {
         }
     }
 
-    /// Returns a copy that makes `machine` rebuild its snapshot after a damaged one was sent.
+    /// Returns a copy of this wrapper that reports snapshot damage to `machine`. If a snapshot
+    /// turns out to be damaged while it is being sent, `machine` builds a new snapshot.
     #[must_use]
     pub fn for_machine(&self, machine: &GroupMachine) -> Self {
         Self {
@@ -97,14 +98,16 @@ impl SnapshotIo for CheckedSnapshots {
     }
 }
 
-/// A source that reads one snapshot and verifies its hash along the way.
+/// A reader for a snapshot that is being sent to a follower. It verifies the snapshot's hash as the
+/// data is read.
 #[derive(Debug)]
 pub struct CheckedSource {
     file: FileSnapshotReader,
     check: SnapshotCheck,
 }
 
-/// A resumed transfer reads the part that the follower already has through this implementation.
+/// When a transfer is resumed, the part of the snapshot that the follower already has is read with
+/// `poll_read`. Those bytes must be hashed too, so that the whole file is verified.
 impl AsyncRead for CheckedSource {
     fn poll_read(
         mut self: Pin<&mut Self>,

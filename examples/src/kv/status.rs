@@ -82,8 +82,8 @@ pub struct LinkStatus {
     /// The reason why the last link closed or the last dial failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_problem: Option<String>,
-    /// A description of a log entry that this node or the peer cannot decode, because the receiving
-    /// node runs an older release.
+    /// A description of the most recent log entry that this node or the peer failed to decode. The
+    /// node that failed runs an older release of `kv` and needs an upgrade.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undecodable: Option<String>,
     /// The code with which the previous connection was closed, if either node sent a close code.

@@ -91,8 +91,8 @@ pub(crate) fn name(matches: &ArgMatches) -> String {
     }
 }
 
-/// Prints the output for a command line that clap did not parse into a command, and returns the
-/// exit code. Help and version text go to stdout. An error is printed as a single line.
+/// Prints a clap error and returns the exit code. clap also reports `--help` and `--version` as
+/// errors, and their text goes to stdout. A real error is printed as a single line.
 pub(crate) fn refuse(error: &clap::Error, words: &[OsString]) -> ExitCode {
     let text = error.render().to_string();
     if matches!(

@@ -288,8 +288,10 @@ impl OpenAuthority {
     }
 
     /// Checks that a node would accept a new certificate, and adds the certificate to the CA's
-    /// record. The check uses the CRL file `crl` in the output directory, if that file exists. Call
-    /// this before writing the certificate anywhere.
+    /// record. Call this before writing the certificate anywhere.
+    ///
+    /// `crl` is the path of the CRL file in the output directory. Revocation is checked only if
+    /// that file exists.
     fn validate_and_record(
         &mut self,
         certificate: &NodeCertificate,

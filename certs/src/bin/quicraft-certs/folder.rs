@@ -53,11 +53,11 @@ pub(crate) fn expect_free(path: &Path, overwrite: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns `true` if the directory has no `ca.crt` yet, and `false` if its `ca.crt` already
-/// contains the CA `root_pem`. Fails if the file contains only other CAs.
+/// Returns whether `ca.crt` still has to be written to the directory `folder`.
 ///
-/// An existing file is never replaced, because issuing a certificate must not remove other CAs from
-/// a bundle.
+/// The result is `true` if the file does not exist, and `false` if it already contains the CA
+/// certificate `root_pem`. Fails if the file contains only other CAs. An existing file is never
+/// replaced, because issuing a certificate must not remove other CAs from a bundle.
 pub(crate) fn lacks_ca(folder: &Path, root_pem: &str) -> Result<bool, Failure> {
     let path = folder.join(CA_FILE);
     if !path.exists() {

@@ -14,8 +14,8 @@ use crate::failure::Failure;
 /// The type and DER content of a PEM section.
 pub(crate) type Section = (SectionKind, Vec<u8>);
 
-/// Reads all PEM sections from a file, and fails if there are none. The content of any private key
-/// section is erased before it is returned.
+/// Reads all PEM sections from a file, and fails if there are none. A private key section is
+/// returned with its content erased, so the caller learns only that the file contains a key.
 pub(crate) fn sections(path: &Path) -> Result<Vec<Section>, Failure> {
     let mut sections: Vec<Section> = read_pem(&read_public(path)?)
         .map_err(|error| Failure::at("bad_pem", path, format!("is not valid PEM: {error}")))?;
@@ -71,8 +71,8 @@ pub(crate) fn crls(path: &Path) -> Result<Vec<CertificateRevocationListDer<'stat
 
 /// Reads a CRL file, and fails if the file is empty.
 ///
-/// The library would treat empty input as "no CRLs". However, an empty file indicates an incomplete
-/// write, and a node refuses such a file too.
+/// `Trust::from_pem` would treat empty input as "no CRLs". However, an empty file indicates an
+/// incomplete write, and a node refuses such a file too.
 pub(crate) fn list_text(path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let text = read_public(path)?;
     if text.is_empty() {

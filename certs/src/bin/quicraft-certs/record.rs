@@ -63,11 +63,11 @@ impl From<&PeerCertificate> for Entry {
 }
 
 impl Record {
-    /// Returns the default path of the record for the CA key at `key`.
+    /// Returns the default path of a CA's record of issued certificates, given the path of its key.
     ///
     /// The record is placed next to the key, so that the two files are stored and backed up
     /// together. A `.key` or `.pem` extension is replaced with `.record.json`. Any other extension
-    /// is kept, because a suffix such as a year may be all that distinguishes two CAs.
+    /// is kept, so that keys such as `ca.2025` and `ca.2026` get separate records.
     pub(crate) fn beside(key: &Path) -> PathBuf {
         if key
             .extension()

@@ -4,7 +4,8 @@ use quicraft_certs::CertificateRefusal;
 
 use crate::date::{date, distance};
 
-/// Returns the name of the violated rule, and a message with readable dates and a suggested fix.
+/// Describes why a certificate was refused. Returns a short, stable label for the reason, and a
+/// message with readable dates and a suggested fix.
 pub(crate) fn in_words(refusal: &CertificateRefusal) -> (&'static str, String) {
     let what = match refusal {
         CertificateRefusal::Expired { not_after, now } => format!(

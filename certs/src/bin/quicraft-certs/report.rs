@@ -39,7 +39,7 @@ impl Report {
     }
 
     /// Sets the exit code to `code`. If the output cannot be written, the command exits with
-    /// `write_error_exit` instead. Choose a value for it that scripts cannot mistake for a result.
+    /// `write_error_exit` instead, so that code must differ from every code that reports a result.
     pub(crate) const fn exit_with(&mut self, code: u8, write_error_exit: u8) {
         self.exit = code;
         self.write_error_exit = write_error_exit;

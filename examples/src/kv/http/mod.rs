@@ -78,8 +78,9 @@ pub trait Network: Send + Sync {
     /// Returns the current status of the links.
     fn status(&self) -> NetworkStatus;
 
-    /// Makes this node forget which incarnation of `peer` it saw last, so that the peer can connect
-    /// after being restored from a backup. Returns `false` if `peer` is not a known peer.
+    /// Makes this node forget the last incarnation that it saw of `peer`. A peer that was restored
+    /// from a backup has an outdated incarnation, and is refused until this is called. Returns
+    /// `false` if `peer` is not a known peer.
     fn forget(&self, peer: u64) -> bool;
 }
 
@@ -351,8 +352,8 @@ async fn forget(
     Err(Refusal::new(StatusCode::NOT_FOUND, error))
 }
 
-/// Lets this node vote again although it has not caught up after a restore. Writes that it
-/// acknowledged after the backup may be lost.
+/// Lets this node vote again after it was restored from a backup, without waiting for it to catch
+/// up. Writes that the node acknowledged after the backup was taken may be lost.
 async fn finish_restore(State(front): Shared) -> StatusCode {
     front.host.manager().transport().finish_restore();
     tracing::warn!(target: "quicraft::kv", "an operator has finished the restore of this node");

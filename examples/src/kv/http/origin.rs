@@ -33,7 +33,8 @@ pub(super) async fn own_pages(
     }
 }
 
-/// Middleware that refuses requests whose `Host` header is not a name of this node.
+/// Middleware that guards against DNS rebinding. It refuses a request whose `Host` header is not
+/// this node's advertised host name, an IP address or `localhost`.
 pub(super) async fn own_names(
     State(front): State<Arc<Front>>,
     request: Request<Body>,
@@ -74,8 +75,9 @@ fn host(headers: &HeaderMap) -> Option<Authority> {
     headers.get(HOST)?.to_str().ok()?.parse().ok()
 }
 
-/// Returns whether the host in `asked` is a name of this node, whose advertised address is `own`.
-/// IP addresses and `localhost` are always accepted, because DNS rebinding cannot affect them.
+/// Returns whether `asked`, the value of a request's `Host` header, names this node. `own` is the
+/// node's advertised HTTP address. IP addresses and `localhost` are always accepted, because DNS
+/// rebinding cannot affect them.
 fn is_name(asked: &Authority, own: &str) -> bool {
     let name = asked.host();
     let address = name.trim_start_matches('[').trim_end_matches(']');

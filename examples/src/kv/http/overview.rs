@@ -46,8 +46,8 @@ struct NodeSeen {
     leads: usize,
     /// The number of groups that the node is a member of.
     groups: usize,
-    /// The number of the node's links that are up, followed by the number of links that the node
-    /// needs. It is `None` if the node is unreachable.
+    /// The node's links to its peers, as `(up, needed)`: how many are connected and how many should
+    /// be. It is `None` if the node is unreachable.
     links: Option<(usize, usize)>,
     /// The memory use of the node's process, in bytes.
     memory: Option<u64>,

@@ -28,8 +28,8 @@ pub(super) struct Behind {
 }
 
 impl Behind {
-    /// Spawns a thread that writes all applied entries to the database. The thread then reports the
-    /// result to the operations in `flushes`.
+    /// Spawns a thread that writes all applied entries to the database. `flushes` holds the flush
+    /// operations that are waiting for this write, and each of them receives its result.
     pub(super) fn start(
         self,
         durability: Durability,

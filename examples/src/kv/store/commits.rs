@@ -95,11 +95,12 @@ impl Commits {
         !self.garbage.is_empty()
     }
 
-    /// Writes newly applied entries to the database if necessary, so that only a limited amount of
-    /// data exists solely in memory.
+    /// Limits how much applied data exists only in memory. Call this after applying entries, and
+    /// pass their total size as `bytes`.
     ///
-    /// `bytes` is the size of the new entries. If the Raft logs are in the database, the commit may
-    /// be synced only if `may_sync` is `true`.
+    /// If the Raft logs are in files, this starts a background write once the in-memory buffer is
+    /// full. If they are in the database, this commits the entries immediately. That commit is
+    /// synced only if `may_sync` is `true` and a sync is due.
     pub(super) fn keep(&mut self, bytes: usize, may_sync: bool) -> Result<(), StoreError> {
         if self.writes_behind {
             return match self.memtables.is_full() {
@@ -147,9 +148,11 @@ impl Commits {
         Ok(())
     }
 
-    /// Starts a background thread that writes all applied entries to the database, and then reports
-    /// the result to the operations in `flushes`. If an earlier background write is still running,
-    /// waits for it first.
+    /// Starts a background thread that writes all applied entries to the database. If an earlier
+    /// background write is still running, waits for it first.
+    ///
+    /// `flushes` holds the flush operations that are waiting for the new write, and each of them
+    /// receives its result.
     pub(super) fn write_behind(&mut self, flushes: Vec<Queued>) -> Result<(), StoreError> {
         if let Err(error) = self.join() {
             refuse(flushes, &error);

@@ -10,14 +10,12 @@ use tokio::task::JoinError;
 
 use crate::kv::folder::FolderError;
 
-/// The remedy for lost data. The old node ID must not be reused, because other nodes rely on its
-/// votes and entries.
+/// The advice in error messages for a node that has lost data. Its node ID must not be reused,
+/// because other nodes assume that the node still has its votes and log entries.
 const REPLACE: &str = "remove this node from the cluster (DELETE /admin/nodes/ID), and add the \
                        machine again with a new node ID and an empty directory";
 
-/// An error from the store. All variants except [`StoreError::TooManyGroups`] are fatal for the
-/// calling group. A failed commit is fatal for all groups, because it leaves the durable state
-/// unknown.
+/// An error from the store.
 ///
 /// Every variant except [`StoreError::TooManyGroups`] is fatal for the group that receives it. A
 /// failed commit is fatal for all groups, because it is then unknown which data is on disk.

@@ -28,7 +28,8 @@ pub(super) struct Group {
     machine: Mutex<Machine>,
     vote: Mutex<Option<Vote>>,
     pub(super) snapshot: Mutex<Option<SnapshotFile>>,
-    /// Set when a transfer finds that the snapshot file is damaged.
+    /// A flag that is set if the group's snapshot file turns out to be damaged while it is being
+    /// sent to a follower.
     pub(super) snapshot_damage: DamageFlag,
     pub(super) growth: Arc<Growth>,
     /// The cluster state. This field is only used by the `meta` group.

@@ -37,8 +37,8 @@ struct Counted {
     /// The size of the last snapshot in bytes. It is 0 after a restart, so the first snapshot after
     /// a restart is not postponed because of its size.
     snapshot_bytes: u64,
-    /// The entry count that was passed to [`Growth::snapshot_due`], or `None` if no task is waiting
-    /// in that method.
+    /// The number of applied entries that the task in [`Growth::snapshot_due`] is waiting for, or
+    /// `None` if no task is waiting.
     awaited: Option<u64>,
 }
 

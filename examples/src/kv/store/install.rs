@@ -79,8 +79,8 @@ impl GroupMachine {
         Ok(())
     }
 
-    /// Loads the rows of the snapshot `file` into the database, as the version of the group's data
-    /// that is numbered `generation`.
+    /// Loads the rows of the snapshot `file` into the database as a new version of the group's
+    /// data. `generation` is the number that identifies the new version.
     ///
     /// A separate thread reads the file while the writer thread stores the rows, so only a few
     /// batches are in memory at a time.

@@ -60,8 +60,8 @@ pub const LOG_SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
 /// The total size of applied entries, in bytes, that triggers a snapshot regardless of the number
 /// of entries.
 ///
-/// If the group's last snapshot is larger than this, the group waits until the entries reach the
-/// size of that snapshot. A log therefore grows to this size or to the size of the group's data,
+/// If the group's last snapshot is larger than `LOG_BYTES`, the size of that snapshot is the
+/// threshold instead. A log therefore grows to `LOG_BYTES` or to the size of the group's data,
 /// whichever is larger.
 pub const LOG_BYTES: u64 = 64 * 1024 * 1024;
 
@@ -82,15 +82,16 @@ pub const MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 
 /// The factor by which the in-memory buffer for applied entries may exceed its configured size.
 ///
-/// The buffer only grows beyond that size while it holds less than a quarter as many keys as the
-/// database. The time to apply the buffered entries again after a crash grows by the same factor.
+/// With a large database, it is more efficient to write larger batches. The buffer therefore keeps
+/// growing until it holds a quarter as many keys as the database, or until it reaches this factor.
+/// The time to apply the buffered entries again after a crash grows by the same factor.
 pub const MEMTABLE_GROWTH: usize = 4;
 
-/// The approximate total size of the database pages that one background write transaction modifies,
-/// in bytes.
+/// The approximate limit on the database pages that one transaction of a background write modifies,
+/// in bytes. A larger write is split into several transactions.
 ///
-/// redb keeps modified pages in half of its cache, and has to write a page twice if it does not fit
-/// there.
+/// redb uses half of its cache for modified pages. Pages that do not fit in that half have to be
+/// written twice.
 pub const PART_BYTES: usize = CACHE_BYTES / 4;
 
 /// The number of consecutive unsynced commits after which a commit is synced to disk. redb frees

@@ -37,13 +37,17 @@ impl GroupMachine {
         Self { store, group }
     }
 
-    /// Returns the flag that makes this state machine rebuild its snapshot file.
+    /// Returns the flag that marks this group's snapshot file as damaged. Setting the flag makes
+    /// the state machine build a new snapshot.
     pub(crate) fn snapshot_damage(&self) -> DamageFlag {
         self.group.snapshot_damage.clone()
     }
 
-    /// Builds a snapshot in place of one whose file is unusable. openraft is waiting for a snapshot
-    /// to send, so the group applies no entries in the meantime.
+    /// Builds a new snapshot because the current snapshot file is unusable. `reason` describes the
+    /// problem for the log.
+    ///
+    /// This runs while openraft is waiting for a snapshot to send, so the group applies no entries
+    /// until the build finishes.
     async fn rebuild_snapshot(&mut self, reason: &str) -> Result<GroupSnapshot, io::Error> {
         tracing::warn!(
             target: "quicraft::kv", group = self.group.id,

@@ -104,12 +104,12 @@ impl Tables {
         self.block.split().freeze()
     }
 
-    /// Returns whether the active table should be written to the database now.
+    /// Returns whether the buffered rows should be written to the database now.
     ///
-    /// The table is normally full once its size reaches `limit` bytes. It may grow larger while it
-    /// holds less than a quarter as many rows as the database. The reason is that rows are
-    /// scattered over the database, so a small batch modifies almost as many pages as a large
-    /// batch.
+    /// The buffer is normally full at `limit` bytes. With a large database, it keeps growing until
+    /// it holds a quarter as many rows as the database, or reaches `MEMTABLE_GROWTH` times `limit`.
+    /// Larger batches are more efficient, because rows are scattered over the database and a small
+    /// batch modifies almost as many pages as a large batch.
     fn is_full(&self, limit: usize) -> bool {
         let are_many = self.rows.len() as u64 >= self.stored / 4;
         self.bytes >= limit && (are_many || self.bytes / MEMTABLE_GROWTH >= limit)
@@ -124,8 +124,8 @@ pub(super) struct MemTables {
     /// The size in bytes at which the buffered rows are written to the database. If the database is
     /// large, the buffer may grow to [`MEMTABLE_GROWTH`] times this size.
     limit: usize,
-    /// A lock that is held during a write that spans several transactions, while the database
-    /// contains only part of that write.
+    /// A lock that is held while buffered rows are written to the database in several transactions.
+    /// Readers take the lock to avoid seeing such a write half done.
     partly: Mutex<()>,
 }
 
@@ -138,8 +138,10 @@ impl MemTables {
         }
     }
 
-    /// Sets the key `row` to `value`, or marks the key as deleted if `value` is `None`. Returns
-    /// whether the key had a value before, or `None` if only the database can tell.
+    /// Sets the key `row` to `value`, or marks the key as deleted if `value` is `None`.
+    ///
+    /// Returns whether the key had a value before. Returns `None` if the key was not in memory, in
+    /// which case the caller must check the database to find out.
     pub(super) fn put(&self, row: &[u8], value: Option<&[u8]>) -> Option<bool> {
         let mut tables = lock(&self.tables);
         let bytes = row.len() + value.map_or(0, <[u8]>::len) + ROW_BYTES;

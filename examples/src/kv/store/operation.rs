@@ -79,7 +79,7 @@ pub(super) enum Operation {
     /// Deletes obsolete rows from the database. The caller does not wait for the result.
     Remove { garbage: Garbage },
     /// Deletes the log, vote and state of a stopped group, and syncs the change to disk. The group
-    /// is left with an empty version of its data, which is numbered `generation`.
+    /// switches to a new, empty version of its keys and values, identified by `generation`.
     Erase { generation: u64, done: Done<()> },
 }
 

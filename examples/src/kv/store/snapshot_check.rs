@@ -34,7 +34,7 @@ pub(crate) struct SnapshotCheck {
     hasher: blake3::Hasher,
     /// The number of bytes that have not been read yet.
     left: u64,
-    /// The part of the final hash that has been read.
+    /// The hash that is stored at the end of the file, or as much of it as has been read so far.
     stored: Vec<u8>,
     damage: DamageFlag,
 }
@@ -54,7 +54,8 @@ impl SnapshotCheck {
         }
     }
 
-    /// Adds the next bytes of the file. Bytes beyond its length are ignored.
+    /// Feeds the next bytes of the file into the check. Any bytes beyond the expected file length
+    /// are ignored.
     pub(crate) fn update(&mut self, bytes: &[u8]) {
         let left = usize::try_from(self.left).unwrap_or(usize::MAX);
         let bytes = &bytes[..bytes.len().min(left)];

@@ -127,8 +127,8 @@ impl<'tx> Tables<'tx> {
             .map_err(StoreError::database("count the data"))
     }
 
-    /// Deletes a group's log and metadata. The group is left with an empty version of its data,
-    /// which is numbered `generation`.
+    /// Deletes a group's log and metadata. The group switches to a new, empty version of its keys
+    /// and values, identified by `generation`.
     fn erase(&mut self, group: u64, generation: u64) -> Result<(), StoreError> {
         self.log
             .retain_in((group, 0)..=(group, u64::MAX), |_, _| false)

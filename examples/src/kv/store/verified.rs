@@ -23,11 +23,12 @@ use crate::kv::lock::lock;
 /// redb's page size in bytes. Apart from its header, redb reads and writes only whole pages.
 const PAGE: usize = 4096;
 
-/// The stored checksum of a page whose contents are not known.
+/// The placeholder for a page whose checksum is not known. No computed checksum has this value.
 const UNKNOWN: u32 = 0;
 
-/// Opens and verifies the database at `path`, which `backend` accesses. Damage that is found later
-/// is reported to `failure`.
+/// Opens the database on `backend` and verifies its checksums. `path` names the database file in
+/// error messages. Corruption that is detected later, while the database is in use, is reported to
+/// `failure`.
 pub(super) fn open_database(
     path: &Path,
     backend: impl StorageBackend,
@@ -69,7 +70,8 @@ fn damaged(path: &Path, source: redb::Error) -> StoreError {
     }
 }
 
-/// A backend that fails a read if a page has changed since it was last read or written.
+/// A redb storage backend that detects corruption on disk. It remembers the checksum of each page
+/// that it reads or writes, and fails a later read if the page no longer matches.
 #[derive(Debug)]
 struct Verified<B> {
     backend: B,
@@ -79,8 +81,9 @@ struct Verified<B> {
     failure: Arc<Failure>,
 }
 
-/// Returns the number and the checksum of each page that `bytes` at `offset` overlap. The checksum
-/// is [`UNKNOWN`] for a page that they cover only partly.
+/// Splits `bytes`, which start at the file position `offset`, into database pages. Returns the page
+/// number and checksum of each page. The checksum is [`UNKNOWN`] if `bytes` holds only part of the
+/// page.
 fn pages(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (usize, u32)> {
     let first = usize::try_from(offset / PAGE as u64).unwrap_or(usize::MAX);
     let skipped = usize::try_from(offset % PAGE as u64).unwrap_or(0);

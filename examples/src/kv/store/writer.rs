@@ -105,7 +105,8 @@ impl Writer {
         self.receiver.blocking_recv()
     }
 
-    /// Applies the batch's entries, then commits its other operations.
+    /// Executes a batch of queued operations. Its `Apply` operations run first, and then all its
+    /// other operations are committed to the database.
     fn commit_all(&mut self, batch: Batch) -> Result<(), StoreError> {
         // The applied index must not become durable before its entries, which may be in `rest`.
         let may_sync = batch.rest.is_empty();

@@ -57,9 +57,9 @@ impl ListArgs {
     /// Returns the output path for the new CRL, after checking that the file may be written. Call
     /// this before revoking anything.
     ///
-    /// This also copies the revocations from the existing CRL into the CA's record. A record that
-    /// was restored from a backup may lack some revocations, and the new CRL would then make those
-    /// certificates valid again.
+    /// This also copies the revocations from the existing CRL into the CA's record, which may lack
+    /// some of them if it was restored from a backup. Without this step, the new CRL would omit
+    /// those revocations and make the certificates valid again.
     pub(crate) fn expect_target(
         &self,
         open: &mut OpenAuthority,

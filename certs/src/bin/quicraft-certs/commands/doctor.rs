@@ -228,8 +228,8 @@ impl Inspection<'_> {
     /// Warns about each CA that has no CRL although the directory uses CRLs. The node would refuse
     /// all certificates from such a CA.
     ///
-    /// The check is skipped if there is only one CA. In that case the node refuses its own
-    /// certificate too, and the problem is reported when its credentials are loaded.
+    /// The check is skipped if there is only one CA. If that CA has no CRL, the node refuses even
+    /// its own certificate, so loading its credentials already reports the problem.
     fn check_crls(&self, findings: &mut Findings) {
         if self.authorities.len() == 1 || self.lists.is_empty() {
             return;

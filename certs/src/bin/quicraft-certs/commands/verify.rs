@@ -66,9 +66,9 @@ impl Verify {
         Ok(report)
     }
 
-    /// Validates a certificate chain. The inner result holds the node identity if the chain is
-    /// accepted. Otherwise it holds the name of the violated rule and a message that suggests a
-    /// fix.
+    /// Validates a certificate chain. Returns `Ok(Ok(identity))` if the chain is accepted. If it is
+    /// refused, returns `Ok(Err((reason, message)))`, where `reason` is a short label for the
+    /// failed check and `message` suggests a fix.
     fn validate(
         &self,
         chain: &[CertificateDer<'static>],

@@ -140,9 +140,9 @@ impl Tail {
 
     /// Returns the number of times that the log has been truncated since it was opened.
     ///
-    /// Readers use this count to detect a concurrent truncation. If the count has not changed since
-    /// a call to [`Tail::find`], a new read transaction sees every entry that the call reported as
-    /// being on disk.
+    /// Readers use this count to detect a concurrent truncation. A reader first calls
+    /// [`Tail::find`] to learn which entries are on disk, and then opens a read transaction. If the
+    /// count has not changed in between, the transaction sees all of those entries.
     pub(in crate::kv::store) fn truncations(&self) -> u64 {
         lock(&self.ends).truncations
     }
