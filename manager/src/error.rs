@@ -92,8 +92,10 @@ pub enum RequestError {
         group: GroupName,
     },
     /// **The command may or may not have been applied.** It was sent to a leader, but no response
-    /// arrived. The response missed the deadline, was lost, was too large for a frame or could not
-    /// be encoded or decoded, or the leader was replaced before it had a result.
+    /// arrived.
+    ///
+    /// The response may have been late, lost, too large for a frame, or impossible to encode or
+    /// decode. The leader may also have been replaced before it had a result.
     #[error("group {group}: it is unknown whether {asked} applied the command: {reason}")]
     Unknown {
         /// The group's name.
@@ -184,8 +186,9 @@ pub enum StartGroupError {
         /// openraft's error message.
         reason: String,
     },
-    /// This node may lack entries that it acknowledged in the group, and the cluster, which
-    /// restricts the node until it has caught up, has not been started.
+    /// The group cannot start until `initialize_cluster` has been called. This node may lack log
+    /// entries that it once acknowledged in the group, and only a running cluster can restrict the
+    /// node until it has caught up.
     #[error(
         "group {group} cannot start before the cluster, because this node may lack entries that it \
          acknowledged; call initialize_cluster first, and let the group factory open the group"

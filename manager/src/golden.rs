@@ -124,8 +124,8 @@ fn methods(source: &'static str) -> impl Iterator<Item = (&'static str, u16)> {
     })
 }
 
-/// One test case: a method's name and number, then the actual and expected bytes of a request, then
-/// the same for a response.
+/// One test case for an RPC method. The fields are the method's name, its number, its request and
+/// its response. The request and the response are each a pair of the actual and the expected bytes.
 type Row = (
     &'static str,
     u16,

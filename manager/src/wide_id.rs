@@ -16,7 +16,8 @@ use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize as _, Deserializer, Serializer};
 
-/// Encodes a `u128`, even into serde's buffer.
+/// Serializes a `u128`. Writes it as bytes if the target is serde's internal buffer for `tag`,
+/// `untagged` and `flatten`, which does not support `u128`.
 pub(crate) fn serialize<S: Serializer>(id: &u128, into: S) -> Result<S::Ok, S::Error> {
     if type_name::<S>().contains("::ContentSerializer") {
         into.serialize_bytes(&id.to_be_bytes())
@@ -25,7 +26,8 @@ pub(crate) fn serialize<S: Serializer>(id: &u128, into: S) -> Result<S::Ok, S::E
     }
 }
 
-/// Decodes a `u128`, even from serde's buffer.
+/// Deserializes a `u128`. This also works from serde's internal buffer for `tag`, `untagged` and
+/// `flatten`, which does not support `u128`.
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u128, D::Error> {
     let name = type_name::<D>();
     if name.contains("::ContentDeserializer") || name.contains("::ContentRefDeserializer") {
@@ -35,7 +37,8 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u128, D:
     }
 }
 
-/// Accepts the forms in which serde's buffer can hold a `u128` exactly.
+/// A visitor that reads a `u128` from serde's internal buffer. It accepts only representations that
+/// lose no precision.
 struct Buffered;
 
 impl<'de> Visitor<'de> for Buffered {
@@ -55,7 +58,7 @@ impl<'de> Visitor<'de> for Buffered {
         id.map_err(|_| E::invalid_length(bytes.len(), &self))
     }
 
-    /// JSON writes those bytes as a list.
+    /// JSON writes the 16 big-endian bytes of a `u128` as a list of numbers.
     fn visit_seq<A: SeqAccess<'de>>(self, bytes: A) -> Result<u128, A::Error> {
         <[u8; 16]>::deserialize(SeqAccessDeserializer::new(bytes)).map(u128::from_be_bytes)
     }
@@ -93,7 +96,7 @@ mod tests {
         value: T,
     }
 
-    /// Asserts that `value` round-trips, even in protocol version 4.
+    /// Asserts that `value` decodes to an equal value after it is encoded for protocol version 4.
     fn round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
         let encoder = ValueEncoder::new(ValueForm::Named, 4);
         let encoded = encoder.encode(&value, usize::MAX, &mut BytesMut::new());

@@ -17,7 +17,8 @@ use crate::GroupName;
 use crate::group::{Group, InCluster, Left, Returned};
 
 impl Cluster {
-    /// Returns the cluster's knowledge of a group that this node is opening.
+    /// Returns the facts from the cluster that this node needs to open a group, such as whether the
+    /// node left that group earlier.
     pub(crate) fn knows(&self, name: &GroupName, id: GroupId) -> InCluster {
         InCluster {
             left: self.earlier(name, id),
@@ -88,7 +89,8 @@ impl Cluster {
         }
     }
 
-    /// Lets the group start elections again, unless another restriction still applies.
+    /// Lets this node start elections in `group` again, unless the node still has to catch up after
+    /// a rejoin or a restore.
     pub(super) fn resume_elections<C, SM>(&self, group: &Group<C, SM>)
     where
         C: RaftTypeConfig,
@@ -101,7 +103,8 @@ impl Cluster {
         self.problem(group.name(), None);
     }
 
-    /// Waits until the floor is known. Returns `false` if the group stops first.
+    /// Waits until this node knows its floor: the log entry that it must reach to act as an
+    /// ordinary member of `group` again. Returns `false` if the group stops first.
     pub(super) async fn learns_floor<C, SM>(
         &self,
         group: &Group<C, SM>,
@@ -150,7 +153,8 @@ impl Cluster {
         true
     }
 
-    /// Asks the group's leader for this node's floor.
+    /// Asks the group's leader for this node's floor, which is the log entry that the node must
+    /// reach to act as an ordinary member again.
     async fn ask_floor<C>(&self, name: &GroupName, id: GroupId) -> Result<ReadLogId<C>, String>
     where
         C: RaftTypeConfig,
@@ -191,7 +195,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until the log is durable up to the floor. Returns `false` if the group stops first.
+    /// Waits until this node's log is durable up to the floor, the entry that the node must reach
+    /// to act as an ordinary member again. Returns `false` if the group stops first.
     pub(super) async fn reaches_floor<C, SM>(
         &self,
         group: &Group<C, SM>,

@@ -131,8 +131,12 @@ impl Cluster {
         });
     }
 
-    /// Records that this node is leaving a group that it may later open again. Returns `false` if
-    /// the node has been assigned to the group again, or if the group may still rely on it.
+    /// Returns whether this node may delete its data for a group. If so, and the group still
+    /// exists, this first records on disk that the node has left, because the node may open the
+    /// group again later.
+    ///
+    /// Returns `false` and records nothing if the node has been assigned to the group again, or if
+    /// the group may still rely on the node's log.
     ///
     /// The replica must already be shut down. Otherwise the group could rely on entries that are
     /// then deleted.

@@ -63,7 +63,8 @@ impl Cluster {
     /// Returns whether `leader` is missing from this node's configured members.
     ///
     /// Such a leader joined the cluster later, and its own configuration may not list the original
-    /// members. Every node whose configuration lists those members then adds them itself.
+    /// members, so it cannot be relied on to add them. Instead, every node adds the members that
+    /// its own configuration lists.
     fn is_stranger(&self, leader: Option<u64>) -> bool {
         leader.is_some_and(|leader| !self.spec.configured().contains(&leader))
     }

@@ -96,8 +96,9 @@ pub(super) fn is_founder(me: u64, configured: &BTreeSet<u64>) -> bool {
     configured.first() == Some(&me)
 }
 
-/// Returns the lowest peer that forces a bootstrap and has a lower ID than this node, if such a
-/// peer has responded.
+/// Returns the peer that should force a bootstrap instead of this node, if any. Among the peers
+/// that responded that they force a bootstrap, this is the one with the lowest ID, provided that
+/// the ID is lower than this node's.
 ///
 /// Nodes often share one configuration that forces a bootstrap, and they must not each create a
 /// separate cluster.

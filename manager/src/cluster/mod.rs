@@ -89,10 +89,11 @@ pub(crate) struct Cluster {
     ending: watch::Sender<BTreeMap<u64, GroupName>>,
     /// The on-disk record of the groups that this node stores and the groups that it has left.
     notes: GroupNotes,
-    /// The IDs of the groups that have caught up while this node was behind after a restore.
+    /// The IDs of the groups in which this node has caught up with the leader since the node was
+    /// restored from an older copy of its data.
     repaired: Mutex<BTreeSet<u64>>,
-    /// Whether the applied state is at least as new as the one that admitted this node, so that its
-    /// node list is complete.
+    /// Whether this node has applied the meta group's log at least up to its own admission to the
+    /// cluster. Until then, the local meta state may be missing some nodes.
     current: AtomicBool,
     /// The problem that currently blocks each node or group, keyed by the name of that node or
     /// group.

@@ -29,7 +29,8 @@ pub(super) struct GroupNotes {
     /// The text that is currently on disk. The lock ensures that changes are written in the order
     /// in which they were made.
     written: tokio::sync::Mutex<String>,
-    /// Whether every earlier run of this node kept the record up to date.
+    /// Whether every earlier incarnation of this node kept the record up to date. If not, the node
+    /// may have left groups that the record does not list.
     complete: bool,
 }
 
@@ -78,9 +79,9 @@ impl Notes {
         Some(notes)
     }
 
-    /// Returns whether the record is complete for the run numbered `epoch`, which requires that the
-    /// previous run wrote it. Versions that predate this file advance the epoch without updating
-    /// the file.
+    /// Returns whether the incarnation numbered `epoch` can trust the record to list every group
+    /// that this node has left. That requires the directly preceding incarnation to have written
+    /// the record. Versions that predate this file advance the epoch without updating the file.
     const fn are_complete(&self, epoch: u64) -> bool {
         self.epoch != 0 && self.epoch.saturating_add(1) == epoch
     }
@@ -147,8 +148,11 @@ impl GroupNotes {
     }
 }
 
-/// Returns whether the record on disk shows that only the cluster can start `group` safely, because
-/// the rejoin rule applies to it. An unreadable record is reported when the cluster starts.
+/// Returns whether `group` must not start before the cluster does, according to the record on disk.
+/// That is the case if this node left the group, or was restored from an older copy of its data and
+/// has not caught up. Only the cluster can restrict the node until it has caught up.
+///
+/// Returns `false` if the record is unreadable. That error is reported when the cluster starts.
 pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
     let text = handle.kept(FILE).ok().flatten();
     let notes = text.and_then(|text| Notes::parse(&text));

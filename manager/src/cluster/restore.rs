@@ -22,24 +22,27 @@ use crate::lock::lock;
 use crate::meta::{GroupRecord, MetaState};
 
 impl Cluster {
-    /// Returns whether this node was restored and has not caught up in all its groups.
+    /// Returns whether this node was restored from an older copy of its data, and still has to
+    /// catch up in at least one group.
     pub(super) fn is_behind(&self) -> bool {
         *self.handle().restore_state().borrow() == RestoreState::Behind
     }
 
-    /// Returns whether this node was restored and has not caught up in the group with this ID.
+    /// Returns whether this node was restored from an older copy of its data, and still has to
+    /// catch up in the group with this ID.
     pub(super) fn is_behind_in(&self, id: u64) -> bool {
         self.is_behind() && !lock(&self.repaired).contains(&id)
     }
 
-    /// Waits until the restore state is no longer `state`.
+    /// Waits until the transport reports a restore state other than `state`.
     async fn restore_passes(&self, state: RestoreState) {
         let mut states = self.handle().restore_state();
         // The handle keeps the channel open.
         drop(states.wait_for(|now| *now != state).await);
     }
 
-    /// Waits until a restore has been detected. Returns `false` if the group stops first.
+    /// Waits until this node learns that it was restored from an older copy of its data. Returns
+    /// `false` if the group stops first.
     pub(super) async fn is_restored_while_running<C, SM>(&self, group: &Group<C, SM>) -> bool
     where
         C: RaftTypeConfig,
@@ -53,7 +56,9 @@ impl Cluster {
         }
     }
 
-    /// Suspends a group's elections until it has caught up, or an operator finishes the restore.
+    /// Keeps this node from starting elections in `group` after a restore from an older copy of its
+    /// data. Elections resume when the node has caught up with the group's leader, or when an
+    /// operator declares the restore finished.
     pub(super) async fn repair<C, SM>(&self, group: &Group<C, SM>, returned: &Returned<C>)
     where
         C: RaftTypeConfig,
@@ -76,7 +81,9 @@ impl Cluster {
         self.resume_elections(group);
     }
 
-    /// Waits for a restore, and finishes it once all groups have caught up.
+    /// Waits until this node learns that it was restored from an older copy of its data. Then waits
+    /// until the node has caught up in all its groups, and tells the transport that the restore is
+    /// finished.
     pub(super) async fn finish_restore(self: Arc<Self>) {
         self.restore_passes(RestoreState::Undetected).await;
         while self.is_behind() {
@@ -105,8 +112,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether this node has caught up in every bootstrapped group that belongs on it or is
-    /// stored on it.
+    /// Returns whether this restored node has caught up in all its groups. These are the
+    /// bootstrapped groups that are assigned to the node or for which it stores data.
     fn has_caught_up(&self, state: &MetaState) -> bool {
         let mut groups = state.groups.iter().filter(|(_, group)| group.founded);
         !groups.any(|(name, group)| {
@@ -115,7 +122,7 @@ impl Cluster {
         })
     }
 
-    /// Returns the IDs of the bootstrapped groups that do not belong on this node.
+    /// Returns the IDs of the bootstrapped groups that are not assigned to this node.
     fn other_groups(&self, state: &MetaState) -> impl Iterator<Item = u64> {
         let groups = state.groups.iter();
         let others = groups.filter(|(name, it)| it.founded && !self.belongs_here(name, it));

@@ -53,8 +53,8 @@ fn admissions(state: &MetaState, me: u64, known: &[u64], current: bool) -> Vec<A
 /// The source of a node's address.
 #[derive(Clone, Copy, Debug)]
 enum Source {
-    /// The address comes from the configuration, or was changed in the cluster while this node was
-    /// up to date.
+    /// The address is known to be current. It comes from this node's configuration, or from an
+    /// address change that this node applied while its meta state was up to date.
     Said,
     /// The address is from a stored state, and may be older than this node's configuration.
     Remembered,
@@ -130,7 +130,8 @@ impl Cluster {
         self.handle().lowest_release_of(nodes)
     }
 
-    /// Returns the admitted nodes according to this node's state.
+    /// Returns the admitted nodes in the local meta state, as the response to a peer that asks for
+    /// the node list. Returns `None` if the meta group is not running on this node.
     pub(crate) fn neighbours(&self) -> Option<Neighbours> {
         let group = self.group()?;
         // Read the state before the index, so that the index covers everything in the state.

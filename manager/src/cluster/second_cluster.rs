@@ -14,11 +14,14 @@ use super::error::ClusterError;
 use super::notes::keep;
 use super::{Cluster, Phase};
 
-/// The file in the incarnation's directory that holds the first cluster's ID.
+/// The name of the file that marks this node as having bootstrapped a second cluster after losing
+/// its disk. The file is in the incarnation directory, and holds the ID of the node's original
+/// cluster.
 const FILE: &str = "first-cluster.uid";
 
 impl Cluster {
-    /// Fails if an earlier incarnation has found that this node belongs to another cluster.
+    /// Returns an error if this node discovered, before a restart, that it had lost its disk and
+    /// bootstrapped a second cluster.
     pub(super) fn check_first_cluster(&self) -> Result<(), ClusterError> {
         let text = self.handle().kept(FILE);
         let text = text.map_err(|error| ClusterError::Uid(error.to_string()))?;
@@ -26,7 +29,11 @@ impl Cluster {
         uid.map_or(Ok(()), |uid| Err(self.lost_to(uid)))
     }
 
-    /// Fails the node once another cluster expects it, if its own cluster has no other node.
+    /// Detects that this node has lost its disk and bootstrapped a second cluster, and marks the
+    /// node as failed.
+    ///
+    /// The sign is that a peer from another cluster dials this node and expects it to be a member.
+    /// The sign is ignored if this node's current cluster has ever had another node.
     pub(super) async fn watch_for_first_cluster(self: Arc<Self>) {
         if self.spec.configured() != BTreeSet::from([self.me()]) {
             return;
@@ -54,7 +61,8 @@ impl Cluster {
         self.phase.send_replace(Phase::Failed(self.lost_to(uid)));
     }
 
-    /// Logs that cluster `uid` expects this node, and returns the error.
+    /// Logs that this node has bootstrapped a second cluster although it belongs to the cluster
+    /// `uid`. Returns the corresponding `LostIdentity` error.
     fn lost_to(&self, uid: u128) -> ClusterError {
         let node = self.me();
         let error = ClusterError::LostIdentity { node, uid };

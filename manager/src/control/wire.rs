@@ -28,7 +28,7 @@ pub(crate) mod method {
     pub(crate) const ACT: u16 = 4;
     /// Asks for the node's status. Returns a [`NodeReport`](crate::NodeReport).
     pub(crate) const STATUS: u16 = 5;
-    /// Asks for the cluster's nodes and their addresses. M6: returns a
+    /// Protocol rule M6: asks for the cluster's nodes and their addresses. Returns a
     /// [`Neighbours`](super::Neighbours).
     pub(crate) const NEIGHBOURS: u16 = 6;
 }

@@ -48,7 +48,8 @@ pub(super) struct Question<'b, H> {
     pub(super) repeatable: bool,
     pub(super) deadline: Instant,
     pub(super) here: Option<H>,
-    /// Encodes the body, given the encoder for application types that suits the target node.
+    /// The function that encodes the request body. Its argument is an encoder for application
+    /// types, chosen so that the target node can decode the result.
     pub(super) body: &'b (dyn Fn(ValueEncoder) -> Result<Bytes, MemberError> + Send + Sync),
 }
 
@@ -243,8 +244,11 @@ impl GroupClient {
     }
 }
 
-/// Returns the error to report for a request that ended with `error`. `lost` is the error of an
-/// earlier attempt whose outcome is unknown, which later attempts cannot undo.
+/// Returns the error to report for a request whose last attempt failed with `error`.
+///
+/// `lost` is the error of an earlier attempt whose outcome is unknown, if there was one. That
+/// attempt may have taken effect even though later attempts failed, so the reported error must not
+/// claim otherwise.
 fn reported(method: u16, mut error: RequestError, lost: Option<RequestError>) -> RequestError {
     match (method, &mut error, lost) {
         (method::PROPOSE, error, Some(lost)) if !error.is_unknown() => return lost,
@@ -258,7 +262,8 @@ fn reported(method: u16, mut error: RequestError, lost: Option<RequestError>) ->
     error
 }
 
-/// Returns the total number of links ever established to `peer`, or `None` if it has one now.
+/// Returns `None` if this node has a link to `peer` now. Otherwise returns the number of links to
+/// `peer` that were ever established.
 fn links_without_one(peer: &Peer) -> Option<u64> {
     let status = (!peer.is_linked()).then(|| peer.status())?;
     (status.links == 0).then_some(status.links_total)

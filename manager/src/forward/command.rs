@@ -56,14 +56,17 @@ pub(crate) fn fits_log(
     }
 }
 
-/// A command that every node of the cluster can decode, and whose entry followers accept.
+/// A command that has passed two checks: every node of the cluster can decode it, and its log entry
+/// is small enough for followers to accept.
 pub(crate) struct Checked<T> {
-    /// The command as other nodes will decode it. The leader applies this copy too, so that the
-    /// replicas agree even on what `Serialize` does not show, such as a skipped field.
+    /// The command after it was encoded and decoded again, which is how other nodes will see it.
+    /// The leader applies this copy too, so that the replicas agree even if serialization loses
+    /// data, such as a skipped field.
     pub(crate) command: T,
     /// The size of the encoded command in bytes.
     pub(super) size: usize,
-    /// The encoded command and its encoder, if they were kept.
+    /// The encoder that was used and the bytes that it produced. Only set if the command was
+    /// expected to be sent to another node.
     encoded: Option<(ValueEncoder, Bytes)>,
 }
 
@@ -71,12 +74,14 @@ pub(crate) struct Checked<T> {
 const BUFFER_BYTES: RangeInclusive<usize> = 256..=(16 << 10);
 
 thread_local! {
-    /// Holds a command that is encoded only to check it, which saves the leader an allocation.
+    /// A reusable buffer for commands that are encoded only to be checked, not to be sent. It saves
+    /// the leader an allocation per command.
     static BUFFER: Cell<BytesMut> = Cell::default();
 }
 
 impl<T: Serialize + DeserializeOwned> Checked<T> {
-    /// Checks `command`, and keeps its encoding if it `will_be_sent` to another node.
+    /// Checks that `command` can be decoded and is not too large. Pass `true` for `will_be_sent` if
+    /// the command will be forwarded to another node, so that the encoded bytes are kept.
     ///
     /// Fails if followers would reject the entry. Such an entry would stall the group: no follower
     /// would accept it or any later entry, while the leader would stay in office.
@@ -103,7 +108,8 @@ impl<T: Serialize + DeserializeOwned> Checked<T> {
         })
     }
 
-    /// Returns the body of a request that proposes the command to a node that `encoder` suits.
+    /// Returns the command encoded with `encoder`, as the body of a request that forwards the
+    /// proposal. Reuses the bytes from the check if the same encoder produced them.
     pub(super) fn body(
         &self,
         config: &TransportConfig,

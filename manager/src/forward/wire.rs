@@ -33,7 +33,8 @@ pub(crate) mod method {
     pub(crate) const TRANSFER: u16 = 0x104;
     /// Like [`PROPOSE`], but the command and the response are encoded with field names.
     pub(crate) const PROPOSE_NAMED: u16 = 0x105;
-    /// Asks any member for the lease that it grants to a leader, in milliseconds.
+    /// Asks any member for the duration of the lease that it grants to a leader. The response is in
+    /// milliseconds.
     pub(crate) const LEASE: u16 = 0x106;
 
     /// Returns the method number to use instead of `method` when application types are encoded in

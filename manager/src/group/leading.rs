@@ -16,8 +16,9 @@ use super::plan::View;
 use crate::FollowerSample;
 use crate::forward::{MemberError, reaches};
 
-/// The longest that one step waits for a learner to reach the end of the leader's log. A healthy
-/// learner needs a round trip and a disk write, or a few if it lacks `promote_lag_max` entries.
+/// How long one step of a membership change waits for a learner to reach the end of the leader's
+/// log. A healthy learner needs one round trip and one disk write. It needs a few of each if it is
+/// `promote_lag_max` entries behind.
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
@@ -61,8 +62,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         }
     }
 
-    /// Waits until `learner` has every entry that this leader has in `planned`. Returns
-    /// [`GroupStep::Promote`] if it does so in time, and otherwise [`GroupStep::AwaitLag`].
+    /// Waits until `learner` has caught up with the leader's log as of `planned`, the metrics from
+    /// which the promotion was planned. Returns [`GroupStep::Promote`] if the learner does so in
+    /// time, and otherwise [`GroupStep::AwaitLag`].
     ///
     /// A small lag is not enough. A learner that is stuck on an entry still responds to heartbeats,
     /// and in a quiet group it never falls far behind. As a voter, it could stall the group.

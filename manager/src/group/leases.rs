@@ -23,21 +23,25 @@ use crate::lock::lock;
 /// The first protocol version with [`method::LEASE`].
 const REPORTS_LEASE: u16 = 5;
 
-/// The leases of the other voters. Has one entry for each node that was ever asked.
+/// The duration of the leader lease that each other voter grants, as reported by that voter. Has
+/// one entry for each node that was ever asked.
 #[derive(Default)]
 pub(super) struct Leases(Arc<Mutex<BTreeMap<NodeId, Asked>>>);
 
-/// The last request to a voter.
+/// The latest request that asked a voter for its lease duration, and the response if there is one.
 struct Asked {
     boot: Option<u128>,
     deadline: Instant,
-    /// The response, in milliseconds.
+    /// The lease duration that the voter reported, in milliseconds.
     lease: Option<u64>,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Returns whether every voter that may count towards this leader's lease grants one that is at
-    /// least as long. Asks those whose lease is unknown, without waiting for them.
+    /// Returns whether this leader may rely on its lease for a read. Every voter that recently
+    /// acknowledged the leader must grant a lease at least as long as the leader's own.
+    ///
+    /// If a voter's lease duration is unknown, this asks the voter in the background and returns
+    /// `false`.
     pub(super) fn is_lease_granted(&self) -> bool {
         let recent: Vec<_> = {
             let metrics = self.now.borrow_watched();
@@ -81,7 +85,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         false
     }
 
-    /// Spawns a task that asks a voter for its lease, and records the response for `boot`.
+    /// Spawns a task that asks a voter for its lease duration and records the response. `boot`
+    /// identifies the voter's incarnation. The response is discarded if another incarnation has
+    /// been asked in the meantime.
     fn ask_lease(&self, peer: Peer, boot: Option<u128>, deadline: Instant) {
         let request = Request::new(self.origin.id, method::LEASE, Bytes::new());
         let leases = Arc::clone(&self.leases.0);

@@ -90,11 +90,12 @@ impl<L, SM, S> GroupSpec<L, SM, S> {
     }
 }
 
-/// The cluster's knowledge of a group that is starting.
+/// The facts from the cluster that affect how a group starts on this node.
 pub(crate) struct InCluster {
     /// Whether this node was previously a member of the group.
     pub(crate) left: Left,
-    /// Whether the cluster manages the group, and therefore repairs it after a restore.
+    /// Whether the cluster manages the group. If so, the cluster makes this node catch up in the
+    /// group after the node is restored from an older copy of its data.
     pub(crate) managed: bool,
     /// Whether the group existed before the cluster.
     pub(crate) taken_over: bool,
@@ -293,8 +294,10 @@ where
     ///
     /// [`ReadPolicy::LeaseRead`] saves the leader a round trip. With it, the guarantee holds only
     /// if the nodes' clocks run at the same rate and no election is forced ([`GroupAction::Elect`])
-    /// while there is a leader. The leader still uses a round trip for its first lease read, and
-    /// while a voter has a shorter `election_timeout_max` than its own.
+    /// while there is a leader.
+    ///
+    /// The leader still needs a round trip for its first lease read. It also needs one for every
+    /// lease read while some voter's `election_timeout_max` is shorter than the leader's.
     ///
     /// # Errors
     ///

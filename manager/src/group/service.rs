@@ -115,7 +115,8 @@ where
     }
 
     /// Checks that nodes on an older protocol version can decode a forwarded command. The sender
-    /// checked that too, but it may not have met those nodes.
+    /// made the same check, but it may never have connected to those nodes, and so may not know
+    /// their version.
     fn check_for_older_nodes(&self, command: C::D) -> Result<C::D, Refusal> {
         let handle = &self.origin.handle;
         if ValueEncoder::for_cluster(handle) == ValueForm::Named.encoder() {
@@ -162,9 +163,11 @@ fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
     RaftCodec::decode(body).map_err(undecodable)
 }
 
-/// Returns the refusal for a command whose response cannot be encoded. `TooLarge` is the only code
-/// that makes callers of every release report an unknown outcome without a retry, which would apply
-/// the command again and fail in the same way.
+/// Returns the refusal to send when a command was applied but its response cannot be encoded.
+///
+/// The caller must not retry, because a retry would apply the command again and fail in the same
+/// way. The refusal uses the code `TooLarge`, the only code for which callers of every release
+/// report an unknown outcome and do not retry.
 fn unanswerable(error: CodecError) -> Refusal {
     let cause = error.in_full();
     let text = format!("the command was applied, but its response cannot be sent: {cause}");

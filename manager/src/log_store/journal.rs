@@ -112,8 +112,9 @@ impl Journal {
         }
     }
 
-    /// Writes a mark with the synced offset. Release `b5741c3` does not read the watermark, and
-    /// needs the mark to distinguish corruption of the last write from a torn write.
+    /// Writes an empty `Mark` record, whose header stores the offset up to which the segment is
+    /// synced. Release `b5741c3` does not read the watermark file, and needs this record to
+    /// distinguish corruption of the last write from a torn write.
     pub(super) fn mark(&mut self) -> Result<(), LogStoreError> {
         self.put(&Record::new(Kind::Mark, GroupId::new(0), 0, Bytes::new()));
         self.write()

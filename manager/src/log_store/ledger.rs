@@ -42,7 +42,8 @@ pub(super) struct Ledger {
     options: LogStoreOptions,
     /// The entries that still have to be copied before the oldest segment can be deleted.
     carry: Vec<(GroupId, u64)>,
-    /// The groups with evictable entries, keyed by the append number of their oldest one.
+    /// The groups that have cached entries that can be evicted. The key is the sequence number of
+    /// the append that added the group's oldest cached entry.
     evictable: BTreeMap<u64, Arc<Group>>,
 }
 
@@ -111,7 +112,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Records how far the log has been synced, so that recovery can detect if it has less.
+    /// Writes the log's synced position to the watermark file, so that recovery can detect a log
+    /// that has lost synced data at its end.
     pub(super) fn raise_watermark(&mut self) -> Result<(), LogStoreError> {
         self.watermark.raise(self.journal.synced())
     }

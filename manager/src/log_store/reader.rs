@@ -57,8 +57,8 @@ impl<C> GroupLogReader<C> {
         lock(&self.group.state).tail.range.clone()
     }
 
-    /// Fails the whole store if `error` reports damage. The directory will not open again, so the
-    /// other groups must not keep relying on it.
+    /// Marks the whole store as failed if `error` reports damaged data. A damaged directory cannot
+    /// be opened after a restart, so the other groups must not keep writing to it.
     fn report(&self, error: &LogStoreError) {
         if matches!(error, LogStoreError::Damaged { .. }) {
             // If the store has already failed, keep the first error.

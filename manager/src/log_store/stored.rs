@@ -25,8 +25,9 @@ impl StoredLogs {
     /// This takes no lock. If a store is writing to the directory, it may delete a segment during
     /// the read, which results in [`LogStoreError::MissingSegment`]. Retry in that case.
     ///
-    /// A copy that was made while a store was writing may have a watermark that is newer than its
-    /// segments, and is then reported as damaged. Copy the file `synced` first to avoid this.
+    /// To copy a directory while a store is writing to it, copy the file `synced` first. That file
+    /// records how far the log has been synced. If it is newer than the copied segments, the copy
+    /// is reported as damaged.
     ///
     /// # Errors
     ///

@@ -16,10 +16,11 @@ use super::disk::{Disk, DiskFile};
 use super::error::LogStoreError;
 use super::format::{POSITION_BYTES, Position};
 
-/// The file's name. It has no extension, so a pattern that matches the segments does not match it.
+/// The name of the watermark file. It has no extension, so that a glob pattern for the segment
+/// files does not match it.
 pub(super) const WATERMARK: &str = "synced";
 
-/// The open watermark file.
+/// The open watermark file, which records how far the log has been synced.
 #[derive(Debug)]
 pub(super) struct Watermark {
     path: PathBuf,
@@ -52,8 +53,8 @@ impl Watermark {
         Ok(Some(position.unwrap_or(Position::START)))
     }
 
-    /// Opens or creates the file, and durably sets it to `synced`. The log and its directory must
-    /// be synced up to that position.
+    /// Opens or creates the watermark file, and durably writes the position `synced` to it. The
+    /// caller must already have synced the log up to that position, and the log's directory.
     pub(super) fn open(disk: &dyn Disk, synced: Position) -> Result<Self, LogStoreError> {
         let path = disk.path(WATERMARK);
         let file = match disk.open(WATERMARK) {

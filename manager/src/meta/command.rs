@@ -208,8 +208,8 @@ impl fmt::Display for MetaCommand {
 pub enum MetaReply {
     /// The change is in effect, whether this command or an earlier one made it.
     ///
-    /// If the meta group stores no other application data, this is also the response to openraft's
-    /// own log entries.
+    /// A state machine that uses `MetaReply` as its response type also returns this value for
+    /// entries that openraft writes itself, such as membership changes.
     #[default]
     Done,
     /// The command was refused, and nothing was changed.

@@ -91,11 +91,16 @@ pub fn lan() -> Config {
 /// Groups accept writes again about half a second after their leader dies. See [`lan`] for the
 /// other settings.
 ///
-/// When a cluster changes to this preset, a leader that still has longer timeouts serves [lease
-/// reads](openraft::ReadPolicy::LeaseRead) through the manager with a round trip. It cannot check
-/// voters that run release `b5741c3` or older, so finish an upgrade first. Keep each node down for
-/// the old `election_timeout_max`, because a node that restarts honours only its new lease. Direct
-/// lease reads on openraft need the same timeouts on all nodes.
+/// Switching a running cluster to this preset shortens the leader's lease, which affects [lease
+/// reads](openraft::ReadPolicy::LeaseRead):
+///
+/// - A leader that still has the longer timeouts detects voters that have switched, and then
+///   confirms each lease read with a round trip. It cannot check voters that run release `b5741c3`
+///   or older, so upgrade those first.
+/// - When you restart a node, keep it down for the old `election_timeout_max`. After the restart,
+///   the node honours only the new, shorter lease.
+/// - Only reads through the manager are protected. Lease reads made directly on openraft need the
+///   same timeouts on all nodes.
 pub fn datacenter() -> Config {
     let [heartbeat, min, max] = DATACENTER.map(millis);
     Config {

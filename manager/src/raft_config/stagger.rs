@@ -14,13 +14,14 @@ use openraft::Config;
 /// longer, which is less than the random variation.
 const GROUPS_SHARE: u64 = 4;
 
-/// The number of different minimum election timeouts that the voters of a group can get. They are
-/// assigned in rotation by node ID.
+/// The number of steps by which the voters of a group are staggered. Each voter is assigned one of
+/// these steps, in rotation by node ID, and a later step gives it a longer minimum election
+/// timeout.
 const PLACES: u64 = 4;
 
-/// Sets the step between the minimum election timeouts of a group's voters. The step is the width
-/// of the election timeout range divided by this value, so the last of four voters starts at 3/8 of
-/// the range.
+/// The size of one step between the minimum election timeouts of a group's voters, as a divisor of
+/// the width of the election timeout range. With a value of 8, four voters start at 0, 1/8, 2/8 and
+/// 3/8 of the range.
 const PLACE_SHARE: u64 = 8;
 
 /// Returns a copy of `config` whose election timeouts are adjusted for one group on one node. When

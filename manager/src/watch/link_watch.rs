@@ -13,9 +13,10 @@ use crate::raft_config::TimingWarning;
 /// margin of 25%.
 ///
 /// A warning ends only when the timeouts would also tolerate a round trip that is longer by this
-/// margin. A round-trip time close to the limit therefore does not emit an event every second. A
-/// warning is emitted again when the round-trip time grows by more than this margin, which is all
-/// that the recommended settings allow for.
+/// margin. A round-trip time close to the limit therefore does not emit an event every second.
+///
+/// A warning is emitted again when the round-trip time grows by more than this margin. The settings
+/// that the previous warning recommended do not tolerate a larger increase.
 const ROOM: u32 = 4;
 
 /// The state kept between observations of the links.

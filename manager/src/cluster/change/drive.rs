@@ -26,8 +26,8 @@ use crate::{Event, GroupName, OperationError};
 pub(super) enum Towards {
     /// The role recorded in the meta group.
     Noted,
-    /// The role recorded in the meta group. In addition, the node must have received part of the
-    /// log, because a joining node cannot become a full member before that.
+    /// Like `Noted`, but the change also waits until the node has received part of the group's log.
+    /// A joining node cannot become a full member before that.
     Begun,
     /// The voter role in every group that the node belongs to, regardless of the recorded role.
     Vote,

@@ -45,8 +45,9 @@ impl Change<'_> {
     /// Promotes learners of the meta group to fill its free voter slots, before one of its voters
     /// leaves the cluster.
     ///
-    /// Each node is promoted before the promotion is recorded. A call that resumes an interrupted
-    /// call therefore picks the same node, and never fills a slot twice.
+    /// Each learner is first promoted in Raft, and only then is its new role recorded in the meta
+    /// state. A call that resumes an interrupted call therefore picks the same learner, and never
+    /// fills a slot twice.
     pub(in crate::cluster) async fn fill_meta(&self) -> Result<(), ClusterError> {
         let cluster = self.cluster;
         // Do not promote any node for a removal that would be refused.
@@ -109,13 +110,15 @@ impl Change<'_> {
         given.await.is_ok()
     }
 
-    /// Demotes the node to learner in `groups`. This must happen before the command `leaving`
-    /// records that the node no longer belongs to those groups.
+    /// Demotes the node to learner in `groups`. Call this before proposing `leaving`, the command
+    /// that removes the node's roles in those groups from the meta state.
     ///
-    /// At startup, a node opens the groups in which it has a recorded role. Without that role, the
-    /// node would not open groups that still count it as a voter, and a group that needs the vote
-    /// could not remove the node. The recorded role therefore stays until the demotion is complete.
-    /// A replacement node would also inherit the recorded role.
+    /// The order matters because a node that restarts opens the groups in which the meta state
+    /// gives it a role. If the roles were removed first, the node would not open groups that still
+    /// count it as a voter. A group that needs the node's vote could then never remove the node.
+    ///
+    /// The demotion leaves the roles in the meta state unchanged, also because a replacement node
+    /// would inherit them.
     pub(in crate::cluster) async fn take_votes(
         &mut self,
         groups: &GroupSelection,

@@ -31,8 +31,9 @@ use rule::{Floor, Standing};
 pub(crate) enum Left {
     /// The node has never left the group.
     Never,
-    /// The node may have left the group before departures were recorded, or have lost the group's
-    /// data. If so, it has no log for the group.
+    /// The record cannot tell. The node may have left the group before it began to record
+    /// departures, or it may have lost the group's data. In both cases, its log for the group is
+    /// empty.
     Perhaps,
     /// The node left the group. The string holds the [encoded](Returned::note) log entry that the
     /// node must reach to rejoin, or is empty if that entry is not known yet.
@@ -41,11 +42,14 @@ pub(crate) enum Left {
 
 type StandingOf<C> = Standing<CommittedLeaderIdOf<C>, LogIdOf<C>>;
 
-/// The restrictions that may apply to this node in a group.
+/// The restrictions on voting, starting elections and following a leader that apply while this node
+/// may lack entries that it once acknowledged in a group.
 pub(crate) struct Restrictions<C: RaftTypeConfig> {
-    /// Set if this node has rejoined the group.
+    /// The restriction for a node that left the group and rejoined it. `None` for any other node.
     pub(crate) rejoin: Option<Returned<C>>,
-    /// Set for every group of the cluster, because peers may detect a restore at any time.
+    /// The restriction for a node that was restored from an older copy of its data. It is set for
+    /// every group of the cluster, because peers may detect a restore at any time, but has no
+    /// effect until then.
     pub(crate) restore: Option<Returned<C>>,
 }
 
@@ -65,7 +69,8 @@ pub(crate) struct Returned<C: RaftTypeConfig> {
     standing: Mutex<StandingOf<C>>,
     /// Whether the node is known for certain to have been in the group before.
     pub(crate) certain: bool,
-    /// If set, the restriction applies only while the node is behind after a restore.
+    /// The transport's restore state, if this restriction is for a node restored from an older copy
+    /// of its data. The restriction then applies only while that state is `Behind`.
     restore: Option<watch::Receiver<RestoreState>>,
 }
 
@@ -107,7 +112,8 @@ impl<C: RaftTypeConfig> Returned<C> {
         }))
     }
 
-    /// Returns a restriction that applies while `state` shows that the node is behind.
+    /// Creates the restriction for a node that is restored from an older copy of its data. It
+    /// applies only while `state` is `Behind`.
     pub(crate) const fn after_restore(state: watch::Receiver<RestoreState>) -> Self {
         Self {
             standing: Mutex::new(Standing::Unknown),
@@ -116,7 +122,8 @@ impl<C: RaftTypeConfig> Returned<C> {
         }
     }
 
-    /// Returns whether the floor has to be stored. A restored node asks again after a restart.
+    /// Returns whether the floor, the log entry that the node must reach, has to be stored on disk.
+    /// A restored node does not store the floor, and asks the leader again after a restart.
     pub(crate) const fn stores_floor(&self) -> bool {
         self.restore.is_none()
     }

@@ -145,9 +145,12 @@ fn solve(mut assignments: Vec<Assignment<'_>>) -> Vec<Handover> {
 
 /// Builds the edges of the graph that the planner searches for cycles.
 ///
-/// An edge between two nodes stands for passing one group between them, namely the group that adds
-/// the fewest transfers to the plan. Vertices are numbered in node ID order, and the hub vertex
-/// comes last.
+/// There is one vertex per node, numbered in node ID order. An edge from one node to another stands
+/// for moving one group's leadership between them. Of the groups that could move, the edge uses the
+/// one that adds the fewest transfers to the plan.
+///
+/// The last vertex is an extra one, the hub. Its edges carry the cost of changing the number of
+/// groups that a node leads.
 fn edges(assignments: &[Assignment<'_>], nodes: &[u64]) -> Vec<Edge> {
     let hub = nodes.len();
     let mut load = vec![0_i64; hub];

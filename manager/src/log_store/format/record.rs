@@ -21,8 +21,8 @@ pub(crate) const HEAD_BYTES: usize = 33;
 /// The type of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Carries only the field that every head has: the offset up to which the segment is synced.
-    /// Written when the store closes.
+    /// An empty record that is written when the store closes. Its only purpose is to store the
+    /// offset up to which the segment is synced, which is a field of every record header.
     Mark = 1,
     /// The log entry at the record's `index`. An entry appears twice on disk if compaction copied
     /// it from an older segment.

@@ -23,8 +23,8 @@ impl Place {
 /// A map from log index to disk location.
 ///
 /// The map may have gaps during recovery, because compaction stores copies of old entries after
-/// newer entries. The gaps are never longer than the log once was, because all of these entries
-/// used to be in the log at the same time.
+/// newer entries. The size of a gap is bounded: the entries on both sides of it were once in the
+/// log at the same time, so the gap is no longer than the log was then.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     /// The log index of the first slot.

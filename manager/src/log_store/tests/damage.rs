@@ -96,8 +96,11 @@ fn a_log_whose_segments_were_all_deleted_is_refused_and_unchanged() {
     }
 }
 
-/// Asserts that the log is refused if its newest segment is truncated or zeroed from any offset
-/// below the watermark, unless only zeros were overwritten.
+/// Asserts that recovery refuses a log that has lost synced data at its end.
+///
+/// For each offset below the synced position in the watermark file, this truncates or zeroes the
+/// newest segment from that offset. Recovery may succeed only if the zeroed bytes were already
+/// zero.
 #[track_caller]
 fn assert_lost_end_is_refused(disk: &Simulated) {
     let whole = read(disk).unwrap();
@@ -158,7 +161,7 @@ fn a_lost_end_is_refused_after_the_process_was_killed() {
     assert_lost_end_is_refused(&copies[1]);
 }
 
-/// Release `b5741c3` writes no watermark.
+/// A directory that release `b5741c3` wrote has no watermark file, so opening it must create one.
 #[test]
 fn a_log_without_a_watermark_gains_one_when_it_is_opened() {
     let (disk, model) = written(1);
@@ -172,8 +175,8 @@ fn a_log_without_a_watermark_gains_one_when_it_is_opened() {
     }
 }
 
-/// After a rollback, release `b5741c3` extends the log and deletes old segments, but leaves the
-/// watermark as it is.
+/// The watermark can point into a deleted segment after a downgrade to release `b5741c3`. That
+/// release extends the log and deletes old segments, but never updates the watermark file.
 #[test]
 fn a_watermark_in_a_deleted_segment_is_accepted() {
     let disk = Arc::new(Simulated::default());

@@ -20,7 +20,8 @@ use super::super::format::{HEAD_BYTES, HEADER_BYTES};
 use super::super::limits::{APPEND_BYTES, ENTRY_BYTES_MAX};
 use super::super::{GroupLog, LogStore, LogStoreError, LogStoreOptions, StoredLogs};
 
-/// A command that only round-trips if it is encoded with field names.
+/// A command that decodes correctly only if it was encoded with field names, because `memo` is
+/// omitted when it is `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Transfer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -272,8 +273,9 @@ fn entry_encoding_is_stable() {
     }
 }
 
-/// A command whose `email` is left alone, cleared or set, and whose `timeout` is written as a
-/// `u128` but read as a `u64`.
+/// A command with two fields that may not decode to the value that was encoded. `email` is a nested
+/// `Option` that means unchanged, cleared or set. `timeout` is written as a `u128` but read as a
+/// `u64`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Update {
     email: Option<Option<String>>,

@@ -18,8 +18,8 @@ pub(super) struct Parts {
     pub(super) campaigns: bool,
     /// Whether a node still knows that it is rejoining after it restarts.
     pub(super) kept: bool,
-    /// Whether a node that is still catching up may vote for a candidate that has the entry that
-    /// the node must reach.
+    /// Whether a node that is still catching up may vote. If so, it votes only for a candidate
+    /// whose log includes the entry that the node itself must reach.
     pub(super) for_others: bool,
 }
 
