@@ -107,11 +107,12 @@ pub const APPEND_STALL_ROUND_TRIPS: u32 = 4;
 /// error that openraft shows to an operator is at most 5 s old.
 pub const APPEND_HOLD_LIMIT: Duration = Duration::from_secs(5);
 
-/// A peer counts as fast once it has acknowledged log entries within this time.
+/// The response time within which a peer must acknowledge log entries, at least once, to count as
+/// fast.
 ///
-/// A request to a fast peer that only updates the commit index is delayed briefly, so that it can
-/// be combined with new entries (see [`APPEND_COMMIT_WINDOW`]). Requests to slower peers are never
-/// delayed by a timer. 2 ms covers a round trip within a data centre plus a flush.
+/// If a request only updates the commit index and the peer is fast, the request is delayed briefly
+/// so that it can be combined with new entries (see [`APPEND_COMMIT_WINDOW`]). Requests to slower
+/// peers are never delayed by a timer. 2 ms covers a round trip within a data centre plus a flush.
 pub const APPEND_QUICK_MAX: Duration = Duration::from_millis(2);
 
 /// How long a request that only updates the commit index is delayed, so that it can be combined
@@ -131,12 +132,12 @@ pub const APPEND_COMMIT_WINDOW: Duration = Duration::from_millis(1);
 /// requests would carry no entries.
 pub const APPEND_COMMIT_YIELDS_MAX: usize = 4;
 
-/// Number of entries in an append request from which the sender assumes that many clients are
-/// writing concurrently. After such a request, the sender waits longer before the next request, so
-/// that more writes share it.
+/// If an append request has at least this many entries, the sender assumes that many clients are
+/// writing concurrently. It then waits longer before it sends the next request, so that more writes
+/// fit into that request.
 ///
-/// With fewer than 32 entries per request and many groups, the waiting costs more than the requests
-/// that it saves.
+/// With a threshold below 32 and many groups, the waiting would cost more than it saves in
+/// requests.
 pub const APPEND_CROWD_ENTRIES: usize = 32;
 
 /// How many times the sender yields to other tasks after it has sent a request with at least
@@ -196,7 +197,7 @@ pub const HEARTBEATS_PER_FRAME_MAX: usize = 1_024;
 /// Maximum number of heartbeat frames that may be waiting for a response from one peer. At the
 /// limit, new heartbeats are queued until a response arrives.
 ///
-/// At one frame every 2 ms, sending 1,024 frames takes longer than the timeout of a heartbeat.
+/// At one frame every 2 ms, the oldest heartbeats time out before 1,024 frames have been sent.
 pub const HEARTBEAT_FRAMES_MAX: usize = 1_024;
 
 /// Maximum number of heartbeats queued for one peer. Further heartbeats fail with `Unreachable`.

@@ -103,8 +103,8 @@ pub use crate::raft_common::{
     },
 };
 
-/// The version of the Raft message format that this build uses with its highest supported protocol
-/// version.
+/// The version of the Raft message format. Each protocol version has one such format, and this is
+/// the format for the highest protocol version that this build supports.
 ///
 /// Each node sends this number in the handshake. A peer that uses a different message format for
 /// the same protocol version is refused.

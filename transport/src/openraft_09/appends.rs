@@ -33,12 +33,12 @@ pub(super) type Session = (AppendStreamSender, AppendStreamReceiver);
 /// stream can be reused.
 type Outcome = (Option<Result<Bytes, CallError>>, Option<Session>);
 
-/// Holds a client's append request that is in flight, or the idle stream that the next request can
-/// reuse.
+/// The state of a client's append stream. It holds either the request that is in flight, or the
+/// idle stream, which the next request can reuse.
 #[derive(Default)]
 pub(super) struct Appends<I: NodeId> {
     in_flight: Option<InFlight<I>>,
-    /// An idle session and the time at which it became idle.
+    /// The append stream while no request is in flight, and the time at which it became idle.
     resting: Option<(Session, Instant)>,
     /// The format in which entries are encoded on the current stream. The format is fixed when the
     /// stream is opened.

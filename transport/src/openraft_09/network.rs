@@ -74,7 +74,7 @@ where
         self.client.is_linked()
     }
 
-    /// Drops the append that is in flight, if any, and its session.
+    /// Drops the append request that is in flight, if any, and closes the append stream.
     pub(super) fn abandon_append(&mut self) {
         self.appends = Mutex::default();
     }
@@ -83,8 +83,10 @@ where
         rpc_error(&self.client.ends, purpose, &failure.into())
     }
 
-    /// Sends a heartbeat, which is an append without entries. While it waits for the response, it
-    /// also continues sending any earlier append that openraft has cancelled.
+    /// Sends a heartbeat, which is an append without entries, and waits for the response.
+    ///
+    /// An earlier append may still be in flight if openraft has stopped waiting for it. This method
+    /// keeps sending that append until the response to the heartbeat arrives.
     async fn heartbeat(
         &mut self,
         request: &AppendEntriesRequest<C>,

@@ -124,11 +124,14 @@ pub type RaftCodec = BincodeCodec;
 #[non_exhaustive]
 pub struct BincodeCodec;
 
-/// Inputs of up to this many bytes are decoded under the smallest of the three memory limits.
-/// Votes, heartbeats and most log entries are this small.
+/// The size in bytes up to which an input counts as small. Votes, heartbeats and most log entries
+/// are small.
+///
+/// Inputs are divided into three size classes, and each class has its own limit on the memory that
+/// decoding may allocate. A short input therefore cannot cause a large allocation.
 const SMALL_INPUT: usize = 4 << 10;
-/// Inputs that are longer than `SMALL_INPUT`, up to this many bytes, are decoded under the second
-/// of the three memory limits.
+/// The size in bytes up to which an input counts as medium-sized. Decoding such an input may
+/// allocate more memory than decoding a small input (see `SMALL_INPUT`).
 const MIDDLE_INPUT: usize = 256 << 10;
 
 impl Codec for BincodeCodec {

@@ -57,9 +57,11 @@ impl<I> NodeIds<I> {
     /// each other in their tables. This node's own entry must exist before the group is served.
     ///
     /// The table must be one-to-one. Remove a replica from the group's membership before you start
-    /// another replica of that group on the same node, or the leader will count the new replica's
-    /// acknowledgements for the old one. The table cannot be stored only in the group's own log,
-    /// because a follower that lags must recognize a leader that has joined since.
+    /// another replica of that group on the same node. Otherwise the leader attributes the new
+    /// replica's acknowledgements to the old replica.
+    ///
+    /// Do not store the table only in the group's own log. A lagging follower must be able to
+    /// recognize a new leader before it has received the log entry that adds that leader.
     ///
     /// ```
     /// use std::collections::BTreeMap;

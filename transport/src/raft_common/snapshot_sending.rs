@@ -70,12 +70,14 @@ pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + De
     sending.send(data).await
 }
 
-/// Validates the response in which the peer says how much it already has of a snapshot of `length`
-/// bytes.
+/// Validates a peer's report of how much of a snapshot it already has. `length` is the size of the
+/// whole snapshot in bytes.
 ///
-/// An invalid response is treated as if the peer had nothing, so the snapshot is sent from the
-/// start. An error is returned only if it would also make the transfer fail, or if the request
-/// timed out. After a timeout, the peer may still have most of the snapshot.
+/// An invalid report is treated as if the peer had nothing, so the snapshot is sent from the start.
+/// If the request for the report failed, its error is returned in only two cases:
+///
+/// - The same error would also make the transfer fail.
+/// - The request timed out. The peer may then still have most of the snapshot.
 fn usable<V>(
     answer: Result<SnapshotOfferReply<V>, CallFailure>,
     length: u64,
@@ -141,9 +143,10 @@ where
 
     /// Reads and hashes the part of the local snapshot that the peer says it already has.
     ///
-    /// This puts as much load on the disk as sending does, so it takes one of the permits that
-    /// limit concurrent snapshot transfers. The transfer that follows takes a separate permit. If
-    /// the source stalls, the permit is released after the stall timeout, as it is in a transfer.
+    /// Hashing puts as much load on the disk as sending does, so this method acquires a permit from
+    /// the limit on concurrent snapshot transfers. The transfer that follows acquires its own
+    /// permit. If reading from `source` stalls, the permit is released after the stall timeout, as
+    /// it is during a transfer.
     async fn read_prefix(
         &self,
         source: &mut S::Source,

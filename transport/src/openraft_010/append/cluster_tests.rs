@@ -163,8 +163,9 @@ async fn a_node_that_is_far_behind_gets_a_snapshot() {
     assert_eq!(machine.lines().len(), 50);
 }
 
-/// While a peer is unreachable for 30 s, the leader retries only once per `APPEND_HOLD_LIMIT`. The
-/// waiting request is sent as soon as the peer is reachable again.
+/// While a peer is unreachable for 30 s, each append request waits up to `APPEND_HOLD_LIMIT` for
+/// the peer, so the leader retries only once in that time. A request that is waiting is sent as
+/// soon as the peer is reachable again.
 #[tokio::test(start_paused = true)]
 async fn unreachable_peer_is_retried_once_per_hold_period() {
     let cluster = Cluster::start(WIDE).await;

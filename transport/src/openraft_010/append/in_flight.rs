@@ -29,12 +29,13 @@ use crate::openraft_010::wire::AppendFrame;
 pub(super) struct SentFrame<C: RaftTypeConfig> {
     pub(super) prev: Option<LogIdOf<C>>,
     pub(super) last: Option<LogIdOf<C>>,
-    /// Whether this is the last frame of an openraft request. Only the acknowledgement of the last
-    /// frame is passed to openraft.
+    /// Whether this is the last of the frames into which an openraft request was split. Only the
+    /// acknowledgement of the last frame is passed to openraft.
     pub(super) closes: bool,
     sent_at: Instant,
-    /// The latest commit update (a request without entries) that openraft created after this frame
-    /// was sent and that ends at the same log ID as this frame.
+    /// The latest commit update (a request without entries) to which openraft could wrongly
+    /// attribute this frame's response. Such an update was created after this frame was sent, and
+    /// ends at the same log ID.
     announced: Option<Announced>,
 }
 
@@ -42,8 +43,7 @@ pub(super) struct SentFrame<C: RaftTypeConfig> {
 #[derive(Clone, Copy)]
 struct Announced {
     at: Instant,
-    /// Whether the commit index in this update covers all entries of the frame that was sent before
-    /// it.
+    /// Whether this update shows that all entries of the frame in flight are already committed.
     commits_frame: bool,
 }
 
@@ -55,12 +55,14 @@ impl<C: RaftTypeConfig> SentFrame<C> {
     /// Returns whether the response to this frame must be withheld from openraft, which then waits
     /// for the response to a later request.
     ///
-    /// openraft matches responses to requests by log ID alone. It would attribute this response to
-    /// a later commit update that ends at the same log ID, and would wrongly confirm every read
-    /// that began before that update.
+    /// openraft matches responses to requests by log ID alone. Suppose that it has created a commit
+    /// update (a request without entries) since this frame was sent, and that both end at the same
+    /// log ID. openraft would treat this response as the response to that update. It would then
+    /// wrongly confirm every linearizable read that began before the update.
     ///
-    /// The response is still passed on if the frame's entries are not yet committed and the commit
-    /// update was created at most `postdated_max` after the frame was sent.
+    /// There is one exception, so that commits are not delayed. The response is passed on if the
+    /// frame's entries are not yet committed and the update was created at most `postdated_max`
+    /// after the frame was sent.
     pub(super) fn is_superseded(&self, postdated_max: Duration) -> bool {
         self.announced.is_some_and(|announced| {
             announced.commits_frame || announced.at > self.sent_at + postdated_max
@@ -88,9 +90,10 @@ impl<C: RaftTypeConfig> InFlight<C> {
         }))
     }
 
-    /// If `request` has no entries and so only updates the commit index, records it on the frames
-    /// in flight that end at the same log ID. Call this as soon as openraft has created the
-    /// request.
+    /// Records a commit update (a request without entries) on each frame in flight that ends at the
+    /// same log ID, for use by `is_superseded`. Does nothing if `request` has entries.
+    ///
+    /// Call this as soon as openraft has created the request.
     pub(super) fn note_made(&self, request: &AppendEntriesRequest<C>) {
         if !request.entries.is_empty() {
             return;

@@ -97,30 +97,33 @@ pub(crate) struct AppendContext<I> {
     /// Records whether the peer is unreachable or has stalled. This state persists from one append
     /// stream to the next.
     pub(crate) outage: Outage,
-    /// The largest error that is tolerated in the send time that openraft attributes to a response,
-    /// if that response is needed to commit entries.
+    /// The maximum time by which openraft may overestimate when an acknowledged frame was sent.
     ///
     /// openraft attributes a response to the latest request that ends at the same log ID, which may
-    /// have been created after the frame was sent. This limit is set to the heartbeat interval. The
-    /// follower votes for no other node during the leader's lease, which is longer than that
-    /// interval, so reads that the response confirms are still correct.
+    /// have been created after the frame was sent. Such a response is passed to openraft only if it
+    /// is needed to commit entries and the time difference is within this limit.
     ///
-    /// If the limit were zero, a commit would take up to two round trips whenever the leader
-    /// announces an earlier commit in the meantime.
+    /// The limit is set to the heartbeat interval. The follower votes for no other node during the
+    /// leader's lease, which is longer than that interval, so reads that the response confirms are
+    /// still correct. If the limit were zero, a commit would take up to two round trips whenever
+    /// the leader announces an earlier commit in the meantime.
     pub(crate) postdated_max: Duration,
 }
 
 /// Sends the requests from `input` over an append stream, and returns a stream of the
 /// acknowledgements in request order.
 ///
-/// If several acknowledgements arrive together, only the last is yielded. If a commit update was
-/// combined with later entries (see [`Gathering`]), one acknowledgement covers both. The returned
-/// stream ends after the first rejection or error.
+/// If several acknowledgements arrive together, only the last is yielded. A request that only
+/// updates the commit index may be combined with a later request that has entries (see
+/// [`Gathering`]), and one acknowledgement then covers both. The returned stream ends after the
+/// first rejection or error.
 ///
-/// An error is reported only after a request has been read from `input`. openraft's backoff delay
-/// happens inside `input`, so failing any earlier would cause a busy loop. After the peer has been
-/// reported as unreachable, the next request waits until the peer is reachable again (see
-/// [`Outage`]). No further requests are read during that wait.
+/// An error is reported only after a request has been read from `input`. openraft implements its
+/// backoff by delaying the next item of `input`, so failing any earlier would skip the backoff and
+/// cause a busy loop.
+///
+/// After the peer has been reported as unreachable, the next request waits until the peer is
+/// reachable again (see [`Outage`]). No further requests are read during that wait.
 ///
 /// # Cancel safety
 ///
@@ -226,17 +229,18 @@ struct Pipeline<C: RaftTypeConfig, Rx> {
     context: Arc<AppendContext<C::NodeId>>,
     /// The receiving half of the append stream, or `None` once no more responses will be read.
     ///
-    /// This field must be dropped before the sender, which makes the sender reset the stream and
-    /// discard any buffered data. That data is of no use to the peer, and it is no longer counted
-    /// against the lane's budget.
+    /// This field must be dropped before the sending half, which `writer` owns. In that order, the
+    /// sending half resets the stream and discards any buffered data. The data must not stay
+    /// buffered, because the peer has no use for it and it no longer counts against the lane's
+    /// budget.
     receiver: Option<Rx>,
     /// The future that sends the requests and owns the sending half of the stream. This is `None`
     /// once the future has finished.
     writer: Option<BoxFuture<'static, Result<(), CallFailure>>>,
     in_flight: Arc<InFlight<C>>,
-    /// The last log ID that the peer has acknowledged for a request that was split into several
-    /// frames. It is reported to openraft only if the remaining frames of that request are not
-    /// acknowledged.
+    /// The last log ID that the peer has acknowledged so far, while a request that was split into
+    /// several frames is only partly acknowledged. If the remaining frames are never acknowledged,
+    /// this log ID is reported to openraft as partial progress.
     unreported: Option<Option<LogIdOf<C>>>,
     /// A rejection (a conflict or a higher vote) that arrived together with acknowledgements. It is
     /// kept here until those acknowledgements have been reported to openraft.

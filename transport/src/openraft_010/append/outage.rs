@@ -55,8 +55,9 @@ impl Outage {
         }
     }
 
-    /// Creates the state for `peer`, which counts as reachable again once the transport has a link
-    /// to it. If `peer` is `None`, any wait for a link fails immediately.
+    /// Creates the state that tracks whether `peer` is reachable. After an outage, the peer counts
+    /// as reachable again once the transport has a link to it. If `peer` is `None`, any wait for a
+    /// link fails immediately.
     pub(crate) fn of(peer: Option<&Peer>) -> Self {
         let peer = peer.cloned();
         Self::new(move |deadline| {
@@ -67,8 +68,8 @@ impl Outage {
         })
     }
 
-    /// Records whether the last result given to openraft said that there is no link to the peer.
-    /// Callers pass `false` after a response or after any other kind of failure.
+    /// Records whether openraft was last told that there is no link to the peer. If so, the next
+    /// request waits for a link. Pass `false` after a response or after any other kind of failure.
     pub(super) fn set_reported(&self, reported: bool) {
         set(&self.reported, reported);
     }

@@ -604,7 +604,8 @@ impl ReplyReceiver for Away {
 }
 
 impl Away {
-    /// Opens a session with three requests queued.
+    /// Starts an append pipeline to this mock peer, with three requests already queued. Returns the
+    /// channel for further requests and the stream of results.
     fn append_stream(
         &self,
         outage: &Outage,

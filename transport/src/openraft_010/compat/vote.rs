@@ -11,8 +11,8 @@ use openraft::type_config::alias::{LogIdOf, VoteOf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Indicates whether a vote request says that it results from a leadership transfer, and which
-/// leader authorized that transfer.
+/// A candidate's unverified statement, in its vote request, about whether a leader has transferred
+/// leadership to it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TransferClaim<C: RaftTypeConfig> {
     /// The request belongs to an ordinary election, not to a leadership transfer.
@@ -49,8 +49,9 @@ pub(crate) fn transfer_claim<C: RaftTypeConfig>(request: &VoteRequest<C>) -> Tra
 /// Marks `request` as part of a leadership transfer. `from` is the vote of the leader that
 /// authorized the transfer.
 ///
-/// If the application's vote type does not round-trip through serde, the request is returned
-/// unmarked. That is safe, because the voter then waits for the leader's lease to expire.
+/// The mark is set by converting the request through serde. If the application's vote type cannot
+/// be serialized and deserialized again, the request is returned unmarked. That is safe, because
+/// the voter then waits for the leader's lease to expire.
 pub(crate) fn transfer_vote_request<C: RaftTypeConfig>(
     request: VoteRequest<C>,
     from: VoteOf<C>,

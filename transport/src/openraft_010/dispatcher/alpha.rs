@@ -42,14 +42,16 @@ where
     }
 }
 
-/// Waits for [`HEARTBEAT_FLUSH_WAIT`], and then completes if `raft` has accepted the heartbeat with
-/// `vote`. Otherwise the future never completes. The caller uses this to acknowledge a heartbeat
-/// whose response from openraft is delayed.
+/// Detects that `raft` has accepted a heartbeat, so that the caller can acknowledge the heartbeat
+/// even though openraft's own response is delayed.
 ///
-/// openraft 0.10.0-alpha.37 delays that response until all earlier entries are flushed, so a
-/// stalled disk on a follower would cost the leader its lease. The response only promises that the
-/// follower has stored the leader's vote and has renewed the lease. Both facts can be checked
-/// without waiting for the log.
+/// The future waits for [`HEARTBEAT_FLUSH_WAIT`], and then completes if the heartbeat from the
+/// leader in `vote` was accepted. Otherwise it never completes.
+///
+/// openraft 0.10.0-alpha.37 delays its response until all earlier entries are flushed, so a stalled
+/// disk on a follower would cost the leader its lease. The response only promises that the follower
+/// has stored the leader's vote and has renewed the lease. Both facts can be checked without
+/// waiting for the log.
 pub(super) async fn heartbeat_accepted<C, SM>(
     raft: &Raft<C, SM>,
     vote: VoteOf<C>,

@@ -43,8 +43,9 @@ struct Received<C: RaftTypeConfig> {
 /// element.
 type Frames<C> = Vec<Result<Received<C>, Refusal>>;
 
-/// Merges append requests that continue one another, and returns one element for each frame. Each
-/// input item holds a decoded request and its size in bytes.
+/// Merges consecutive append requests into one, where each starts at the log ID at which the
+/// previous request ends. Returns one element for each frame, because every frame still needs its
+/// own response. Each input item holds a frame's decoded request and its size in bytes.
 ///
 /// Stops at the first request that was refused, because accepting later requests would leave a gap
 /// in the log.
@@ -89,12 +90,12 @@ fn continues<C: RaftTypeConfig>(
     next.vote == request.vote && next.prev_log_id == end_of(request)
 }
 
-/// Returns `reply` unchanged, unless it reports a conflict at the log ID `matched`, which this
-/// stream has just acknowledged. Such a conflict is replaced with a `Busy` error.
+/// Replaces a false log conflict with a `Busy` error, and returns any other `reply` unchanged. A
+/// conflict is false if it is at `matched`, the log ID that this stream has just acknowledged.
 ///
-/// The conflict arises if a request overtakes the previous request while openraft's input queue is
-/// full. Raft tolerates the reordering, but the leader would conclude from the conflict that this
-/// node has lost entries. After a `Busy` error, the leader simply sends the request again.
+/// Such a conflict arises if a request overtakes the previous request while openraft's input queue
+/// is full. Raft tolerates the reordering, but the leader would conclude from the conflict that
+/// this node has lost entries. After a `Busy` error, the leader simply sends the request again.
 fn check_order<C: RaftTypeConfig>(
     reply: AppendReply<C>,
     matched: Option<&LogIdOf<C>>,

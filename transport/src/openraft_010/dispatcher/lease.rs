@@ -16,15 +16,20 @@ use tokio::sync::watch;
 
 use crate::raft_common::snapshot::Spawn;
 
-/// A handle for waiting until this node has restored the leader lease that it granted before a
-/// restart. Clones share the same state.
+/// A handle for waiting until this node has restored its leader's lease after a restart. Clones
+/// share the same state.
+///
+/// The lease is a follower's promise not to vote for another node for some time after it has heard
+/// from its leader. openraft keeps the lease only in memory, so a restart loses it.
 #[derive(Clone, Debug)]
 pub(super) struct GrantedLease(watch::Receiver<()>);
 
 impl GrantedLease {
-    /// Spawns a task that restores the leader lease as soon as `raft` is running, and returns a
-    /// handle for waiting on that task. The task is cancelled when the last clone of the handle is
-    /// dropped.
+    /// Spawns a task that restores the lease that this node granted to its leader before a restart.
+    /// The task does so as soon as `raft` is running.
+    ///
+    /// Returns a handle for waiting on the task. The task is cancelled when the last clone of the
+    /// handle is dropped.
     pub(super) fn renew<C, SM>(raft: &Raft<C, SM>, spawn: &Spawn) -> Self
     where
         C: RaftTypeConfig,

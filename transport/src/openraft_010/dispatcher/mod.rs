@@ -354,7 +354,8 @@ where
     }
 }
 
-/// A service that accepts snapshots from any reader, for tests that run without a link.
+/// A Raft service to which a test can pass snapshot data from any `AsyncRead`, so that the test
+/// needs no network connection.
 #[cfg(test)]
 pub(super) trait AnyRaftService: Service {
     fn take_snapshot(

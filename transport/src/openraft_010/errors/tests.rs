@@ -27,8 +27,9 @@ fn kind(error: &RPCError<TestConfig>) -> Verdict {
     }
 }
 
-/// A failure counts as an outage only if the link to the peer is down. openraft must react
-/// differently to a replaced link or a timeout.
+/// A failure counts as an outage, which makes the next request wait for a link, only if the link to
+/// the peer is down. A timeout, or a link that was replaced by a new link, is not an outage,
+/// because openraft must react differently to those failures.
 #[test]
 fn only_a_peer_without_a_link_is_an_outage() {
     let outages = table().into_iter().map(|(error, expected, _)| {

@@ -56,8 +56,10 @@ pub(super) struct Heartbeat {
     pub(super) outcome: oneshot::Sender<Outcome>,
 }
 
-/// Creates the queue of heartbeats for one peer. The queue and the batch that the sending task is
-/// collecting hold at most [`HEARTBEATS_GATHERED_MAX`] heartbeats together.
+/// Creates the queue of heartbeats for one peer.
+///
+/// At most [`HEARTBEATS_GATHERED_MAX`] heartbeats may wait to be sent. The queue's capacity is
+/// lower by one full frame, because the sending task also holds the heartbeats for its next frame.
 pub(super) fn queue() -> (mpsc::Sender<Heartbeat>, mpsc::Receiver<Heartbeat>) {
     mpsc::channel(HEARTBEATS_GATHERED_MAX - HEARTBEATS_PER_FRAME_MAX)
 }
@@ -170,8 +172,8 @@ impl HeartbeatClient {
     }
 }
 
-/// Returns a copy of `error` with its group ID replaced by `of`. When a frame of batched heartbeats
-/// fails, each group thus receives an error that names that group.
+/// Returns a copy of `error` that names the group `of`. One frame carries the heartbeats of many
+/// groups, so if the frame fails, each group needs a copy of the error with its own group ID.
 fn for_group(error: &CallError, of: GroupId) -> CallError {
     let mut error = error.clone();
     match &mut error {
@@ -306,11 +308,12 @@ impl SentFrames {
         }
     }
 
-    /// Decodes the heartbeat responses in `rest` and delivers each response to the caller that is
+    /// Decodes a batch of heartbeat responses and delivers each response to the caller that is
     /// waiting for it.
     ///
-    /// `number` identifies the heartbeat frame that the responses belong to. `whole` is the message
-    /// that contains `rest`, which is either the direct reply to that frame or a later call.
+    /// `number` identifies the heartbeat frame that the responses belong to. `whole` is the
+    /// received message, and `rest` is the part of it that holds the responses. The message is
+    /// either the direct reply to the heartbeat frame or a later call with delayed responses.
     pub(super) fn settle(
         &self,
         number: u64,

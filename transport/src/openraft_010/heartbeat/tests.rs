@@ -240,9 +240,9 @@ async fn heartbeats_abandoned_in_the_queue_are_not_sent() {
     assert_eq!(bench.leaves().await.0.count, 1);
 }
 
-/// If a caller gives up on a heartbeat, a late response to it must not complete the group's next
-/// heartbeat. openraft measures the leader's lease from the time at which the acknowledged
-/// heartbeat was created, so the lease would be too long.
+/// If a caller gives up on a heartbeat, a late response to it must not count as the response to the
+/// group's next heartbeat. Otherwise the leader's lease would last too long, because openraft
+/// measures the lease from the time at which the acknowledged heartbeat was created.
 #[tokio::test(start_paused = true)]
 async fn late_response_does_not_complete_the_next_heartbeat() {
     let mut bench = Bench::start();

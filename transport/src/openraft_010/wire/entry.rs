@@ -16,8 +16,9 @@ use crate::raft_common::host_value::{ValueForm, decode_value};
 use crate::raft_common::wire::entries::with_length;
 use crate::raft_common::wire::{self, FrameLimits};
 
-/// The first byte of an entry whose log ID and command are encoded separately. Any other entry
-/// starts with the same format tag as other application values (R19).
+/// The tag byte that starts a log entry whose log ID and command are encoded as two separate
+/// values. Any other entry is encoded as a single application value, and starts with the tag of
+/// that value's encoding (protocol rule R19).
 const COMMAND: u8 = 2;
 
 /// Appends a length-prefixed log entry and returns its size in bytes. The size can exceed the limit

@@ -62,9 +62,9 @@ pub(crate) fn encode_vote<C: RaftTypeConfig>(
 
 /// Decodes a vote or pre-vote request and checks that a correct candidate could have sent it.
 ///
-/// The returned request is never marked as a leadership transfer. If the candidate says that
-/// leadership was transferred to it, that is returned separately. Pass both values to
-/// [`honor_claim`], which verifies the transfer and marks the request.
+/// Returns the request and, separately, the candidate's claim that leadership was transferred to
+/// it. The claim is unverified, so the request is never marked as a leadership transfer. Pass both
+/// values to [`honor_claim`], which verifies the claim and marks the request.
 pub(crate) fn decode_vote<C: RaftTypeConfig>(
     method: u16,
     bytes: &[u8],

@@ -170,8 +170,8 @@ pub(crate) enum RaftCallError {
         .0.target, .1, .0.group
     )]
     OtherPart(Route, u64),
-    /// A request waited for the given time for a link to the peer, but the peer is still
-    /// unreachable.
+    /// A request waited for a link to the peer, but the peer is still unreachable. The `Duration`
+    /// is how long the request waited.
     #[cfg_attr(
         not(feature = "openraft-010"),
         allow(dead_code, reason = "openraft 0.9 requests are never held")

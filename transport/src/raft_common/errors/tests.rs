@@ -48,8 +48,8 @@ pub(crate) fn timeout() -> CallError {
     }
 }
 
-/// A test case. It holds a transport error, the expected verdict for most RPCs, and the expected
-/// verdict for a snapshot transfer.
+/// A test case. It holds a transport error and the two kinds of error that openraft should receive
+/// for it. The first applies to most RPCs, and the second to a snapshot transfer.
 pub(crate) type Row = (CallError, Verdict, Verdict);
 
 /// Returns one test case for each reason why a peer can be unreachable.

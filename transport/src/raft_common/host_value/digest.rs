@@ -11,16 +11,19 @@ use std::sync::LazyLock;
 use serde::de::value::Error;
 use serde::ser::{self, Serialize};
 
-/// Random seeds per process, so that colliding values cannot be crafted.
+/// The seeds for all digests. Each process chooses them randomly, so that an attacker cannot
+/// construct two different values with the same digest.
 static SEEDS: LazyLock<[u64; 2]> =
     LazyLock::new(|| [0_u8, 1].map(|index| RandomState::new().hash_one(index)));
 
-/// Computes the digest of `value`. Returns `None` if serialization fails.
+/// Computes a hash of everything that `value` serializes, which allows comparing values that do not
+/// implement `PartialEq`. Returns `None` if serialization fails.
 pub(super) fn digest<T: Serialize + ?Sized>(value: &T) -> Option<u64> {
     value.serialize(Digester(*SEEDS)).ok()
 }
 
-/// A tag that gives values of different kinds different digests.
+/// The serde data type of a value. It is included in the digest, so that values such as `1_u8` and
+/// `1_u16` get different digests.
 #[derive(Clone, Copy)]
 enum Kind {
     None,
@@ -49,7 +52,8 @@ enum Kind {
     Variant,
 }
 
-/// A serializer that returns a digest. It holds the seeds.
+/// A serializer that computes the digest of a value instead of encoding it. The array holds the
+/// random seeds of the hash function.
 #[derive(Clone, Copy, Debug)]
 struct Digester([u64; 2]);
 

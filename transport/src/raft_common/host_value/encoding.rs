@@ -11,19 +11,22 @@ use super::digest::digest;
 use super::tree::Tree;
 use super::{Encoded, named};
 
-/// One way to encode a value.
+/// A serialization format for application values. The encoder tries these formats in order until it
+/// finds one that preserves the value and is small enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Encoding {
     /// MessagePack with names, which suits almost every value.
     MessagePack,
-    /// The same, but with each `Vec<u8>` as a byte string, which takes a third less space. It is
-    /// not the default, because only a reader that asks for a sequence gets one back.
+    /// Like `MessagePack`, but each `Vec<u8>` is written as a byte string, which takes a third less
+    /// space. This is not the default, because the byte string decodes as a sequence again only if
+    /// the type's `Deserialize` implementation explicitly asks for a sequence.
     PackedMessagePack,
     /// JSON, so that every value that round-trips through serde_json is supported by construction.
     Json,
     /// A [`Tree`], for values such as `Some(None)` that neither MessagePack nor JSON preserves.
     Tree,
-    /// Codec 1. It is the last resort, because without names the reader needs the identical type.
+    /// bincode (codec ID 1). This is the last resort, because it omits field names, so the receiver
+    /// must have exactly the same type definition.
     Positional,
 }
 
@@ -36,7 +39,8 @@ impl Encoding {
         Self::Positional,
     ];
 
-    /// Returns the byte that precedes a value in this encoding. Tag 2 is taken by log entries.
+    /// Returns the tag byte that precedes a value and identifies its encoding. No encoding has the
+    /// tag 2, which marks a log entry whose log ID and command are encoded separately.
     pub(super) const fn tag(self) -> u8 {
         match self {
             Self::MessagePack | Self::PackedMessagePack => 0,
@@ -56,7 +60,8 @@ impl Encoding {
         }
     }
 
-    /// Appends the encoding of `value` if it decodes to the same value, and otherwise nothing.
+    /// Appends the encoding of `value` to `into`, and checks that it decodes to the same value.
+    /// Returns the encoded size and the decoded value. On failure, nothing is appended.
     pub(super) fn encode_exactly<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
@@ -78,7 +83,8 @@ impl Encoding {
         encoded.inspect_err(|_| into.truncate(start))
     }
 
-    /// Appends the encoding of `value`. A failure may leave a part of it in `into`.
+    /// Appends the encoding of `value` to `into`. On failure, `into` may contain a partly encoded
+    /// value.
     fn encode<T: Serialize>(self, value: &T, into: &mut BytesMut) -> Result<(), CodecError> {
         match self {
             Self::MessagePack => named::encode(value, BytesMode::Normal, into),

@@ -38,9 +38,9 @@ const ALL_TYPES_SINCE: u16 = 5;
     reason = "a new encoding requires a new protocol version"
 )]
 pub enum ValueForm {
-    /// A tag, followed by the value with its field and variant names, usually in MessagePack. This
-    /// supports any type that round-trips through serde_json, and one end may have more fields than
-    /// the other.
+    /// The value with its field and variant names, preceded by a tag byte that identifies the
+    /// encoding (usually MessagePack). This supports any type that round-trips through serde_json.
+    /// The sender's and the receiver's versions of the type may differ by added fields.
     Named,
     /// bincode (codec ID 1), which identifies fields by their position instead of their name. This
     /// is the only format that protocol version 3 supports.
@@ -59,7 +59,8 @@ impl ValueForm {
         ValueEncoder::for_cluster(handle).form
     }
 
-    /// Returns an encoder that writes this form for a reader on the latest protocol version.
+    /// Returns an encoder for this format, assuming that the receiver uses the latest protocol
+    /// version.
     pub const fn encoder(self) -> ValueEncoder {
         ValueEncoder::new(self, PROTOCOL_VERSION)
     }
@@ -78,11 +79,13 @@ impl ValueForm {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueEncoder {
     form: ValueForm,
-    /// Whether the reader supports the encodings for values that MessagePack does not preserve.
+    /// Whether the receiver supports the JSON and `Tree` encodings. They are used for values that
+    /// would not round-trip through MessagePack.
     has_all_types: bool,
 }
 
-/// The size of an encoded value without its tag, and the value that the reader will decode.
+/// The result of encoding a value. It holds the encoded size in bytes, excluding the tag byte, and
+/// the value that the receiver will get when it decodes the bytes.
 type Encoded<T> = Result<(usize, T), CodecError>;
 
 impl ValueEncoder {
@@ -94,8 +97,8 @@ impl ValueEncoder {
         }
     }
 
-    /// Creates an encoder for the protocol version of the current or most recent link to `peer`. A
-    /// peer that was never linked is assumed to use the latest version.
+    /// Creates an encoder for the protocol version of the current or most recent link to `peer`. If
+    /// there has never been a link, the peer is assumed to use the latest version.
     pub fn for_peer(peer: &Peer) -> Self {
         Self::for_version(peer.version().unwrap_or(PROTOCOL_VERSION))
     }
@@ -118,18 +121,18 @@ impl ValueEncoder {
         self.form
     }
 
-    /// Appends the encoding of `value` to `into`. Returns its size in bytes, and the value that the
-    /// reader will decode.
+    /// Appends the encoding of `value` to `into`. Returns the encoded size in bytes, and the value
+    /// that the receiver will get when it decodes those bytes.
     ///
-    /// The two values are the same as far as their `Serialize` implementation shows. They may still
-    /// differ in a field that is never serialized, for example.
+    /// The returned value equals `value` in everything that its `Serialize` implementation writes.
+    /// The two may still differ in other ways, such as in a field that is never serialized.
     ///
-    /// If the encoding is longer than `bytes_max`, a more compact one is used where possible. A
-    /// size over `bytes_max` means that none is small enough.
+    /// If the encoding is longer than `bytes_max`, a more compact encoding is used where possible.
+    /// If no encoding is small enough, the returned size exceeds `bytes_max`.
     ///
     /// # Errors
     ///
-    /// Returns [`CodecError::Misread`] if the reader would not decode the same value, and
+    /// Returns [`CodecError::Misread`] if the receiver would not decode the same value, and
     /// [`CodecError::TooLong`] if the value is too large to decode at all. On failure, `into` keeps
     /// its original length.
     pub fn encode<T: Serialize + DeserializeOwned>(
@@ -167,7 +170,8 @@ impl ValueEncoder {
         best.map_err(|error| self.with_advice(error))
     }
 
-    /// Adds a remedy to the error for a value that the reader would not decode correctly.
+    /// Adds advice on how to fix the problem to a `CodecError::Misread`. Returns any other error
+    /// unchanged.
     #[cold]
     fn with_advice(self, mut error: CodecError) -> CodecError {
         if let CodecError::Misread { reason } = &mut error {
@@ -194,8 +198,8 @@ fn encode_tagged<T: Serialize + DeserializeOwned>(
 
 /// Appends the encoding of `value` to `into` and returns its size in bytes.
 ///
-/// This uses only the encodings that every reader of `form` supports. [`ValueEncoder`] supports
-/// more types if the reader uses protocol version 5.
+/// This uses only the encodings that are available in every protocol version that supports `form`.
+/// If the receiver is known to use protocol version 5, [`ValueEncoder`] can encode more types.
 ///
 /// # Errors
 ///
@@ -210,10 +214,10 @@ pub fn encode_value<T: Serialize + DeserializeOwned>(
     Ok(encoder.encode(value, bytes_max, into)?.0)
 }
 
-/// Returns the format of `bytes`, which must have been encoded with [`ValueForm::Named`] requested.
-/// The result can be [`ValueForm::Positional`], because the encoder falls back to that format for
-/// some values.
+/// Returns the format that the encoder actually used for `bytes`.
 ///
+/// The bytes must come from an encoder for [`ValueForm::Named`]. The result can still be
+/// [`ValueForm::Positional`], because the encoder falls back to that format for some values.
 /// Returns `None` if `bytes` does not start with a known format tag.
 pub fn written_form(bytes: &[u8]) -> Option<ValueForm> {
     Some(match Encoding::of_tag(*bytes.first()?)? {

@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 use super::super::codec::CodecError;
 use super::super::limits::VALUE_DEPTH_MAX;
 
-/// Appends the encoding of `value`, without a size limit. A failure may leave a part of it in
-/// `into`.
+/// Encodes `value` as MessagePack with field names and appends it to `into`, without a size limit.
+/// On failure, `into` may contain a partly encoded value.
 pub(super) fn encode<T: Serialize + ?Sized>(
     value: &T,
     bytes_mode: BytesMode,

@@ -1,6 +1,6 @@
 //! A value as a tree of serde's data model, which keeps both its names and its `Option` nesting.
 //!
-//! MessagePack and JSON encode `Some(None)` and `Some(())` like `None`. Codec 1 keeps them apart,
+//! MessagePack and JSON encode `Some(None)` and `Some(())` like `None`. bincode keeps them apart,
 //! but has no field names, so an application could not read its log after adding a field. A tree is
 //! larger and slower than either, and is only used for such values.
 
@@ -11,9 +11,11 @@ use serde::{Deserialize, Deserializer, Serialize, forward_to_deserialize_any, se
 
 use super::super::codec::CodecError;
 
-/// A value of any type. The variant names are part of the wire format (R19).
+/// Any serializable value, represented as a tree of serde's data types.
 ///
-/// Structs, enums and 128-bit integers have the same shape as in MessagePack.
+/// The names of this enum's variants are part of the wire format (protocol rule R19). Structs,
+/// enums and 128-bit integers have no variants of their own, and are represented as they are in
+/// MessagePack.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Tree {
     None,
@@ -27,7 +29,8 @@ pub(super) enum Tree {
     F64(f64),
     Str(String),
     Bytes(Bytes),
-    /// A sequence of `u8`, which would otherwise take six bytes for each element.
+    /// A sequence of `u8` values, stored as a byte string. As a `Seq`, it would take six bytes for
+    /// each element.
     U8Seq(Bytes),
     Seq(Vec<Self>),
     Map(Vec<(Self, Self)>),
@@ -62,7 +65,8 @@ impl Tree {
         }
     }
 
-    /// Wraps the contents of an enum variant in a map, under the variant's name.
+    /// Wraps `self`, the contents of an enum variant, in a map whose only key is the variant's
+    /// name. Returns `self` unchanged if `variant` is `None`.
     fn in_variant(self, variant: Option<&str>) -> Self {
         match variant {
             Some(variant) => Self::Map(vec![(Self::text(variant), self)]),
@@ -70,7 +74,8 @@ impl Tree {
         }
     }
 
-    /// Returns the bytes of a 128-bit integer.
+    /// Returns the contents of this value if it is a string of 16 bytes, which is how a 128-bit
+    /// integer is represented.
     fn wide(&self) -> Option<[u8; 16]> {
         match self {
             Self::Bytes(bytes) => bytes[..].try_into().ok(),
@@ -166,7 +171,8 @@ impl IntoDeserializer<'_, Error> for Tree {
 /// A serializer that returns a [`Tree`].
 struct Builder;
 
-/// The parts of an unfinished sequence or map, and the enum variant that contains it, if any.
+/// Collects the elements of a sequence or map while it is being serialized. If the sequence or map
+/// is the contents of an enum variant, this also holds the variant's name.
 #[derive(Default)]
 struct Parts {
     variant: Option<&'static str>,

@@ -37,9 +37,9 @@ pub(crate) struct SnapshotKeeper<C: RaftTypes, I: SnapshotIo> {
     group: GroupId,
     io: I,
     spawn: Spawn,
-    /// Limits how many snapshot requests may wait for the lock on `kept`.
+    /// Limits how many snapshot requests may wait for access to the stored data (the `kept` field).
     claims: Semaphore,
-    /// The sequence number of the newest transfer, which is the only transfer that may write. The
+    /// The sequence number of the newest transfer. Only that transfer may write snapshot data. The
     /// channel has a receiver only while a transfer is in progress.
     transfer: watch::Sender<u64>,
     kept: Arc<Mutex<Kept<C, I::Sink>>>,
@@ -200,8 +200,11 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
         async { answer.await.unwrap_or(Err(ReceiveError::Stopped)) }
     }
 
-    /// Locks the stored snapshot data on behalf of a request, and ends any transfer in progress.
-    /// Fails if the stored data belongs to a later leader than the leader in `claim`.
+    /// Locks the stored snapshot data for a request, and ends any transfer in progress. Fails if
+    /// the stored data came from a leader that was elected after the leader in `claim`.
+    ///
+    /// If `wanted` is `false`, data that was stored before a restart is discarded rather than
+    /// recovered.
     async fn turn(
         &self,
         claim: &Claim<C>,
@@ -226,8 +229,8 @@ impl<C: RaftTypes, I: SnapshotIo> SnapshotKeeper<C, I> {
     /// Verifies a partial snapshot that was stored before a restart, and returns the part that is
     /// intact. Verification hashes all of the stored data.
     ///
-    /// Discards the data and returns `None` if `wanted` is `false`, or if `claim` identifies a
-    /// different snapshot.
+    /// Discards the data and returns `None` if the caller does not want to resume from it (`wanted`
+    /// is `false`), or if `claim` identifies a different snapshot.
     async fn recover(
         &self,
         left: LeftPart<I::Sink>,
@@ -402,8 +405,8 @@ impl<C: RaftTypes, S: SnapshotSink> Kept<C, S> {
 }
 
 impl<C: RaftTypes, S: SnapshotSink> Partial<C, S> {
-    /// Stores and hashes one chunk of the snapshot. The chunk must be shorter than the interval, in
-    /// bytes, at which checkpoint hashes are stored.
+    /// Stores and hashes one chunk of the snapshot. The chunk must be shorter than the distance
+    /// between two checkpoints, because this method stores at most one checkpoint hash.
     async fn store(&mut self, bytes: &[u8]) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());

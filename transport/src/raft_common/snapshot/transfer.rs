@@ -34,7 +34,8 @@ pub(crate) struct Transfer<C: RaftTypes, I: SnapshotIo> {
 
 impl<C: RaftTypes, I: SnapshotIo> Transfer<C, I> {
     /// Creates a transfer for a snapshot of `length` bytes, of which the first `offset` bytes are
-    /// already stored. The transfer takes the group's newest sequence number.
+    /// already stored. The transfer records the group's current transfer sequence number, so that
+    /// it can detect when a newer transfer replaces it.
     pub(super) fn new(keeper: Arc<SnapshotKeeper<C, I>>, offset: u64, length: u64) -> Self {
         let newest = keeper.transfers();
         let number = *newest.borrow();

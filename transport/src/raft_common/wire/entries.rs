@@ -61,7 +61,8 @@ impl FrameLimits {
         self.entry_bytes.min(CODEC_INPUT_BYTES_MAX).min(room)
     }
 
-    /// Appends an entry or its command, and returns its size in bytes.
+    /// Encodes `value`, which is a log entry or just the command in an entry, and appends it to
+    /// `body`. Returns the encoded size in bytes.
     pub(crate) fn encode_value<T: Serialize + DeserializeOwned>(
         &self,
         value: &T,

@@ -35,7 +35,7 @@ use crate::task::yield_once;
 /// The result of waiting for the next request.
 pub(super) enum Next<C: RaftTypeConfig> {
     Request(AppendEntriesRequest<C>),
-    /// There was nothing to send for [`SESSION_IDLE`].
+    /// No request arrived within the timeout [`SESSION_IDLE`].
     Idle,
     /// There are no more requests.
     End,
@@ -88,9 +88,11 @@ where
         Next::Request(request)
     }
 
-    /// Waits briefly for new entries that can be sent with `request`, which has no entries. Returns
-    /// the latest request from openraft that can replace `request`, or `request` itself if no such
-    /// request arrives in time.
+    /// Delays `request`, which only updates the commit index, in case new entries can be sent with
+    /// it.
+    ///
+    /// If openraft soon creates requests that can replace `request` (see `next_with`), returns the
+    /// latest of them. Otherwise returns `request` itself.
     async fn with_entries(
         &mut self,
         mut request: AppendEntriesRequest<C>,

@@ -9,8 +9,8 @@ use serde_json::value::RawValue;
 
 use super::*;
 
-/// Asserts that `value` is encoded with `encoding` and decodes to itself, and that a peer on
-/// protocol version 4 gets either the same value or none.
+/// Asserts that the encoder chooses `encoding` for `value`, and that the bytes decode to the same
+/// value. For a peer on protocol version 4, the value must either round-trip or fail to encode.
 #[track_caller]
 fn uses<T: Serialize + DeserializeOwned + Debug>(encoding: Encoding, value: T) {
     let decoded =
@@ -49,7 +49,8 @@ impl<'de> Deserialize<'de> for Millis {
     }
 }
 
-/// Decodes a field that is present as `Some`, even if it is null.
+/// Deserializes an optional field as `Some` whenever the field is present, even if its value is
+/// null.
 pub(super) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
@@ -156,7 +157,8 @@ fn option_that_wraps_nothing_falls_back_to_a_tree() {
     );
 }
 
-/// The variants differ only in a type name or in the width of a number, which no encoding records.
+/// Encoding fails if a value would decode as a different variant of an untagged enum. The variants
+/// in this test differ only in a type name or an integer width, which no encoding records.
 #[test]
 fn value_that_no_encoding_preserves_is_refused() {
     #[derive(Serialize, Deserialize)]
@@ -183,7 +185,8 @@ fn value_that_no_encoding_preserves_is_refused() {
     }
 }
 
-/// With a length of 3 MiB, the bytes fit the limit only as a byte string.
+/// A large `Vec<u8>` is still encoded with field names, so a version of the type with an added
+/// field can decode it. The 3 MiB vector fits in the 4 MiB limit only as a MessagePack byte string.
 #[test]
 fn large_byte_vector_is_decoded_after_a_field_is_added() {
     #[derive(Serialize, Deserialize)]
@@ -221,7 +224,8 @@ fn value_is_refused_only_above_the_limit_of_the_decoder() {
     assert!(matches!(past, Err(CodecError::TooLong { .. })), "{past:?}");
 }
 
-/// R19: these bytes are stored in logs, so later releases must be able to read them.
+/// Protocol rule R19: the fallback encodings produce the expected bytes. These bytes are stored in
+/// logs, so later releases must be able to read them.
 #[test]
 fn fallbacks_have_golden_bytes() {
     assert_eq!(
@@ -250,7 +254,8 @@ fn fallbacks_have_golden_bytes() {
     assert_eq!(value, decode_value(ValueForm::Named, golden).unwrap());
 }
 
-/// A peer cannot overflow the stack with either fallback.
+/// Deeply nested input is rejected in both the JSON and the `Tree` encoding, so that a peer cannot
+/// overflow the stack.
 #[test]
 fn deeply_nested_input_is_refused() {
     let json = [&[Encoding::Json.tag()][..], &[b'['; 100_000]].concat();

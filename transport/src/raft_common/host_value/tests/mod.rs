@@ -15,7 +15,8 @@ use serde_json::json;
 use super::*;
 use crate::raft_common::limits::{CODEC_INPUT_BYTES_MAX, VALUE_DEPTH_MAX};
 
-/// Encodes `value` for a reader on the latest protocol version, unlike the public function.
+/// Encodes `value` for a receiver on the latest protocol version. In contrast, the public
+/// `encode_value` function uses only the encodings that protocol version 4 supports.
 fn encode_value<T: Serialize + DeserializeOwned>(
     value: &T,
     form: ValueForm,
@@ -197,7 +198,8 @@ fn value_that_would_be_misread_positionally_is_refused() {
     assert!(bytes.is_empty());
 }
 
-/// Protocol version 4 has only MessagePack, which encodes `Some(None)` and `None` identically.
+/// MessagePack encodes `Some(None)` and `None` identically, and protocol version 4 has no other
+/// encoding with field names. `Some(None)` is therefore encoded with bincode in that version.
 #[test]
 fn nested_option_falls_back_to_the_positional_encoding_in_version_4() {
     let encoder = ValueEncoder::for_version(4);
@@ -215,7 +217,8 @@ fn nested_option_falls_back_to_the_positional_encoding_in_version_4() {
     assert!(matches!(refused, Err(CodecError::Misread { .. })));
 }
 
-/// A value can be much larger with names. One that fit in the positional encoding must still fit.
+/// Encoding a value with field names can make it much larger. If that exceeds the size limit, a
+/// smaller encoding is used, so any value that fits with bincode can still be sent.
 #[test]
 fn value_over_the_limit_falls_back_to_a_smaller_encoding() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]

@@ -47,7 +47,8 @@ enum Shape {
 
 type Inner = Box<Shape>;
 
-/// Variants that formats confuse with each other in different ways.
+/// An untagged enum whose variants are easily mistaken for one another when they are decoded. Which
+/// variants are confused depends on the encoding.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Scalar {
@@ -150,7 +151,8 @@ fn shape() -> impl Strategy<Value = Shape> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
-    /// R19: in every protocol version and under any size limit, a value round-trips or is refused.
+    /// Protocol rule R19: encoding a value either fails or produces bytes that decode to the same
+    /// value. This holds for every protocol version and any size limit.
     #[test]
     fn no_value_is_decoded_as_another(value in shape(), bytes_max in 0_usize..300) {
         for (version, last_tag) in [(3, u8::MAX), (4, POSITIONAL), (5, Encoding::Tree.tag())] {
@@ -165,7 +167,8 @@ proptest! {
         }
     }
 
-    /// R19: such a value also keeps its names, so a later version of its type can decode it.
+    /// Protocol rule R19: any value that round-trips through JSON can be encoded. It is encoded
+    /// with its field names, so a later version of its type can decode it.
     #[test]
     fn value_that_round_trips_through_json_is_accepted(value in shape()) {
         let json = serde_json::to_vec(&value).and_then(|json| serde_json::from_slice(&json));
