@@ -108,7 +108,8 @@ close_codes! {
     StaleIncarnation = 0x131, Fatal, "STALE_INCARNATION";
     /// The peer presented the local node's own identity.
     SelfId = 0x132, Fatal, "SELF_ID";
-    /// The peer is still checking another new connection with this node's ID. Try again later.
+    /// The peer is still deciding whether to admit another connection that uses this node's ID. Try
+    /// again later.
     Busy = 0x133, RetryAfter, "BUSY";
     /// There are too many handshakes in progress, or the link has too much data buffered.
     Overloaded = 0x140, RetryAfter, "OVERLOADED";

@@ -38,11 +38,12 @@ pub struct TransportConfig {
     /// The maximum number of concurrent dials across all peers (default 32). Further dials wait.
     /// The default matches the number of handshakes that a node accepts without address validation.
     pub dials_max: usize,
-    /// How long a link may stay unused before it is closed (default 5 minutes, at most one day). A
-    /// link is unused while it carries no calls, and is closed by the node that dialled it. The
-    /// timeout applies only to peers that are dialled on demand
+    /// How long a link may carry no calls before the node that dialled it closes it (default 5
+    /// minutes, at most one day). `None` keeps all links open.
+    ///
+    /// The timeout applies only to peers that are dialled on demand
     /// ([`Dial::ByNeed`](crate::Dial::ByNeed)). The close may be delayed by up to a quarter of the
-    /// timeout. `None` keeps all links open.
+    /// timeout.
     pub idle_link_timeout: Option<Duration>,
     /// Whether a link stays open when the node that dialled it changes its address (default
     /// `false`). This is QUIC connection migration.
@@ -168,8 +169,11 @@ pub struct TransportConfig {
     /// 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
     /// The maximum number of snapshots that this node sends concurrently (default 8). Further
-    /// snapshots wait for up to `snapshot_stall_limit`. A snapshot no longer counts towards this
-    /// limit once the receiver has been installing it for half of `snapshot_stall_limit`.
+    /// snapshots wait for up to `snapshot_stall_limit`.
+    ///
+    /// A slow installation does not block other snapshots. If the receiver has all the data and is
+    /// still installing it after half of `snapshot_stall_limit`, that snapshot stops counting
+    /// towards this limit.
     pub snapshots_sent_max: usize,
     /// The size in bytes to request for each of the socket's send and receive buffers (default 4
     /// MiB). If the kernel grants less, the transport raises
@@ -197,13 +201,15 @@ pub struct TransportConfig {
 pub enum Congestion {
     /// CUBIC (RFC 9438), with an upper and a lower bound on the congestion window.
     ///
-    /// The upper bound limits data in flight to the path's capacity plus a queue of about 2 ms (3
-    /// ms at a round-trip time of 100 ms, and 0.5 ms below 2 ms). This keeps heartbeats from
-    /// waiting behind bulk data, but can slow a snapshot by up to a third.
+    /// The upper bound limits the data in flight so that it queues on the network path for only
+    /// about 2 ms. The allowed queueing delay is 3 ms if the round-trip time is 100 ms, and 0.5 ms
+    /// if the round-trip time is below 2 ms. This keeps heartbeats from waiting behind bulk data,
+    /// but can slow a snapshot by up to a third.
     ///
     /// The lower bound keeps the window at `initial_window_bytes` or more as long as fewer than one
-    /// packet in 17 is lost. Without it, a 100 ms path with 1% loss would leave all groups sharing
-    /// about a dozen packets, which delays even the commits that lose no packet.
+    /// packet in 17 is lost. Without this bound, a 100 ms path with 1% loss would shrink the window
+    /// to about a dozen packets for all groups together. Every commit would then be delayed, even
+    /// if none of its own packets were lost.
     #[default]
     Cubic,
     /// quinn's experimental BBR implementation, unmodified.

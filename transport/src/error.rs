@@ -14,8 +14,8 @@ use crate::{GroupId, Refusal};
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// Nothing was sent, because the peer is down or unknown, has refused the connection, or its
-    /// send queue is full. Back off before retrying.
+    /// The call was not sent. The peer is down, is unknown or has refused the connection, or the
+    /// local send queue for that peer is full. Back off before retrying.
     #[error(
         "node {peer} is unreachable for group {group}{}: {reason}",
         at(address)

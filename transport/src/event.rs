@@ -404,7 +404,8 @@ impl Event {
         }
     }
 
-    /// Returns which side refused and why, or `None` if the event is not a refusal.
+    /// Returns the metric labels for a refused connection: the side that refused (`us` or `peer`)
+    /// and the reason. Returns `None` for any other event.
     const fn refusal(&self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Refused { code, .. } => Some(("us", code.label())),

@@ -87,10 +87,10 @@ impl TransportHandle {
         &self.local.roster
     }
 
-    /// Returns the lowest protocol version in use among the cluster's nodes, as far as this node
-    /// knows. This includes versions that this node saw before its last restart. Data that every
-    /// node must be able to read has to be encodable in the returned version. This method is
-    /// lock-free.
+    /// Returns the lowest protocol version that any node of the cluster uses, as far as this node
+    /// knows. Use it to choose an encoding for data that every node must be able to read.
+    ///
+    /// The peers' versions are remembered across restarts of this node. This method is lock-free.
     pub fn lowest_version(&self) -> u16 {
         self.local.lowest_version.load(Ordering::Acquire)
     }
@@ -250,11 +250,11 @@ impl TransportHandle {
         self.local.cluster_uid()
     }
 
-    /// Returns a receiver for the ID of another cluster that lists this node, or `None` if no such
-    /// cluster has been seen.
+    /// Returns a watch channel that reports whether a different cluster considers this node a
+    /// member. The value is that cluster's ID, or `None` if no such cluster has been seen.
     ///
-    /// The value is set whenever a peer dials this node by its ID, with a valid certificate but
-    /// another cluster ID, and is refused with `WRONG_CLUSTER`.
+    /// The value is set whenever a peer with a valid certificate dials this node by its node ID,
+    /// but sends a different cluster ID. That peer is refused with `WRONG_CLUSTER`.
     pub fn expected_by(&self) -> watch::Receiver<Option<u128>> {
         self.local.expected_by.subscribe()
     }
@@ -334,11 +334,11 @@ impl TransportHandle {
         }
     }
 
-    /// Allows a peer to connect after being restored from a backup. The operator must ensure that
-    /// no newer incarnation of the peer is running.
+    /// Allows a peer that was restored from a backup to connect again. The operator must ensure
+    /// that no newer incarnation of the peer is running.
     ///
-    /// The peer is admitted only once it [knows that it is behind](Self::restore_state), so it may
-    /// be refused one more time.
+    /// The peer is admitted only once it [knows that it was restored](Self::restore_state). A peer
+    /// learns that by being refused, so it may be refused one more time after this call.
     pub fn forget_peer(&self, node: NodeId) {
         self.local.forget_incarnation(node);
         if let Some(peer) = self.local.known_peer(node) {
@@ -346,20 +346,23 @@ impl TransportHandle {
         }
     }
 
-    /// Returns a receiver that shows whether this node runs on an older copy of its data directory.
+    /// Returns a watch channel that shows whether this node runs on an older copy of its data
+    /// directory, such as a restored backup.
     ///
-    /// The transport only reports this. In a cluster of the manager, a node that is behind does not
-    /// vote until it has caught up. Other applications have to ensure that themselves.
+    /// Such a node must not vote until it has caught up, but the transport does not enforce that.
+    /// Quicraft's group manager does. An application that does not use the manager must enforce the
+    /// rule itself.
     pub fn restore_state(&self) -> watch::Receiver<RestoreState> {
         self.local.restore.state.subscribe()
     }
 
-    /// Declares that this node is no longer [behind](RestoreState::Behind). Does nothing if it was
-    /// not.
+    /// Declares that this node has caught up after being restored from a backup. Does nothing
+    /// unless the node is in the [`Behind`](RestoreState::Behind) state.
     ///
-    /// The manager calls this once all groups have caught up. Call it yourself only if they cannot,
-    /// because the other voters do not form a majority. The node then votes with the data that it
-    /// has, so **writes that it acknowledged after the copy was taken may be lost**.
+    /// Quicraft's group manager calls this once all groups on this node have caught up. Call it
+    /// yourself only if a group cannot catch up because its other voters do not form a majority.
+    /// This node then votes with the data that it has, so **writes that it acknowledged after the
+    /// backup was taken may be lost**.
     pub fn finish_restore(&self) {
         self.local.finish_restore();
     }

@@ -62,7 +62,8 @@ pub struct Incarnation {
     epoch: u64,
     secret: [u8; 32],
     cluster_uid: u128,
-    /// The lineage as it was at the start. The transport keeps its own copy up to date.
+    /// The history of this node's and its peers' incarnations, as of startup. This field is never
+    /// updated, because the transport works on its own copy.
     pub(crate) lineage: Lineage,
     folder: Option<PathBuf>,
     /// The directory lock, held for as long as this incarnation owns the directory.
@@ -92,9 +93,10 @@ impl Incarnation {
     /// therefore durable before any socket is bound.
     ///
     /// The directory is created if necessary, and a new directory starts at epoch 1. Do not lose
-    /// it or replace it with an older copy: peers that have met an incarnation that the directory
-    /// lacks refuse the node with `STALE_INCARNATION`, until they are told to
-    /// [forget](crate::TransportHandle::forget_peer) it.
+    /// the directory or replace it with an older copy. Peers remember the last incarnation that
+    /// they saw, and refuse the node with `STALE_INCARNATION` if its directory has no record of
+    /// that incarnation. The refusals continue until the peers are told to
+    /// [forget](crate::TransportHandle::forget_peer) the node.
     ///
     /// # Errors
     ///
@@ -227,7 +229,8 @@ fn parse<T>(
     parsed.map(Some)
 }
 
-/// Reads the stored lineage. A damaged file counts as missing, which causes no refusal.
+/// Reads the stored history of incarnations. A missing or damaged file yields an empty history,
+/// which does not cause any connection to be refused.
 fn read_lineage(path: &Path) -> Result<Lineage, IncarnationError> {
     let Some(bytes) = found(fs::read(path), "read", path)? else {
         return Ok(Lineage::default());

@@ -31,8 +31,9 @@ pub const ENTRY_BYTES_MAX: usize = 4 * MIB;
 /// future additions. A larger message closes the connection with `BAD_HELLO`.
 pub const HELLO_BYTES_MAX: usize = 4 * KIB;
 
-/// The number of earlier incarnations that a node lists in a handshake. A peer that has missed more
-/// starts than this cannot detect a restored copy. The list takes 256 bytes, so that a handshake
+/// Maximum number of its earlier incarnations that a node lists in a handshake. Peers use the list
+/// to detect that the node was restored from a backup. Detection fails if the node has restarted
+/// more often than this without connecting to the peer. The list takes 256 bytes, so a handshake
 /// message still fits in one packet.
 pub const ANCESTORS_MAX: usize = 32;
 
@@ -53,8 +54,8 @@ pub const LINK_WINDOW_BYTES: usize = 32 * MIB;
 /// is closed with `OVERLOADED`.
 ///
 /// The limit is twice the link's flow control window, because a correct peer can have slightly more
-/// than one window in flight. The reason is that the largest bodies count for less than their full
-/// size against the sender's byte budgets.
+/// than one window in flight. That happens when a body is larger than the sender's limit on bytes
+/// in flight for its lane, because such a body is still sent.
 pub const UNFINISHED_BYTES_MAX: usize = 2 * LINK_WINDOW_BYTES;
 
 /// The receive window of a single stream (8 MiB). It is smaller than the window of the whole link,
@@ -65,9 +66,10 @@ pub const STREAM_WINDOW_BYTES: usize = 8 * MIB;
 pub const UNPROVEN_WINDOW_BYTES: usize = 64 * KIB;
 
 /// Maximum bytes of unacknowledged append requests on a link. At the limit, the Append lane stops
-/// taking requests from openraft until acknowledgements arrive. The limit is 256 KiB more than one
-/// append stream may use, so that a group with an unresponsive follower leaves room for other
-/// groups.
+/// taking requests from openraft until acknowledgements arrive.
+///
+/// A single append stream may use all but 256 KiB of this amount. The remainder lets other groups
+/// keep replicating while one group's follower is unresponsive.
 pub const APPEND_BUDGET_BYTES: usize = 16 * MIB + 256 * KIB;
 
 /// Maximum total size in bytes of the calls in flight on a link. At the limit, a new call waits for
@@ -121,9 +123,9 @@ pub const CONTROL_QUEUE_FRAMES_MAX: usize = 16_384;
 /// bytes.
 pub const CONTROL_QUEUE_BYTES_MAX: usize = 4 * MIB;
 
-/// Maximum number of calls that may be waiting for a response on a link's Control lane. The same
-/// limit applies to the Call lane's shared stream, although that lane also has a lower limit. At
-/// the limit, a call fails immediately with `LaneFull`.
+/// Maximum number of calls that may be waiting for a response on a link's Control lane. At the
+/// limit, a call fails immediately with `LaneFull`. The limit also applies to the stream that small
+/// calls share on the Call lane, but that lane's own limit on calls in flight is lower.
 ///
 /// The value is four times [`CONTROL_QUEUE_FRAMES_MAX`]. It must be a power of two, because the low
 /// bits of a call's ID hold the call's index in the table of pending calls.
@@ -179,7 +181,8 @@ pub const CALL_WRITE_FRAMES_MAX: usize = 256;
 
 /// Maximum number of incoming calls that have been read but whose responses have not been written.
 /// At the limit, no more calls are read, so a peer that does not read its responses stalls only
-/// itself. It allows for the maximum number of running calls plus as many queued responses.
+/// itself. The value is twice the limit on running calls, which leaves room for an equal number of
+/// queued responses.
 pub const CALL_ANSWERS_MAX: usize = 2 * CALLS_IN_FLIGHT_MAX;
 
 /// The timeout for a call that specifies no deadline (60 s). When it expires, the handler is
@@ -222,8 +225,10 @@ pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 // --- Snapshot lane ------------------------------------------------------------------------------
 
 /// Maximum number of concurrent snapshot transfers on a link, in each direction. Further transfers
-/// wait for a free slot until their stall timeout expires. A transfer no longer counts towards this
-/// limit once the receiver has been installing the snapshot for half of the stall timeout.
+/// wait for a free slot until their stall timeout expires.
+///
+/// If the receiver has all of a snapshot's data and is still installing it after half of the stall
+/// timeout, the transfer gives up its slot.
 pub const SNAPSHOT_STREAMS_MAX: usize = 4;
 
 /// The size in bytes of each write during a snapshot transfer. It equals the number of bytes that
@@ -308,9 +313,10 @@ pub const CREDENTIAL_FILES_POLL: Duration = Duration::from_millis(500);
 /// a random time within it.
 pub const RENEWAL_SPREAD: Duration = Duration::from_secs(5);
 
-/// How long to keep using a link after the peer sends `Done` on it, to give a replacement
-/// connection time to complete its handshake. The peer sends `Done` together with the last
-/// handshake message of the new connection, so the delay only has to allow for packet loss.
+/// How long to keep using a link after the peer announces with `Done` that it has finished using
+/// the link. This gives a replacement connection time to complete its handshake. The delay only has
+/// to allow for packet loss, because the peer sends `Done` at the same time as the replacement's
+/// last handshake message.
 pub const HANDOVER_LIMIT: Duration = Duration::from_secs(1);
 
 /// Maximum number of draining connections to one peer. If the limit is exceeded, the oldest

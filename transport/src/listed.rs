@@ -18,7 +18,8 @@ use crate::{PeerAddress, RosterEntry};
 /// such address can prolong a dial by up to [`dial_limit`](crate::TransportConfig::dial_limit).
 const REMEMBERED_MAX: usize = 4;
 
-/// A roster entry, together with where its addresses came from.
+/// A roster entry that distinguishes explicitly set addresses from possibly outdated fallback
+/// addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listed {
     /// The entry, with its addresses in dial order.
@@ -44,7 +45,8 @@ impl Listed {
         &self.entry
     }
 
-    /// Returns whether `entry` matches the current explicit addresses, pin and dial mode.
+    /// Returns whether `entry` has the same pinned key, dial policy and explicitly set addresses as
+    /// this entry. Fallback addresses are ignored.
     pub(crate) fn says(&self, entry: &RosterEntry) -> bool {
         let known = &self.entry;
         self.entry.addresses[..self.explicit] == entry.addresses

@@ -18,8 +18,8 @@ use crate::listed::Listed;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum Dial {
-    /// Dial immediately, and again whenever the link is lost. Use this for nodes that share a
-    /// group.
+    /// Dial immediately, and again whenever the link is lost. Use this for nodes that are in a Raft
+    /// group with this node.
     #[default]
     Eager,
     /// Dial on the first call, and stay connected while a Raft client for the node exists. An
@@ -163,9 +163,10 @@ impl Roster {
         self.update(node, addresses, Listed::learn)
     }
 
-    /// Records possibly outdated addresses for a node, such as those from a membership, stored
-    /// state or another node. They are tried after the addresses from [`insert`](Roster::insert)
-    /// and [`learn`](Roster::learn). The rest of the node's entry is unchanged.
+    /// Records fallback addresses for a node. Use this for addresses that may be outdated, such as
+    /// those from a Raft membership configuration, from stored state or from another node. They are
+    /// tried after the addresses from [`insert`](Roster::insert) and [`learn`](Roster::learn). The
+    /// rest of the node's entry is unchanged.
     ///
     /// # Errors
     ///

@@ -19,7 +19,7 @@ pub enum Learned {
     Listed,
     /// A name in the roster resolved to the address during the last dial.
     Resolved,
-    /// The peer's last incoming link came from the address.
+    /// The peer dialled from this address when it last established a link.
     Linked,
 }
 

@@ -19,21 +19,24 @@ use crate::close::CloseCode;
 use crate::frame::Introduction;
 use crate::limits::ANCESTORS_MAX;
 
-/// The first protocol version in which a node reports that it was restored.
+/// The first protocol version whose handshake can report that a node was restored from a backup.
 const REPORTS_RESTORE: u16 = 5;
 
-/// The placeholder for the boot ID of an unknown ancestor.
+/// The value that stands in for the boot ID of an earlier incarnation if that boot ID is unknown.
 const UNKNOWN: u64 = 0;
 
-/// A node's own recent incarnations, and the last one that it admitted of each peer.
+/// The history used to detect a node that was restored from a backup. It holds this node's recent
+/// incarnations and, for each peer, the incarnation that this node admitted most recently.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lineage {
     epoch: u64,
-    /// The short boot IDs of this incarnation and its ancestors, newest first.
+    /// The low 64 bits of the boot IDs of this incarnation and the earlier ones, newest first.
     boots: Vec<u64>,
-    /// Whether a peer has refused this node as outdated, and the node has not caught up since.
+    /// Whether this node still has to catch up after a restore. This is set when a peer refuses the
+    /// node for running on an older copy of its data directory.
     pub(crate) behind: bool,
-    /// Has one entry for each node that was ever admitted.
+    /// The most recently admitted incarnation of each peer. The map has one entry for each node
+    /// that was ever admitted.
     peers: BTreeMap<NodeId, Admitted>,
 }
 
@@ -42,9 +45,10 @@ pub(crate) struct Lineage {
 struct Admitted {
     epoch: u64,
     boot: u64,
-    /// Whether the peer had a cluster ID.
+    /// Whether the peer had stored a cluster ID when it was admitted.
     registered: bool,
-    /// Whether an operator has allowed the peer to connect from an older copy.
+    /// Whether an operator has called `forget_peer`, which allows the peer to connect with an older
+    /// copy of its data directory.
     forgotten: bool,
 }
 
@@ -53,14 +57,18 @@ fn short(boot: u128) -> u64 {
     u64::try_from(boot & u128::from(u64::MAX)).unwrap_or(UNKNOWN)
 }
 
-/// Returns whether the rule applies to a peer. Within a cluster, a node without a cluster ID is new
-/// or has lost its disk, and it needs a link to find out which.
+/// Returns whether to check a peer for an outdated data directory. `own_uid` is this node's cluster
+/// ID, and `registered` is whether the peer has a cluster ID.
+///
+/// Once this node has a cluster ID, peers without one are exempt. Such a peer is either new or has
+/// lost its disk, and it needs a link to find out which.
 const fn applies(own_uid: u128, registered: bool) -> bool {
     own_uid == 0 || registered
 }
 
 impl Admitted {
-    /// Returns whether `peer` may be this incarnation or one of its descendants.
+    /// Returns whether `peer` could be this recorded incarnation, or a later start from the same
+    /// data directory. An unknown boot ID in the peer's history counts as a match.
     fn may_precede(&self, peer: &Introduction) -> bool {
         let Some(starts) = peer.epoch.checked_sub(self.epoch) else {
             return false;
@@ -72,7 +80,8 @@ impl Admitted {
 }
 
 impl Lineage {
-    /// Returns the lineage of a new incarnation, given the one that was stored last.
+    /// Updates the history that was loaded from disk for a new start with the given epoch and boot
+    /// ID.
     pub(crate) fn next(mut self, epoch: u64, boot: u128) -> Self {
         let stored = |epoch: u64| {
             let at = usize::try_from(self.epoch.checked_sub(epoch)?).ok()?;
@@ -89,16 +98,17 @@ impl Lineage {
         self
     }
 
-    /// Returns the short boot IDs of the earlier incarnations, newest first.
+    /// Returns the low 64 bits of the boot IDs of this node's earlier incarnations, newest first.
     pub(crate) fn ancestors(&self) -> Vec<u64> {
         self.boots.iter().skip(1).copied().collect()
     }
 
-    /// Checks that `peer` descends from the incarnation that was admitted last. `version` is the
+    /// Checks that `peer` is not running on an older copy of its data directory. The peer's history
+    /// must include the incarnation that this node admitted most recently. `version` is the
     /// negotiated protocol version.
     ///
-    /// A forgotten peer is still refused until it reports that it was restored, because the refusal
-    /// is what informs it.
+    /// Even after an operator has called `forget_peer`, an outdated peer is refused until its
+    /// handshake reports the restore. Being refused is how the peer learns that it was restored.
     pub(crate) fn check(
         &self,
         own_uid: u128,
@@ -121,7 +131,8 @@ impl Lineage {
         Err(AdmissionRefusal::new(CloseCode::StaleIncarnation, detail))
     }
 
-    /// Records that `peer` was admitted. Returns whether the lineage has changed.
+    /// Records the incarnation with which `peer` was admitted. Returns whether the history has
+    /// changed and needs to be written to disk.
     pub(crate) fn admit(&mut self, own_uid: u128, peer: &Introduction) -> bool {
         let admitted = Admitted {
             epoch: peer.epoch,
@@ -138,15 +149,16 @@ impl Lineage {
         }
     }
 
-    /// Allows `node` to connect from an older copy, until it is next admitted.
+    /// Allows `node` to connect with an older copy of its data directory. The permission ends the
+    /// next time the node is admitted.
     pub(crate) fn forget(&mut self, node: NodeId) {
         if let Some(last) = self.peers.get_mut(&node) {
             last.forgotten = true;
         }
     }
 
-    /// Serializes the lineage: a line with the epoch, `behind` and the boot IDs, then one line for
-    /// each peer.
+    /// Serializes the history as text. The first line holds this node's epoch, `behind` flag and
+    /// boot IDs. Each further line describes one peer.
     pub(crate) fn text(&self) -> String {
         let line = |numbers: &[u64]| {
             let words: Vec<_> = numbers.iter().map(u64::to_string).collect();
@@ -196,7 +208,7 @@ mod tests {
 
     const UID: u128 = 7;
 
-    /// Returns the lineage after one start for each of `boots`.
+    /// Simulates one restart for each boot ID in `boots`, and returns the resulting history.
     fn started(from: &Lineage, boots: impl IntoIterator<Item = u128>) -> Lineage {
         boots.into_iter().fold(from.clone(), |before, boot| {
             let epoch = before.epoch + 1;
@@ -223,7 +235,8 @@ mod tests {
         }
     }
 
-    /// Returns the lineage of a backup, and that of a peer which has met a later incarnation.
+    /// Returns two histories. The first is an old backup of a node. The second belongs to a peer
+    /// that has admitted a later incarnation of that node.
     fn backup_and_peer() -> (Lineage, Lineage) {
         let backup = started(&Lineage::default(), [1]);
         let mut peer = started(&Lineage::default(), [9]);
@@ -231,7 +244,9 @@ mod tests {
         (backup, peer)
     }
 
-    /// A10: restarting the copy does not help, for as long as its ancestors reach back far enough.
+    /// Protocol rule A10: a node restored from a backup is still refused after repeated restarts.
+    /// The restore goes undetected only once the node's list of earlier boot IDs no longer reaches
+    /// back to the epoch that the peer recorded.
     #[test]
     fn copy_is_refused_up_to_the_limit_of_ancestors() {
         let (backup, peer) = backup_and_peer();
@@ -244,7 +259,9 @@ mod tests {
         assert!(!refused(ANCESTORS_MAX + 3));
     }
 
-    /// A10: a node that cannot report a restore is admitted as soon as it is forgotten.
+    /// Protocol rule A10: after `forget_peer`, a restored node is admitted once its handshake
+    /// reports the restore. A node whose protocol version cannot report a restore is admitted
+    /// immediately.
     #[test]
     fn forgotten_copy_is_admitted_once_it_knows_that_it_was_restored() {
         let (backup, mut peer) = backup_and_peer();
@@ -262,7 +279,9 @@ mod tests {
         assert!(peer.check(UID, &copy, 5).is_err(), "a second restore");
     }
 
-    /// A10: a start with an unmounted volume must not lock out the real directory.
+    /// Protocol rule A10: a node that starts with an empty data directory, for example because a
+    /// volume is not mounted, is not recorded. Otherwise it would be refused when it returns with
+    /// its real directory.
     #[test]
     fn node_without_a_cluster_id_is_admitted_and_not_recorded() {
         let (_, mut peer) = backup_and_peer();
@@ -297,8 +316,9 @@ mod tests {
     }
 
     proptest! {
-        /// A10: each start may store its boot ID or not (an older release, or a crash), and may
-        /// meet the peer or not.
+        /// Protocol rule A10: a node that keeps its data directory is never mistaken for a restored
+        /// copy. This holds even if some starts do not connect to the peer, or do not store their
+        /// boot ID (because of an older release or a crash).
         #[test]
         fn node_that_keeps_its_directory_is_never_refused(
             starts in proptest::collection::vec(any::<(bool, bool)>(), 0..100),

@@ -64,12 +64,12 @@ pub struct LocalFacts {
     pub cluster_uid: u128,
     /// The protocol versions that this node supports.
     pub versions: Versions,
-    /// The ID of the codec that this node uses at the protocol version being compared. That version
-    /// is the peer's lowest version when checking a `Hello`, and the negotiated version when
-    /// checking a `Welcome`.
+    /// The ID of the codec that the peer must match. The codec depends on the protocol version. For
+    /// a `Hello`, this is the local codec for the peer's lowest version. For a `Welcome`, it is the
+    /// local codec for the negotiated version.
     pub codec: u8,
-    /// The version of the Raft message format that this node uses at the protocol version being
-    /// compared (see `codec`).
+    /// The version of the Raft message format that the peer must match. It is selected by protocol
+    /// version in the same way as `codec`.
     pub raft_wire: u16,
 }
 

@@ -73,8 +73,8 @@ impl ConnectionState {
     }
 }
 
-/// Handlers for the events that affect dialling. Each handler ignores its event in any state that
-/// the handler does not explicitly match.
+/// Handlers for the events that affect dialling. Each handler acts only in the states that it
+/// lists, and does nothing in any other state.
 impl ConnectionStateMachine {
     pub(super) fn wanted(&mut self) {
         // Dial regardless of ID order, because the peer may have no reason to dial.

@@ -7,8 +7,10 @@ use tokio::time::Instant;
 use crate::admission::ConnectionId;
 use crate::close::CloseCode;
 
-/// An input to the connection state machine. Checking and adopting a new connection are methods of
-/// the state machine instead of events, because their callers need a result.
+/// An input to the state machine that manages the connections to one peer.
+///
+/// There are no events for checking a new connection or making it the link. Those operations are
+/// methods of the state machine, because their callers need a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ConnectionEvent {
     /// A call needs a link to the peer.
@@ -76,8 +78,8 @@ pub enum DialEnd {
 pub enum DialError {
     /// The peer did not respond, or the path failed.
     Retry,
-    /// The peer refused the dial in favour of another connection with a higher rank. If that
-    /// connection is still alive, its handshake will reach this node soon.
+    /// The peer refused the dial because another connection between the two nodes takes priority.
+    /// If that other connection is still alive, this node will soon see its handshake.
     Superseded,
     /// The peer asked this node to wait for the given duration before dialling again.
     RetryAfter(Duration),

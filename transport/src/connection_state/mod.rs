@@ -109,8 +109,8 @@ pub struct ConnectionStateMachine {
     /// when the current dial may be using credentials that have since been replaced.
     again: bool,
     drains: Vec<Drain>,
-    /// The time at which to start draining the link if no new connection has replaced it by then.
-    /// This is set when the peer sends `Done` on the link.
+    /// The deadline for a replacement connection to arrive after the peer has sent `Done` on the
+    /// link. If no replacement has arrived by then, the link starts draining anyway.
     handover: Option<Instant>,
     /// Whether this node dialled the link.
     dialled: bool,

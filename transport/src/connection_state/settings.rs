@@ -23,8 +23,8 @@ pub struct ConnectionSettings {
     pub idle: Option<Duration>,
     /// How long a draining connection may stay open for its in-flight calls to finish.
     pub drain: Duration,
-    /// How long to keep using a link after the peer sends `Done` on it. This gives a replacement
-    /// connection time to complete its handshake.
+    /// How long to keep using a link after the peer announces with `Done` that it has finished
+    /// using the link. This gives a replacement connection time to complete its handshake.
     pub handover: Duration,
     /// The delay between two dials of a peer that has sent a fatal close code.
     pub parked: Duration,

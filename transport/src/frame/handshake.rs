@@ -14,8 +14,10 @@ const MAGIC: [u8; 4] = *b"QCFT";
 pub(crate) const HANDSHAKE_PREFIX_BYTES: usize = 8;
 
 /// The exclusive upper bound for a generation (dial sequence number). No real node dials this
-/// often. A peer that started this high could reach `u64::MAX`, and no later dial could then take
-/// priority over its connection.
+/// often.
+///
+/// Without the bound, a peer could push the generation up to `u64::MAX`. No later dial could then
+/// replace that peer's connection, because the higher generation wins.
 const GENERATION_END: u64 = 1 << 63;
 
 /// The handshake message kinds and their numbers on the wire.
@@ -93,10 +95,12 @@ pub struct Introduction {
     pub entry_bytes_max: u32,
     /// The release number of the sender's application, or 0 if it has not set one.
     pub release: u64,
-    /// Whether the sender has stored that it runs on an older copy of its data directory.
+    /// Whether the sender knows that it runs on an older copy of its data directory, such as a
+    /// restored backup. The sender writes this knowledge to disk before reporting it.
     pub restored: bool,
-    /// The low 64 bits of the boot IDs of the sender's earlier incarnations, newest first. An
-    /// unknown boot ID is 0. At most 255 are sent.
+    /// The history of the sender's earlier starts, which lets the receiver detect a restored
+    /// backup. Each entry is the low 64 bits of a boot ID, or 0 if that boot ID is unknown. The
+    /// newest entry comes first, and at most 255 entries are sent.
     pub ancestors: Vec<u64>,
 }
 
@@ -219,7 +223,7 @@ impl Introduction {
             restored: false,
             ancestors: Vec::new(),
         };
-        // V6: release `b5741c3` ends the message here.
+        // Protocol rule V6: release `b5741c3` ends the message here.
         if !fields.is_empty() {
             said.restored = match fields.try_get_u8().map_err(short("restored"))? {
                 0 => false,
@@ -415,7 +419,8 @@ mod tests {
         assert_eq!(Hello::decode(&bytes), Ok(hello));
     }
 
-    /// V5, V6: a message is complete if it ends where that of an earlier release does.
+    /// Protocol rules V5, V6: a truncated `Hello` is rejected. The exception is a `Hello` that ends
+    /// exactly where an earlier release's `Hello` ends, because those releases send fewer fields.
     #[test]
     fn truncated_hello_is_rejected_unless_an_earlier_release_ends_there() {
         let bytes = fields(&hello().encode(), HandshakeMessage::Hello);

@@ -13,9 +13,10 @@ pub const TRACE_BYTES: usize = 24;
 const FLAG_TRACE: u16 = 0x0001;
 
 /// Protocol rule L1: the QUIC stream priority of the Control stream. quinn sends higher-priority
-/// streams first. All other streams keep the default priority of 0 and take turns packet by packet.
-/// A stream with a lower priority than that would starve whenever log replication saturates a slow
-/// path.
+/// streams first.
+///
+/// All other streams keep the default priority of 0 and take turns packet by packet. No stream gets
+/// a negative priority, because it would starve whenever log replication saturates a slow path.
 pub(crate) const CONTROL_PRIORITY: i32 = 1;
 
 /// A class of traffic on a link. Each lane has its own QUIC streams and its own limits.
@@ -66,7 +67,8 @@ pub enum FrameKind {
     Reply,
     /// An error response. `method` holds the refusal code and the body holds a message.
     Refusal,
-    /// Reports that the receiver has consumed a snapshot or append stream up to byte offset `id`.
+    /// Reports how much of a snapshot or append stream the receiver has consumed. The header's `id`
+    /// field holds the byte offset.
     Progress,
     /// Confirms that the caller has received a large reply. The replying node then stops counting
     /// that reply towards its limit on reply bytes in flight.

@@ -2,8 +2,8 @@
 
 /// The highest protocol version that this crate supports.
 ///
-/// Release `25a1ee9` uses protocol version 3, and release `b5741c3` uses version 4. Version 5
-/// covers all changes made since then, until the next release.
+/// Release `25a1ee9` uses protocol version 3, and release `b5741c3` uses version 4. All protocol
+/// changes between `b5741c3` and the next release belong to version 5.
 pub const PROTOCOL_VERSION: u16 = 5;
 
 /// Returns the version of the Raft message format that belongs to a protocol version. The two

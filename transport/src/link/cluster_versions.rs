@@ -17,7 +17,8 @@ impl LocalNode {
         self.lowest_release_of(self.roster.nodes()?)
     }
 
-    /// Returns the lowest release among `nodes` and this node.
+    /// Returns the lowest application release number among `nodes` and this node, or `None` if the
+    /// release of any of them is unknown.
     pub(crate) fn lowest_release_of(
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = NodeId>,

@@ -63,12 +63,12 @@ pub(crate) struct Connection {
     /// The peer's calls that are running on this node.
     pub(crate) serving: TaskTracker,
     idle: Notify,
-    /// Whether this connection is the link, and so accepts new calls.
+    /// Whether this is the peer's active connection (the link), on which new calls are started.
     live: AtomicBool,
     going_away: AtomicBool,
     closed_with: OnceLock<CloseCode>,
-    /// The state for detecting an idle link: the number of frames exchanged with the peer as of the
-    /// last idle check, and the last time that such a check found activity.
+    /// The state for detecting an idle link. The first value is the total number of frames sent and
+    /// received as of the last idle check. The second is the last time that a check found activity.
     use_mark: Mutex<(u64, Instant)>,
 }
 

@@ -66,7 +66,8 @@ impl MetVersions {
         known.met.values().copied().fold(known.unmet, u16::min)
     }
 
-    /// Records a peer's version. Returns whether it changed.
+    /// Records a peer's protocol version. Returns whether it differs from the version recorded
+    /// before.
     pub(crate) fn meet(&self, node: NodeId, version: u16) -> bool {
         lock(&self.known).met.insert(node, version) != Some(version)
     }
@@ -92,7 +93,8 @@ impl MetVersions {
         (lowest, changed)
     }
 
-    /// Formats the file: one line with the epoch and default version, then one line per peer.
+    /// Formats the versions file. The first line holds this node's epoch and the version assumed
+    /// for peers that have never been seen. Each further line holds one peer's ID and version.
     fn text(&self) -> String {
         let known = lock(&self.known);
         let mut lines = vec![format!("{} {}", self.epoch, known.unmet)];

@@ -242,7 +242,9 @@ impl LocalNode {
         Peer { local, state }
     }
 
-    /// Updates the known addresses of a node from its roster entry.
+    /// Copies a node's IP addresses from the roster into the set of addresses that may use the
+    /// reserved handshake slots. If the roster no longer admits the node, all of its addresses are
+    /// removed from that set.
     pub(crate) fn update_listed(&self, node: NodeId) {
         // Read the roster under the lock, so that stale data never overwrites newer data.
         let mut known = lock(&self.known);
@@ -276,7 +278,8 @@ impl LocalNode {
         state.map(|state| self.with_state(state))
     }
 
-    /// Records addresses at which a peer was found, unless the roster no longer admits the peer.
+    /// Records IP addresses at which a peer was found, so that they may use the reserved handshake
+    /// slots. Does nothing if the roster no longer admits the peer.
     pub(crate) fn found(
         &self,
         node: NodeId,

@@ -48,8 +48,8 @@ pub struct Peer {
 pub(crate) struct Phase {
     pub(crate) state: LinkState,
     pub(crate) since: Instant,
-    /// The ID of the connection that is currently the link. When the ID changes, callers that are
-    /// waiting because the previous link was closed are woken.
+    /// The ID of the connection that is currently the link. It is published so that replacing a
+    /// closed link wakes the callers that are waiting for a new one.
     link: Option<ConnectionId>,
 }
 
@@ -71,7 +71,8 @@ pub(crate) struct PeerState {
     /// The number of existing `LinkNeed` guards, which keep the link to this peer open. For
     /// example, Raft clients of this peer hold such guards.
     pub(crate) needs: AtomicUsize,
-    /// Wakes `keep_time` when the state machine's next deadline may have changed.
+    /// Wakes the peer's timer task (`keep_time`) when the state machine's next deadline may have
+    /// changed.
     timer: Notify,
 }
 
@@ -368,8 +369,8 @@ impl PeerState {
         });
     }
 
-    /// Returns all adopted connections that are still open, for rechecking after the roster or
-    /// credentials change.
+    /// Returns the link and all draining connections, so that they can be checked again after the
+    /// roster or credentials change.
     pub(crate) fn adopted(&self) -> Vec<Arc<Connection>> {
         // Adoption happens under this lock, so the result includes any connection admitted under
         // the old state.

@@ -17,31 +17,34 @@ use crate::incarnation::{self, LINEAGE_FILE};
 use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 
-/// Whether a node runs on an older copy of its data directory, as far as its peers have reported.
+/// Whether this node has learned from its peers that it runs on an older copy of its data
+/// directory, such as a restored backup.
 ///
-/// Within one incarnation, the state only advances in the order of the variants.
+/// Until the node restarts, the state can only move from `Undetected` to `Behind` to `Finished`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RestoreState {
-    /// No peer has refused the node as outdated.
+    /// No peer has refused this node for running on an older copy of its data directory.
     Undetected,
-    /// A peer has refused the node with `STALE_INCARNATION`, so it may lack votes and entries that
-    /// it acknowledged. It must not vote or lead until it has caught up. This state survives a
-    /// restart.
+    /// A peer has refused this node with `STALE_INCARNATION`. The node may therefore have lost Raft
+    /// votes that it cast and log entries that it acknowledged. It must not vote or lead until it
+    /// has caught up. This state survives a restart.
     Behind,
-    /// The node was behind, and [`finish_restore`](crate::TransportHandle::finish_restore) has been
-    /// called.
+    /// This node was in the `Behind` state, and
+    /// [`finish_restore`](crate::TransportHandle::finish_restore) has since been called.
     Finished,
 }
 
-/// The node's current lineage and restore state.
+/// The state for detecting restores from a backup: the history of this node's and its peers'
+/// incarnations, and whether this node was itself restored.
 #[derive(Debug)]
 pub(crate) struct Restore {
     lineage: Mutex<Lineage>,
-    /// Changes only under the lock of `lineage`.
+    /// This node's restore state. It is changed only while `lineage` is locked.
     pub(crate) state: watch::Sender<RestoreState>,
-    /// Whether peers may be told that this node knows of its restore. They then admit it, so it
-    /// must not lose that knowledge in a crash.
+    /// Whether handshakes report that this node was restored from a backup. Peers may admit the
+    /// node once it reports that. The flag is therefore set only after the attempt to write the
+    /// restore state to disk, so that a crash does not make the node forget the restore.
     stored: AtomicBool,
     /// Serializes writes. It is a separate lock so that handshakes never wait for the disk.
     writes: Mutex<()>,
@@ -61,7 +64,7 @@ impl Restore {
         }
     }
 
-    /// Returns whether a handshake reports that this node was restored.
+    /// Returns whether this node's handshakes should report that it was restored from a backup.
     pub(crate) fn is_reported(&self) -> bool {
         self.stored.load(Ordering::Acquire)
     }
@@ -70,7 +73,8 @@ impl Restore {
         lock(&self.lineage).ancestors()
     }
 
-    /// Changes the state to `to` if it is `from`, and returns whether it was.
+    /// Changes the restore state from `from` to `to`. Returns `false` and does nothing if the
+    /// current state is not `from`.
     fn advance(&self, from: RestoreState, to: RestoreState) -> bool {
         let mut lineage = lock(&self.lineage);
         let advances = *self.state.borrow() == from;
@@ -83,7 +87,7 @@ impl Restore {
 }
 
 impl LocalNode {
-    /// A10: checks that a peer does not run on an older copy of its data directory.
+    /// Protocol rule A10: checks that a peer does not run on an older copy of its data directory.
     pub(crate) fn check_lineage(
         &self,
         peer: &Introduction,
@@ -93,7 +97,8 @@ impl LocalNode {
         lock(&self.restore.lineage).check(uid, peer, version)
     }
 
-    /// Records the incarnation of a peer whose connection was adopted.
+    /// Records the incarnation of a newly connected peer, so that this node can later detect if the
+    /// peer is restored from a backup.
     pub(crate) fn remember_incarnation(self: &Arc<Self>, peer: &Introduction) {
         let uid = self.cluster_uid();
         if lock(&self.restore.lineage).admit(uid, peer) {
@@ -107,7 +112,8 @@ impl LocalNode {
         self.store_lineage();
     }
 
-    /// Records that `peer` has refused this node as outdated.
+    /// Records that `peer` has refused this node for running on an older copy of its data
+    /// directory.
     pub(crate) fn detect_restore(self: &Arc<Self>, peer: NodeId) {
         let restore = &self.restore;
         if restore.advance(RestoreState::Undetected, RestoreState::Behind) {
@@ -121,7 +127,7 @@ impl LocalNode {
         }
     }
 
-    /// Records that this node is no longer behind.
+    /// Records that this node has finished catching up after a restore.
     pub(crate) fn finish_restore(self: &Arc<Self>) {
         let restore = &self.restore;
         if restore.advance(RestoreState::Behind, RestoreState::Finished) {
@@ -129,7 +135,8 @@ impl LocalNode {
         }
     }
 
-    /// Writes the lineage in the background. The task keeps the directory locked until it is done.
+    /// Writes the incarnation history to disk in a background task. The data directory stays locked
+    /// until the task is done.
     fn store_lineage(self: &Arc<Self>) {
         let local = Arc::clone(self);
         let write = move || local.write_lineage();

@@ -151,8 +151,9 @@ pub struct LastClose {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LastRefusal {
-    /// `true` if the peer refused this node. `false` if this node refused the remote process, which
-    /// either presented the peer's identity or responded at the peer's address.
+    /// `true` if the peer refused this node, or `false` if this node refused. In the second case,
+    /// the refused process may not be the real peer. It only presented the peer's identity or
+    /// responded at the peer's address.
     pub by_peer: bool,
     /// The name of the close code, or of the problem with the certificate.
     pub reason: &'static str,
@@ -260,11 +261,13 @@ pub struct LinkStatus {
     pub queued_frames: usize,
     /// The number of calls waiting for a dial.
     pub waiting: usize,
-    /// The current number of live links to this peer, excluding draining connections.
+    /// The number of connections to this peer that currently accept new calls. Draining connections
+    /// are not counted.
     pub links: u32,
     /// The number of replaced connections that are finishing their calls.
     pub draining: usize,
-    /// The highest number of simultaneous live links to this peer so far.
+    /// The highest number of connections to this peer that have accepted new calls at the same
+    /// time.
     pub links_max: u32,
     /// Links established since this transport started.
     pub links_total: u64,

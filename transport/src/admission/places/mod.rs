@@ -34,11 +34,11 @@ pub struct PlaceLimits {
 pub struct PlacesTaken {
     /// The total number of occupied handshake slots.
     pub all: usize,
-    /// The number of slots occupied by connection attempts whose address is unknown or has not been
-    /// validated.
+    /// The number of slots that count against the unreserved capacity. These are held by attempts
+    /// whose address does not belong to a known peer or has not been validated.
     pub strangers: usize,
-    /// The number of slots occupied by validated connection attempts that have the same source as
-    /// the new attempt.
+    /// The number of slots held by other attempts from the new attempt's source address. Only
+    /// attempts that have validated their address are counted.
     pub of_source: usize,
 }
 

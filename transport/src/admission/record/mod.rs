@@ -133,12 +133,13 @@ impl PeerRecord {
         self.draining.iter().copied()
     }
 
-    /// Returns the boot ID of the most recently adopted connection, even if it has ended.
+    /// Returns the boot ID of the peer process that most recently had a link, even if that link has
+    /// ended.
     pub const fn boot(&self) -> Option<u128> {
         self.boot
     }
 
-    /// Returns the highest epoch admitted so far.
+    /// Returns the highest epoch (start count) with which the peer has been admitted.
     pub const fn epoch_max(&self) -> u64 {
         self.epoch_max
     }
@@ -258,8 +259,8 @@ impl PeerRecord {
         self.draining.push(candidate.connection);
     }
 
-    /// Marks the active connection as draining, although no other connection replaces it. Returns
-    /// that connection's ID.
+    /// Marks the active connection as draining and returns its ID. The peer is left without an
+    /// active connection.
     #[must_use = "the connection has to drain"]
     pub fn retire(&mut self) -> Option<ConnectionId> {
         let link = self.link.take();

@@ -82,8 +82,9 @@ async fn admit(
     }
 }
 
-/// Runs the handshake for an incoming connection, including TLS. Unless the connection was refused,
-/// a failure contains only a descriptive message.
+/// Runs the TLS handshake and then this protocol's handshake for an incoming connection. If either
+/// side refuses the connection, the error identifies the refusal. Any other error holds only a
+/// description.
 async fn shake_hands(
     local: &Arc<LocalNode>,
     incoming: Incoming,

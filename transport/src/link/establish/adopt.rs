@@ -107,10 +107,10 @@ pub(crate) fn adopt(
     Ok(Adopted { link, is_link })
 }
 
-/// Checks again that the connection is allowed, just before it is adopted. The roster may have
-/// changed since the `Hello`, and the TLS handshake may have used outdated trust roots. The tasks
-/// that close disallowed links cannot catch these cases, because they only see connections that are
-/// already adopted.
+/// Checks the peer against the roster and the trust roots again, just before its connection is put
+/// into use. Either may have changed during the handshake. The background tasks that close
+/// disallowed links would miss such a change, because they do not see connections that are still in
+/// their handshake.
 fn check(link: &Connection, trust: TrustMark) -> Result<(), AdmissionRefusal> {
     let local = &link.peer.local;
     if local.stop.is_cancelled() {

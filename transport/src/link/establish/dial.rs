@@ -134,7 +134,9 @@ async fn dial_targets(peer: &Peer) -> Result<(), HandshakeFailure> {
     Err(failure)
 }
 
-/// Dials one address. Aborts the TLS handshake if the peer's first address in the roster changes.
+/// Dials one of the peer's addresses. `first` is the address that the roster listed first when
+/// dialling began. If the roster's first address changes, the TLS handshake is aborted because the
+/// peer has moved.
 async fn dial_one(
     peer: &Peer,
     target: SocketAddr,

@@ -39,8 +39,8 @@ pub(crate) enum HandshakeFailure {
         /// The retry delay that the peer requested, capped at `FORGEABLE_RETRY`.
         retry_after: Duration,
     },
-    /// The connection ended without one of this protocol's close codes. Anyone on the path could
-    /// have forged this.
+    /// The connection ended without one of this protocol's close codes. Such a failure is not
+    /// authenticated, so anyone on the network path could have caused it.
     #[error("{text}")]
     Lost {
         /// A description of the error.
@@ -124,8 +124,9 @@ impl HandshakeFailure {
         Self::Lost { text, refused }
     }
 
-    /// Creates the failure for a broken handshake stream. If the connection is still open, the peer
-    /// ended only the stream and is refused with `BAD_HELLO`.
+    /// Creates the failure for a handshake stream that could not be read or written. If the
+    /// connection has ended, the failure describes why. Otherwise the peer ended only the stream,
+    /// and the result is a `BAD_HELLO` refusal.
     pub(crate) fn broken(connection: &quinn::Connection, stream: &dyn std::fmt::Display) -> Self {
         match connection.close_reason() {
             Some(error) => Self::ended(&error),

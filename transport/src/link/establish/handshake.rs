@@ -94,7 +94,7 @@ async fn dial_messages(
     let candidate = candidate(local, theirs, generation, true);
     probe::judge(peer, &candidate).await?;
     local.check_lineage(theirs, screened.version)?;
-    // H6: the dialer adopts at Welcome, the acceptor at Confirm.
+    // Protocol rule H6: the dialer adopts the connection on `Welcome`, the acceptor on `Confirm`.
     let adopted = adopt(peer, unproven, screened, candidate, theirs, true)?;
     if let Err(error) = stream.write(Confirm::new(generation).encode()).await {
         adopted.link.close(CloseCode::ProtocolError);

@@ -11,7 +11,7 @@ use crate::link::evict::certificates::{TrustMark, trust_mark};
 use crate::link::node::LocalNode;
 use crate::link::quic::config;
 
-/// A connection that has completed TLS but not admission.
+/// A connection that has completed TLS but has not yet passed the admission checks.
 pub(crate) struct Unproven {
     pub(crate) quic: quinn::Connection,
     pub(crate) certificate: PeerCertificate,

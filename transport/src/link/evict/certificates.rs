@@ -25,11 +25,11 @@ use crate::link::lock::lock;
 use crate::link::node::LocalNode;
 use crate::link::peer_state::Peer;
 
-/// A value that changes whenever the set of trusted certificates may have changed. It consists of
-/// the generation of the credentials and the number of CAs in them that have expired.
+/// A version stamp for this node's trust roots and CRLs. While the stamp is unchanged, a
+/// certificate that was trusted stays trusted until the certificate itself expires.
 ///
-/// Expired CAs are counted because a certificate can outlive its CA. While this value is unchanged,
-/// a trusted certificate stays trusted until the certificate itself expires.
+/// The first number changes whenever the credentials are replaced. The second is the number of
+/// trusted CAs that have expired, which is needed because a certificate can outlive its CA.
 pub(crate) type TrustMark = (u64, usize);
 
 pub(crate) fn trust_mark(local: &LocalNode) -> TrustMark {

@@ -22,8 +22,8 @@ use crate::task::yield_once;
 /// The maximum capacity, in frames, that an empty queue keeps allocated.
 const KEPT_FRAMES: usize = 1_024;
 
-/// Determines how long the writer yields before a write, and therefore which other tasks get a
-/// chance to add frames to the batch.
+/// How long the writer yields before a write. Yielding lets other tasks queue frames that can be
+/// sent in the same write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Join {
     Nobody,
@@ -36,7 +36,8 @@ pub(crate) enum Join {
 }
 
 impl Join {
-    /// Returns `All` if other tasks may be about to add a frame, and `Nobody` otherwise.
+    /// Returns `All` (yield before writing) if `joining` is true, and `Nobody` (do not yield)
+    /// otherwise. `joining` indicates that other tasks may be about to queue a frame.
     pub(crate) const fn all_if(joining: bool) -> Self {
         if joining { Self::All } else { Self::Nobody }
     }
@@ -50,8 +51,9 @@ pub(crate) struct Queued {
     _hold: Option<Hold>,
 }
 
-/// The resources that a queued response holds until it has been written. These are a permit from
-/// the limit on incoming calls and, for a large reply, a share of the reply byte budget.
+/// The permits that a queued response holds until it has been written. The first counts the call
+/// towards the limit on incoming calls. The second is present only for a large reply, and counts
+/// its bytes towards the limit on reply bytes in flight.
 pub(crate) type Hold = (OwnedSemaphorePermit, Option<Arc<BudgetShare>>);
 
 /// The error returned when a send queue has reached one of its limits.
@@ -64,7 +66,8 @@ pub(crate) struct SendQueueFull {
 /// A queue of frames to write to one stream.
 #[derive(Debug)]
 pub(crate) struct SendQueue {
-    /// The limits that `offer` enforces: the number of frames, and the total bytes of their bodies.
+    /// The maximum number of queued frames. Like `bytes_max`, which limits the total size of their
+    /// bodies, it is enforced only by `offer`.
     frames_max: usize,
     bytes_max: usize,
     queue: Mutex<Queue>,

@@ -159,7 +159,8 @@ impl FrameReader {
         self.assembler.arriving()
     }
 
-    /// Buffers a chunk. Returns `false` at the end of the stream.
+    /// Buffers a chunk that was read from the stream. Returns `false` if `chunk` is `None`, which
+    /// marks the end of the stream.
     fn push(&mut self, chunk: Option<quinn::Chunk>) -> Result<bool, FrameError> {
         match chunk {
             Some(chunk) => {
@@ -239,8 +240,8 @@ pub(crate) fn gather<'a>(frames: impl Iterator<Item = &'a Frame> + Clone) -> Vec
 #[derive(Debug)]
 pub(crate) struct WriteStream {
     pub(crate) stream: SendStream,
-    /// Whether the stream can be finished gracefully: no frame is partly written, and its calls
-    /// have not been abandoned.
+    /// Whether to finish the stream gracefully on drop instead of resetting it. This must be
+    /// `false` while a frame is partly written, or if the calls on the stream have been abandoned.
     pub(crate) whole: bool,
 }
 

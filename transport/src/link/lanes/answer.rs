@@ -111,9 +111,9 @@ pub(crate) fn panicked(link: &Connection, header: &FrameHeader) -> Refusal {
     )
 }
 
-/// Passes a call to its service and polls the handler once, so that a handler that is immediately
-/// ready needs no task or timer. Otherwise, the returned future runs the handler until it completes
-/// or the deadline passes.
+/// Passes an incoming call to its service and polls the handler once. If the handler is already
+/// done, this returns the response directly, which avoids a task and a timer. Otherwise, this
+/// returns a future that runs the handler until it completes or the deadline passes.
 pub(crate) fn answer(
     link: &Arc<Connection>,
     frame: Frame,

@@ -23,11 +23,13 @@ use super::send_batch::SendBatching;
 /// A task spawned by quinn.
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A runtime whose tasks yield once before running if an append was written since they last ran.
+/// A quinn runtime that lets append messages from several groups share a packet. If an append
+/// message was written since a quinn task last ran, the task yields once so that other groups can
+/// write theirs too.
 #[derive(Debug)]
 pub(crate) struct JoiningRuntime {
     inner: Arc<dyn Runtime>,
-    /// Counts the writes of appends and their responses across all links.
+    /// Counts the writes of append requests and append responses across all links.
     appended: Arc<AtomicU64>,
 }
 
@@ -67,7 +69,7 @@ impl Runtime for JoiningRuntime {
 struct Joined {
     task: Task,
     appended: Arc<AtomicU64>,
-    /// The value of `appended` when the task last ran.
+    /// The value of the append write counter (`appended`) when the task last ran.
     seen: u64,
     /// Whether the task has just yielded. It never yields twice in a row, so continuous appends
     /// cannot starve it.

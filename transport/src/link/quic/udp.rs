@@ -140,7 +140,8 @@ struct OpenPoller {
     _held: TaskTrackerToken,
 }
 
-/// A poller, or `None` once the socket has been closed.
+/// The poller that wakes one connection when the socket becomes writable, or `None` once the socket
+/// has been closed.
 type PollerSlot = Mutex<Option<OpenPoller>>;
 
 #[derive(Debug)]

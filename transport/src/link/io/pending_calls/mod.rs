@@ -51,8 +51,8 @@ pub(crate) enum NoPlace {
 #[derive(Debug, Default)]
 pub(crate) struct PendingCalls {
     table: Mutex<Table>,
-    /// Wakes the `sweep` task when a new call has an earlier deadline than the deadline that the
-    /// task is sleeping until.
+    /// Wakes the task that times out calls (`sweep`) if a new call expires before that task would
+    /// next wake up.
     earlier: Notify,
 }
 
@@ -62,7 +62,7 @@ struct Table {
     free: Vec<usize>,
     /// The number of IDs issued so far.
     given: u64,
-    /// The deadline that `sweep` is waiting for.
+    /// The time at which the task that times out calls (`sweep`) will next wake up.
     sweep_at: Option<Instant>,
     ended: Option<Arc<str>>,
 }

@@ -27,9 +27,11 @@ use crate::link::lanes::answer::{report_unreadable, stop_code};
 use crate::link::lanes::append::receive_progress::{ReceiveProgress, Reports, arrival};
 use crate::service::{AppendStreamReplies, AppendStreamRequests};
 
-/// The state of an append stream that has been passed to its service. It consists of the service's
-/// stream of responses, the source of progress reports, and a cell for the error if an invalid
-/// frame ends the requests.
+/// An incoming append stream that its service has accepted. The tuple holds:
+///
+/// - The responses that the service produces.
+/// - The tracker that decides when to send a progress report.
+/// - A cell that receives the error if the peer sends an invalid frame.
 type Opened = (
     CatchUnwind<AssertUnwindSafe<AppendStreamReplies>>,
     Reports,
@@ -132,7 +134,7 @@ fn open(
     ))
 }
 
-/// The state behind the stream of incoming requests.
+/// The state needed to read the requests of an incoming append stream.
 struct Incoming {
     link: Arc<Connection>,
     /// The group, method and ID that the next request must have.

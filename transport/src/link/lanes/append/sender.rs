@@ -58,17 +58,19 @@ impl Session {
     }
 }
 
-/// A request in flight, with the resources that it holds and the data needed to match its response.
+/// The record of an append request in flight. It identifies the response to expect, and holds the
+/// request's permits until that response arrives.
 #[derive(Debug)]
 struct Ticket {
     id: u64,
     sent_at: Instant,
-    /// The receiving half of the stream, if the stream was opened for this request.
+    /// The receiving half of a newly opened QUIC stream. This is set only for the first request on
+    /// that stream.
     answers: Option<Answers>,
     in_flight: InFlight,
-    /// The permits that the request holds while it is in flight: one for the limit on the number of
-    /// requests, one for this append stream's byte budget, and one for the byte budget of the whole
-    /// lane.
+    /// The permits that count this request towards three limits while it is in flight. The limits
+    /// are on this append stream's requests, this append stream's bytes, and the bytes of all
+    /// append streams on the link.
     _shares: [BudgetShare; 3],
 }
 
@@ -168,10 +170,13 @@ impl AppendStreamSender {
     /// requests to complete.
     ///
     /// Poll the [`AppendStreamReceiver`] concurrently, because a request completes only when its
-    /// response is read. A wait times out only if there is no progress for the stall limit.
-    /// Normally this means progress on this stream, but while waiting for the byte budget that all
-    /// append streams share, progress on any of them counts. If there is no link, this method waits
-    /// for a link like any other call, for at most
+    /// response is read.
+    ///
+    /// Waiting for earlier requests times out only if this stream makes no progress for its stall
+    /// limit. All append streams on a link also share a limit on bytes in flight. While the request
+    /// waits for room under that shared limit, progress on any append stream restarts the timeout.
+    ///
+    /// If there is no link to the peer, this method waits for one as other calls do, for at most
     /// [`dial_limit`](crate::TransportConfig::dial_limit).
     ///
     /// # Errors
@@ -250,10 +255,12 @@ impl AppendStreamSender {
         Ok((peer.begin(*group, deadline).await?, None))
     }
 
-    /// Acquires `size` bytes from this append stream's own budget, and then from the budget that
-    /// the whole lane shares. Each wait continues for as long as there is progress. The order
-    /// ensures that a stream which has reached its own limit does not block other streams that are
-    /// waiting for the shared budget.
+    /// Waits until `size` more bytes may be in flight, and returns the permits for them. The wait
+    /// times out only if progress stops.
+    ///
+    /// The bytes are acquired first from this append stream's own budget, and then from the budget
+    /// that all append streams on the link share. In this order, a stream that has reached its own
+    /// limit does not hold up other streams.
     async fn budget(&self, link: &Connection, size: usize) -> Result<[BudgetShare; 2], CallError> {
         let (session, limit) = (&self.session, self.session.stall_limit);
         let taken = async {

@@ -41,8 +41,12 @@ enum End {
     Refused(Frame, StreamCode),
 }
 
-/// A response that is ready to send. The tuple holds the frame, the call's permit from the limit on
-/// incoming calls, and, for a large reply, a share of the reply byte budget.
+/// A response that is ready to send. The tuple holds:
+///
+/// - The response frame.
+/// - The permit that counts the call towards the limit on incoming calls.
+/// - For a large reply, the permit that counts its bytes towards the limit on reply bytes in
+///   flight.
 type Answered = (Frame, OwnedSemaphorePermit, Option<BudgetShare>);
 
 /// Serves the calls of one stream.
@@ -95,8 +99,8 @@ struct ServedCalls<'a> {
     /// The large replies whose receipt the caller has not confirmed yet, by call ID. Each entry
     /// holds the reply's share of the byte budget and the deadline for the confirmation.
     untaken: HashMap<u64, (Arc<BudgetShare>, Instant)>,
-    /// A permit to handle the next incoming call. This is set when the read loop had to wait for a
-    /// permit.
+    /// A permit that the read loop has waited for because too many incoming calls were unanswered.
+    /// The next incoming call uses this permit.
     permit: Option<OwnedSemaphorePermit>,
     /// The time at which data last arrived.
     arrived: Instant,
@@ -189,8 +193,9 @@ impl<'a> ServedCalls<'a> {
         known.or_else(|| Some((*header, deadline(header, self.arrived))))
     }
 
-    /// Handles the received frames in order. Stops early if a call cannot get a permit, because too
-    /// many responses are outstanding.
+    /// Handles the received frames in order, removing them from `frames`. If the limit on
+    /// unanswered incoming calls is reached, the next call and all frames after it are left in the
+    /// queue.
     fn take_all(&mut self, frames: &mut VecDeque<Frame>) -> Result<(), End> {
         while let Some(frame) = frames.front() {
             let id = frame.header.id;

@@ -23,9 +23,9 @@ use crate::link::lanes::answer::{answer_in, answers_call};
 
 /// Returns the maximum number of frames per write, which is about a quarter of the calls in flight.
 ///
-/// Writing all calls together would leave the peer idle until the write completes, and the callers
-/// idle until every response arrives. Smaller writes let both sides work in parallel. With few
-/// calls, the cost of the extra writes outweighs that gain.
+/// Writing all calls together would make the two nodes take turns: the peer would wait for the
+/// write, and the callers would then wait for all the responses. Smaller writes let both nodes work
+/// in parallel. The result is never below 32, because very small writes cost more than they gain.
 fn frames_of_write(in_flight: usize) -> usize {
     (in_flight / 4).clamp(32, CALL_WRITE_FRAMES_MAX)
 }

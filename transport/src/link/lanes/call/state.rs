@@ -57,12 +57,14 @@ impl Drop for CallStream {
 #[derive(Debug)]
 pub(crate) struct Calls {
     pub(crate) in_flight: AtomicUsize,
-    /// The number of outgoing calls in flight for each hash bucket of groups. Buckets are used
-    /// because a map with one entry per group would need a lock for every call.
+    /// The counters that enforce the per-group limit on outgoing calls in flight. Each group is
+    /// hashed to one counter, because a map with an entry per group would need a lock for every
+    /// call.
     of_groups: [AtomicUsize; GROUP_BUCKETS],
     pub(crate) shared: CallQueue,
     pub(crate) idle: Mutex<Vec<CallStream>>,
-    /// The part of the lane's budget that outgoing large calls may use.
+    /// Limits the bytes of large outgoing calls in flight, so that they cannot use up the Call
+    /// lane's whole byte budget.
     pub(crate) large_budget: Budget,
     /// Tracks the incoming calls whose handlers are running, or whose large replies are waiting for
     /// room in the reply byte budget.

@@ -12,7 +12,8 @@ use tokio_util::io::poll_read_buf;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::link::lanes::snapshot::chunks::Chunks;
 
-/// A stream of chunks read from `R`. It reuses buffers that the peer has acknowledged.
+/// A stream of chunks read from `R`. A chunk's buffer is reused once the peer has acknowledged the
+/// chunk's data.
 #[derive(Debug)]
 pub(crate) struct ReadChunks<R> {
     reader: Take<R>,

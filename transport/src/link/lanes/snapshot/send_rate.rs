@@ -34,7 +34,8 @@ impl SendRate {
         }
     }
 
-    /// Waits until `bytes` more bytes may be sent. All of the node's transfers take turns.
+    /// Waits until the rate limit allows sending `bytes` more bytes. All snapshot transfers from
+    /// this node share the limit, and are served in the order in which they ask.
     pub(crate) async fn turn(&self, bytes: usize) {
         if self.bytes_per_second == 0 {
             return;

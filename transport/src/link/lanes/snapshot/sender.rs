@@ -42,11 +42,12 @@ struct FlowState {
     sent: u64,
     /// Bytes that the receiver has consumed.
     stored: u64,
-    /// The time from which the stall timeout is measured, or `None` while the receiver has nothing
-    /// to do. The timeout therefore does not run while the receiver is idle and the sender is
-    /// waiting for byte budget, for its rate limit or for source data.
+    /// The start time of the stall timeout, or `None` while the receiver has no data to store or
+    /// install. The receiver is thus not blamed for the sender's own waits for byte budget, the
+    /// rate limit or source data.
     since: Option<Instant>,
-    /// The time at which the receiver had all bytes and began installing them.
+    /// The time at which the receiver reported that it had stored the last byte. From then on, the
+    /// receiver is installing the snapshot.
     installs_since: Option<Instant>,
     /// One entry for each chunk that the receiver has not stored yet. An entry holds the chunk's
     /// end offset and the chunk's share of the byte budget.
@@ -85,8 +86,11 @@ impl Flow {
     }
 
     /// Records the receiver's report that it has stored all bytes up to `offset`. The offset is
-    /// clamped to the number of bytes sent. A report that repeats an offset counts as progress only
-    /// once all bytes are stored, because the receiver is then installing the snapshot (L8).
+    /// clamped to the number of bytes sent.
+    ///
+    /// A report that does not advance the offset is normally ignored. After the last byte, it
+    /// counts as progress, because the receiver repeats the final offset while it installs the
+    /// snapshot (L8).
     fn stored(&self, offset: u64) {
         let moved = self.state.send_if_modified(|state| {
             let offset = offset.min(state.sent);
@@ -265,14 +269,14 @@ async fn read_answer(
     }
 }
 
-/// Watches a transfer, and returns a timeout failure once the peer has had work to do but has made
-/// no progress for `stall_limit`.
+/// Watches a transfer, and returns a timeout failure if the peer has data to store or install but
+/// makes no progress for `stall_limit`.
 ///
-/// This also releases the transfer's concurrency permits once the peer has been installing the
-/// snapshot for half of `stall_limit`. A peer with a hung state machine keeps reporting progress
-/// forever, and other transfers wait at most `stall_limit` for a permit. The permits are not
-/// released sooner, because they also limit how many snapshots a peer has received but not
-/// installed.
+/// `permits` are the transfer's slots under the limits on concurrent snapshots. They are released
+/// early if the peer is still installing the snapshot after half of `stall_limit`. Otherwise, a
+/// peer with a hung state machine would hold the slots forever by reporting progress, and waiting
+/// transfers would time out after `stall_limit`. The slots are not released sooner, because they
+/// also limit how many snapshots a peer has received but not installed.
 async fn watch_progress(flow: &Flow, stall_limit: Duration, permits: impl Send) -> Failure {
     let (mut permits, mut changes) = (Some(permits), flow.state.subscribe());
     loop {

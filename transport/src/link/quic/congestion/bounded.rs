@@ -68,8 +68,8 @@ const ARRIVED_PER_LOST: u64 = 16;
 struct Floor {
     full: u64,
     now: u64,
-    /// The number of acknowledged bytes that are left over because they were too few to raise the
-    /// lower bound by another byte.
+    /// The acknowledged bytes that have not yet been credited to the lower bound. The bound rises
+    /// by one byte for every `ARRIVED_PER_LOST` acknowledged bytes, and this is the remainder.
     arrived: u64,
 }
 
@@ -116,7 +116,8 @@ impl Bounded {
         self.cubic.window().max(self.floor.now)
     }
 
-    /// Returns the factor that currently limits the sender.
+    /// Returns what currently keeps the sender from sending more: a lack of data, the loss-based
+    /// window or the delay-based cap.
     fn limit(&self, app_limited: bool) -> Limit {
         if app_limited {
             Limit::Nothing

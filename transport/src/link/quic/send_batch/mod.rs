@@ -25,7 +25,8 @@ use crate::limits::UDP_PAYLOAD_BYTES_MAX;
 const POLLS_MAX: usize = 2;
 
 tokio::task_local! {
-    /// The batch of the quinn task that is currently being polled.
+    /// The datagrams that the quinn task being polled has produced, but that have not been sent
+    /// yet.
     static BATCH: RefCell<Option<Batch>>;
 }
 
@@ -52,8 +53,8 @@ struct Batch {
 
 impl Batch {
     /// Starts a new batch with the datagrams of `transmit`. Returns `None` if batching would not
-    /// help, because the transmit does not consist of full-size segments or a second transmit of
-    /// the same size would not fit.
+    /// help. That is the case if `transmit` does not consist entirely of full-size segments, or if
+    /// it would fill more than half of the batch.
     fn begin(socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> Option<Self> {
         let (segment_size, bytes) = (transmit.segment_size?, transmit.contents.len());
         let bytes_max = segment_size.saturating_mul(socket.inner.max_transmit_segments());
@@ -80,8 +81,9 @@ impl Batch {
     }
 
     /// Appends the datagrams of `transmit` to the batch, and returns whether that was possible. The
-    /// datagrams must fit, have the same addresses and ECN marking as the batch, and keep their
-    /// boundaries when split at the batch's segment size.
+    /// datagrams must fit, and must have the same addresses and ECN marking as the batch. Their
+    /// size must also suit the batch's segment size, because the kernel splits the batch into
+    /// datagrams at that size.
     fn join(&mut self, transmit: &Transmit<'_>) -> bool {
         let bytes = transmit.contents.len();
         let way = (transmit.destination, transmit.ecn, transmit.src_ip);
@@ -134,7 +136,8 @@ pub(super) fn try_send(socket: &Arc<OpenSocket>, transmit: &Transmit<'_>) -> io:
     socket.inner.try_send(transmit)
 }
 
-/// Polls a quinn task and then sends whatever remains in its batch.
+/// Polls a quinn task while collecting its outgoing datagrams into batches. Any datagrams still
+/// unsent after the poll are then sent.
 #[derive(Default)]
 pub(super) struct SendBatching {
     /// A batch that could not be sent because the socket was full.

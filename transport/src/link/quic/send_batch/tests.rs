@@ -203,8 +203,8 @@ fn a_batch_waits_for_a_full_socket_and_nothing_overtakes_it() {
     assert_eq!(Arc::strong_count(&socket), 1, "nothing holds the socket");
 }
 
-/// After a rebind, a full old socket must not block sends on the new socket. Otherwise quinn would
-/// wait for the new socket, find it writable, and retry forever.
+/// After a rebind, a full send buffer on the old socket must not block sends on the new socket.
+/// Otherwise quinn would wait for the new socket, find it writable, and retry forever.
 #[test]
 fn full_old_socket_does_not_block_sends_after_a_rebind() {
     let ((old, full), (new, state)) = (open(SEGMENTS_MAX), open(SEGMENTS_MAX));

@@ -29,10 +29,9 @@ pub(super) const PACED_RTT_MIN: Duration = Duration::from_millis(2);
 /// improving throughput.
 const QUEUE_UNPACED: Duration = Duration::from_micros(500);
 
-/// The divisor that determines the allowed queueing delay on high-latency paths. The allowed delay
-/// is the round-trip time divided by this value, for example 3 ms on a 100 ms path. The allowance
-/// is needed because pacing timers have millisecond resolution, and the resulting bursts must not
-/// be mistaken for a queue.
+/// On a high-latency path, the allowed queueing delay is the round-trip time divided by this value,
+/// for example 3 ms on a 100 ms path. Pacing timers have only millisecond resolution, so packets
+/// leave in bursts. The allowance keeps those bursts from being mistaken for a queue.
 const QUEUE_PART: u32 = 32;
 
 /// The number of consecutive delayed acknowledgements after which the path is assumed to have a
@@ -58,8 +57,9 @@ const RTT_PERIOD: Duration = Duration::from_secs(10);
 /// one such step adds 0.8 ms of delay, which is less than the allowed queueing delay.
 const STEP_PART: u64 = 128;
 
-/// The amount by which the window cap grows per round is doubled after this many measurement rounds
-/// without a queue. With this value, the cap adapts to a doubled bandwidth in twenty rounds.
+/// The number of measurement rounds without a queue after which the cap on the congestion window
+/// starts to grow twice as fast. With this value, the cap adapts to a doubled bandwidth in twenty
+/// rounds.
 const DOUBLED_EVERY: u32 = 4;
 
 /// The window cap grows only if at least this fraction of the cap was acknowledged during a
@@ -70,10 +70,11 @@ const DOUBLED_EVERY: u32 = 4;
 /// a queue and delay heartbeats.
 const FILLED_PART: (u64, u64) = (3, 4);
 
-/// If a queue persists while throughput falls below this fraction of the best measured throughput,
-/// the sender checks whether it really causes the queue. Lowering the window cap should shorten the
-/// queue without lowering throughput. Lower throughput therefore suggests that the delay has
-/// another cause.
+/// The throughput, as a fraction of the best measured throughput, below which the sender tests
+/// whether a persistent queue is really caused by its own packets.
+///
+/// If the sender causes the queue, lowering its congestion window shortens the queue without
+/// lowering throughput. A drop in throughput therefore suggests that the delay has another cause.
 const BEST_PART: (u64, u64) = (9, 10);
 
 /// The factor by which quinn's pacing rate exceeds one window per round trip, which is 5/4 (RFC
@@ -82,9 +83,9 @@ const BEST_PART: (u64, u64) = (9, 10);
 /// divided by this factor.
 const PACING_GAIN: (u64, u64) = (5, 4);
 
-/// The window cap is reduced for a bursty sender only if the path's minimum round-trip time is at
-/// least this long. A burst is queued for at most a fifth of the round-trip time. On paths with
-/// lower latency, that delay is already within [`QUEUE_MIN`].
+/// The minimum round-trip time from which the congestion window is reduced for a sender that sends
+/// in bursts. A burst causes a queueing delay of at most a fifth of the round-trip time. On paths
+/// with lower latency, that delay is below [`QUEUE_MIN`] and needs no correction.
 const BURSTS_RTT_MIN: Duration = Duration::from_millis(10);
 
 /// The current step of a test that determines whether this sender causes the observed queueing
@@ -103,7 +104,7 @@ enum Look {
     Looking,
 }
 
-/// The factor that currently limits the sender.
+/// The reason why the sender is not currently sending more data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Limit {
     /// The sender has nothing more to send.
@@ -113,10 +114,11 @@ pub(super) enum Limit {
     WindowCap,
 }
 
-/// Computes the cap on the bytes in flight for one path.
+/// Computes an upper bound (the cap) on the congestion window of one network path. The cap is
+/// derived from measured delay, and keeps the queue on the path short.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WindowCap {
-    /// The lowest value that the cap can have.
+    /// The lower limit for the cap on the congestion window, in bytes. This is the initial window.
     floor: u64,
     /// The minimum round-trip time seen in the current sampling period and in the previous period.
     min_rtt: [Duration; 2],
@@ -144,16 +146,19 @@ pub(super) struct WindowCap {
     cut_at: u64,
     /// The time at which the cap was last reduced because of a queue.
     cut_since: Option<Instant>,
-    /// The cap in bytes, or `None` until a queue has been observed.
+    /// The cap on the congestion window in bytes, or `None` until a queue has been observed on the
+    /// path.
     allowed: Option<u64>,
-    /// The number of bytes by which the cap grows at the end of a round.
+    /// The number of bytes by which the cap on the congestion window grows after a measurement
+    /// round.
     step: u64,
     /// The number of rounds since a queue was last observed.
     clean: u32,
-    /// The extra delay that is not caused by this sender. It was last measured while the sender's
-    /// own packets had drained from the queue.
+    /// The part of the measured delay that comes from other senders or from jitter. It is measured
+    /// after this sender has let its own packets drain from the path's queue.
     noise: Duration,
-    /// The highest delivery rate, in bytes per second, since `noise` was last measured.
+    /// The highest delivery rate, in bytes per second, since the sender last measured the delay
+    /// from other causes (`noise`).
     best: u64,
     look: Look,
     /// Whether to let the path's queue drain after the current measurement round. This is set when
@@ -173,10 +178,11 @@ struct Round {
     count: u32,
     /// Whether the sender had more to send than it was allowed to.
     full: bool,
-    /// Whether the sender ran out of data during the round while a high-latency path was less than
-    /// half full.
+    /// Whether the sender ran out of data during the round, with less than half of the path's
+    /// bandwidth-delay product in flight. This is tracked only on high-latency paths.
     idle: bool,
-    /// Whether the cap, rather than another limit, held the sender back.
+    /// Whether the delay-based cap on the congestion window, rather than another limit, held the
+    /// sender back during the round.
     held: bool,
     queued: bool,
 }
@@ -264,8 +270,9 @@ impl WindowCap {
         }
     }
 
-    /// Returns whether the bytes in flight fill less than half of a high-latency path. Returns
-    /// `false` while the sender is deliberately letting the path's queue drain.
+    /// Returns whether the bytes in flight are less than half of the path's bandwidth-delay
+    /// product. Always returns `false` on a low-latency path, and while the sender is deliberately
+    /// letting the path's queue drain.
     fn is_half_empty(&self, in_flight: u64) -> bool {
         let is_known = self.allowed.is_some() && self.look == Look::No;
         is_known && self.min_rtt() >= BURSTS_RTT_MIN && in_flight < self.carried(Duration::ZERO) / 2
@@ -281,9 +288,10 @@ impl WindowCap {
         };
     }
 
-    /// Advances the test for queueing delay that this sender does not cause. This is called at the
-    /// end of each measurement round. A test starts periodically, and also when reducing the cap
-    /// has slowed the sender without removing the queue.
+    /// Starts or advances the test that measures how much queueing delay comes from other senders
+    /// or from jitter. This is called at the end of each measurement round. A test starts
+    /// periodically, and also when a smaller congestion window has slowed the sender without
+    /// removing the queue.
     fn look(&mut self, elapsed: Duration) {
         let rate = self.rate();
         self.best = self.best.max(rate);
@@ -361,8 +369,8 @@ impl WindowCap {
         self.queue_min().max(self.min_rtt() / QUEUE_PART) + self.noise
     }
 
-    /// Returns the number of bytes that the path delivers at its estimated bandwidth during the
-    /// minimum round-trip time plus the extra duration `longer`.
+    /// Returns the path's bandwidth-delay product in bytes, using the minimum round-trip time plus
+    /// `longer` as the delay.
     fn carried(&self, longer: Duration) -> u64 {
         let time = self.min_rtt().saturating_add(longer);
         let bytes = u128::from(self.rate()) * time.as_micros() / 1_000_000;

@@ -25,12 +25,13 @@ struct Path {
     /// The maximum random delay per packet. Packets stay in order.
     jitter: Duration,
     random: u64,
-    /// The sender's own limit on bytes in flight, regardless of the cap.
+    /// A fixed limit on the sender's bytes in flight, which applies in addition to the congestion
+    /// window.
     ceiling: u64,
     now: Instant,
     free_at: Instant,
-    /// The time at which the next burst may be sent. `credit` is the pacing time that the current
-    /// burst has used.
+    /// The earliest time at which pacing allows the next burst. The `credit` field accumulates the
+    /// pacing delay owed for the packets of the current burst.
     next_at: Instant,
     credit: Duration,
     /// The packets in flight. Each entry holds the time at which the packet was sent and the time
@@ -38,7 +39,7 @@ struct Path {
     flying: VecDeque<(Instant, Instant)>,
     sent: u64,
     acknowledged: u64,
-    /// The loss-based window, which grows by slow start up to the ceiling.
+    /// The simulated loss-based congestion window in bytes. It grows by slow start up to `ceiling`.
     window: u64,
     /// If set, the model simulates packet loss, so `window` does not grow.
     losing: bool,
@@ -280,7 +281,8 @@ fn queue_of_other_senders_does_not_reduce_throughput() {
     assert!(share > 0.9, "{share}");
 }
 
-/// While losses limit the sender, the cap is not reached and does not grow.
+/// The delay-based cap on the congestion window does not grow while packet loss keeps the sender
+/// below that cap.
 #[test]
 fn unused_cap_does_not_grow() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
@@ -293,9 +295,9 @@ fn unused_cap_does_not_grow() {
     assert!(after < before * 5 / 4, "{after} of {before}");
 }
 
-/// The cap does not grow if the sender reaches it only briefly. The test simulates a slow receiver
-/// that grants flow control credit in bursts. Each burst reaches the cap, but only half of the cap
-/// is delivered per round.
+/// The cap on the congestion window does not grow if the sender reaches it only briefly. The test
+/// simulates a slow receiver that grants flow control credit in bursts. Each burst reaches the cap,
+/// but only half that many bytes are delivered per round trip.
 #[test]
 fn cap_reached_only_in_bursts_does_not_grow() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
@@ -335,8 +337,9 @@ fn behind_bursts() -> (u64, u64) {
     (before, least)
 }
 
-/// When a slow receiver makes the sender bursty, the cap is lowered just enough to pace the bursts
-/// at the path's bandwidth. Lowering the window below the bytes in flight would delay heartbeats.
+/// When a slow receiver makes the sender bursty, the cap on the congestion window is lowered just
+/// enough to pace the bursts at the path's bandwidth. Lowering it below the bytes in flight would
+/// delay heartbeats.
 #[test]
 fn bursts_that_make_a_queue_are_paced_at_the_rate_of_the_path() {
     let (before, least) = behind_bursts();
@@ -359,8 +362,8 @@ fn only_a_long_enough_path_counts_as_half_empty() {
     assert!(!is_half_empty(BURSTS_RTT_MIN - Duration::from_nanos(1)));
 }
 
-/// Losing packets that were sent before the cap was reduced does not reduce the cap again, because
-/// the same queue caused both the reduction and the losses.
+/// One queue reduces the cap on the congestion window only once. Losses of packets that were sent
+/// before the reduction are ignored, because the same queue caused them.
 #[test]
 fn one_queue_causes_only_one_reduction() {
     let mut path = Path::new(12_500_000, 100 * MS, 16 << 20);
@@ -374,7 +377,8 @@ fn one_queue_causes_only_one_reduction() {
     assert_eq!(path.cap.bytes(), before / 2);
 }
 
-/// An idle second does not lower the cap.
+/// The cap on the congestion window is not lowered when the sender pauses for a second and then
+/// sends very little.
 #[test]
 fn idle_path_keeps_its_cap() {
     let mut path = Path::new(12_500_000, 50 * MS, 16 << 20);
@@ -391,8 +395,8 @@ fn idle_path_keeps_its_cap() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
-    /// On any simulated path, the cap never falls below its minimum, no queue persists, and the
-    /// sender uses the available bandwidth.
+    /// On any simulated path, the sender uses the available bandwidth and no queue persists. The
+    /// cap on the congestion window never falls below its minimum.
     #[test]
     fn any_path_is_filled_without_a_lasting_queue(
         megabits in 20_u64..4_000,
@@ -417,7 +421,8 @@ proptest! {
         prop_assert!(share > 0.9, "{share}");
     }
 
-    /// Arbitrary input never causes a panic, and never lowers the cap below its minimum.
+    /// Arbitrary input never causes a panic, and never lowers the cap on the congestion window
+    /// below its minimum.
     #[test]
     fn arbitrary_input_keeps_the_cap_above_the_floor(events in prop::collection::vec((0_u64..50_000, 0_u64..50_000, any::<u64>(), any::<u64>(), any::<bool>()), 0..200)) {
         let mut cap = WindowCap::new(FLOOR);
