@@ -123,6 +123,9 @@ impl LocalNode {
                 "this node runs on an older copy of its data directory; if no other process has \
                  its ID, call forget_peer on the other nodes"
             );
+        }
+        // Each refusal retries the write until it has succeeded.
+        if !restore.is_reported() {
             self.store_lineage();
         }
     }
@@ -154,8 +157,10 @@ impl LocalNode {
         if let Ok(Some(directory)) = directory
             && let Err(error) = incarnation::replace(&directory.join(LINEAGE_FILE), &text)
         {
-            // A full disk must not prevent links. The state stays in effect until a restart.
+            // A full disk does not affect existing or ordinary links. But the node must not report a
+            // restore that it would forget in a restart.
             tracing::warn!(target: "quicraft::link", %error, "cannot store the lineage file");
+            return;
         }
         let detected = state != RestoreState::Undetected;
         self.restore.stored.store(detected, Ordering::Release);
