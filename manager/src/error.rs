@@ -241,9 +241,9 @@ pub enum OperationError {
         /// The group's name.
         group: GroupName,
     },
-    /// No leader served the request before the deadline. It is safe to retry. The operation may
-    /// still have taken effect if an attempt was interrupted, in which case the `last` field
-    /// reports the interruption.
+    /// No leader served the request before the deadline. The operation may still have taken effect
+    /// if an attempt was interrupted, in which case the `last` field reports the interruption.
+    /// Operations on groups are safe to repeat, so you can retry either way.
     #[error(
         "group {group}: no leader served within {waited:?}{}; last: {last}",
         known(leader)

@@ -62,7 +62,7 @@ pub(crate) type Written<C> = (LogIdOf<C>, <C as RaftTypeConfig>::R);
 
 /// Passes proposals directly to the local Raft, without using the network.
 pub(crate) struct ProposeHere<F> {
-    /// Whether to try the local Raft before looking for the leader.
+    /// Whether this node appears to be the leader. If so, the command is proposed locally first.
     pub(crate) seems_to_lead: bool,
     /// The function that proposes a command. It takes the command and the encoded size in bytes,
     /// and completes by the request's deadline.

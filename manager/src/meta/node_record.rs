@@ -158,8 +158,8 @@ impl NodeRecord {
         Ok(())
     }
 
-    /// Returns the node's addresses, parsed for use with the transport. Invalid addresses are
-    /// skipped, but a validated record has none.
+    /// Returns the node's addresses, parsed for use with the transport. Addresses that do not parse
+    /// are skipped. That cannot happen if the record has been validated.
     pub fn peer_addresses(&self) -> Vec<PeerAddress> {
         let parsed = self.addresses.iter().map(|address| address.parse());
         parsed.filter_map(Result::ok).collect()

@@ -93,7 +93,7 @@ pub struct ChangePoint {
     pub group: Option<GroupName>,
     /// The step that is starting or has completed.
     pub step: ChangeStep,
-    /// `false` before the step, and `true` after it.
+    /// Whether the membership change has completed `step`, as opposed to being about to start it.
     pub done: bool,
 }
 

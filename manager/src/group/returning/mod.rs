@@ -31,9 +31,9 @@ use rule::{Floor, Standing};
 pub(crate) enum Left {
     /// The node has never left the group.
     Never,
-    /// The record cannot tell. The node may have left the group before it began to record
-    /// departures, or it may have lost the group's data. In both cases, its log for the group is
-    /// empty.
+    /// It is not known whether the node was a member before. It may have left the group before
+    /// departures were recorded, or it may have lost the group's data. In both cases, its log for
+    /// the group is empty.
     Perhaps,
     /// The node left the group. The string holds the [encoded](Returned::note) log entry that the
     /// node must reach to rejoin, or is empty if that entry is not known yet.
@@ -147,8 +147,8 @@ impl<C: RaftTypeConfig> Returned<C> {
         Ok(digits.concat())
     }
 
-    /// Sets the log entry that the node must reach, as reported by the group's leader. Call this
-    /// only after `point` has been stored on disk.
+    /// Sets the log position that this node must catch up to before it may start elections. The
+    /// group's leader provides `point`. Store it on disk before you call this.
     pub(crate) fn told(&self, point: &ReadLogId<C>) {
         *lock(&self.standing) = Standing::Below(floor(point));
     }

@@ -14,7 +14,8 @@ use crate::watch::log_ends::LogEnds;
 use crate::watch::report::{FollowerReport, GroupReport, Liveness};
 use crate::watch::sample::{FollowerSample, GroupSample};
 
-/// The state kept between samples of a group.
+/// Remembers what a group's Raft metrics showed last time, in order to raise events when they
+/// change.
 #[derive(Debug, Default)]
 pub(crate) struct GroupTrack {
     /// The report from the previous sample.
