@@ -254,7 +254,10 @@ async fn a_running_cluster_moves_node_by_node() {
         }
     }
     let written = client.end().await;
-    let last = running[&1].raft.metrics().borrow_watched().last_log_index;
+    // A follower may not have received the last write yet, so use the longest log.
+    let rafts = running.values().map(|node| &node.raft);
+    let last = rafts.filter_map(|raft| raft.metrics().borrow_watched().last_log_index);
+    let last = last.max();
     // Check all nodes before stopping any: an entry that only the leader and one follower have
     // needs both.
     for (id, node) in &running {
