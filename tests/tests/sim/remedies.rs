@@ -27,7 +27,7 @@ fn process(
     credentials: &Arc<CredentialStore>,
     starts: u64,
     at: std::net::SocketAddr,
-) -> Transport {
+) -> (Transport, TempDir) {
     let directory = TempDir::new().expect("a directory");
     let incarnation = (0..starts).fold(Incarnation::unordered(), |before, _| {
         // The previous incarnation holds the directory lock.
@@ -37,13 +37,14 @@ fn process(
     let roster = Roster::closed();
     let one = RosterEntry::new(id(1), vec![cluster.address(1).into()]);
     roster.insert(one).expect("the roster has room");
-    Transport::builder(Arc::clone(credentials))
+    let transport = Transport::builder(Arc::clone(credentials))
         .incarnation(incarnation)
         .config(cluster.spec().transport.clone())
         .roster(roster)
         .abstract_socket(cluster.switch.socket(at), cluster.switch.runtime())
         .start()
-        .expect("started")
+        .expect("started");
+    (transport, directory)
 }
 
 async fn refused(node: &SimNode, code: CloseCode) {
@@ -77,13 +78,20 @@ async fn a_node_from_a_backup_is_refused_until_its_peers_forget_its_epochs() {
     cluster.crash(NODE).await;
 
     let at = cluster.address(NODE);
-    let restored = process(&cluster, &cluster.credentials(NODE), 1, at);
+    let (restored, directory) = process(&cluster, &cluster.credentials(NODE), 1, at);
+    // Make the directory unwritable, so that the node cannot store that it is behind.
+    let moved = directory.path().with_extension("moved");
+    std::fs::rename(directory.path(), &moved).expect("the directory is moved");
     let one = cluster.node(1);
     refused(one, CloseCode::StaleIncarnation).await;
     sleep(Duration::from_secs(60)).await;
     assert_eq!(one.link(NODE).links, 0, "the node is still refused");
     one.transport.forget_peer(id(NODE));
     one.transport.unpark(id(NODE));
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(one.link(NODE).links, 0, "the restore has not been stored");
+
+    std::fs::rename(&moved, directory.path()).expect("the directory is moved back");
     linked(one, &restored).await;
     assert_eq!(one.link(NODE).epoch, Some(1));
 }
@@ -111,7 +119,7 @@ async fn revoking_a_stolen_key_lets_the_real_node_return() {
     cluster.crash(NODE).await;
     let stolen = cluster.credentials(NODE);
     // Its epoch is so high that it need not list the real node's incarnation as an ancestor.
-    let thief = process(&cluster, &stolen, ANCESTORS_MAX as u64 + 2, address(66));
+    let (thief, _directory) = process(&cluster, &stolen, ANCESTORS_MAX as u64 + 2, address(66));
     let one = cluster.node(1);
     linked(one, &thief).await;
     cluster.restart(NODE).await;

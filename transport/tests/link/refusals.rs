@@ -14,7 +14,7 @@ fn log_slowly() {
     thread_local!(static GUARD: Cell<Option<DefaultGuard>> = const { Cell::new(None) });
     let subscriber = tracing_subscriber::fmt().with_writer(|| {
         std::thread::park_timeout(Duration::from_millis(5));
-        std::io::sink()
+        io::sink()
     });
     GUARD.set(Some(set_default(subscriber.finish())));
 }
