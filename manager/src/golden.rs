@@ -162,11 +162,8 @@ fn progress() -> GroupProgress {
 fn rows_of_groups() -> Vec<Row> {
     let (term, node_id) = (3_u64, 1_u64);
     let log_id = LogId::new(LeaderId { term, node_id }, 7_u64);
-    let transferred = Transferred {
-        from: 1,
-        to: 2,
-        took: Duration::new(0, 7),
-    };
+    let (from, to, took) = (1, 2, Duration::new(0, 7));
+    let transferred = Transferred { from, to, took };
     let goal = GroupGoal::new(node(), Some(GroupRole::Voter));
     let accepted: Result<Changed, GroupRefusal> = Ok(changed());
     let handed: Result<Transferred, GroupRefusal> = Ok(transferred);
