@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
-use quicraft_transport::{Roster, RosterEntry, Transport, TransportHandle};
+use quicraft_transport::{Incarnation, Roster, RosterEntry, Transport, TransportHandle};
+use tempfile::TempDir;
 
 use crate::entries::CLUSTER;
 
@@ -12,15 +13,18 @@ use crate::entries::CLUSTER;
 pub(crate) struct Wires {
     authority: Authority,
     transports: Vec<Transport>,
+    /// Has one directory per node, for its persisted incarnation.
+    incarnations: TempDir,
 }
 
 impl Wires {
     pub(crate) fn new(nodes: u64) -> Self {
         let authority = Authority::new(ClusterName::new(CLUSTER).unwrap()).unwrap();
         let anywhere = "127.0.0.1:0".parse().unwrap();
-        let transports = (1..=nodes).map(|node| start(&authority, node, anywhere));
+        let incarnations = tempfile::tempdir().unwrap();
+        let transports = (1..=nodes).map(|node| start(&authority, &incarnations, node, anywhere));
         let transports = transports.collect();
-        Self::between(authority, transports)
+        Self::between(authority, transports, incarnations)
     }
 
     /// Restarts all transports on the same addresses, because the cluster state records them.
@@ -32,12 +36,13 @@ impl Wires {
             assert!(transport.shutdown(Duration::from_secs(5)).await.tasks_ended);
         }
         let again = addresses.into_iter();
-        let again = again.map(|(node, address)| start(&self.authority, node, address));
+        let again =
+            again.map(|(node, address)| start(&self.authority, &self.incarnations, node, address));
         let again = again.collect();
-        Self::between(self.authority, again)
+        Self::between(self.authority, again, self.incarnations)
     }
 
-    fn between(authority: Authority, transports: Vec<Transport>) -> Self {
+    fn between(authority: Authority, transports: Vec<Transport>, incarnations: TempDir) -> Self {
         for here in &transports {
             for there in &transports {
                 if here.node_id() != there.node_id() {
@@ -50,6 +55,7 @@ impl Wires {
         Self {
             authority,
             transports,
+            incarnations,
         }
     }
 
@@ -83,10 +89,18 @@ impl Wires {
     }
 }
 
-fn start(authority: &Authority, node: u64, address: SocketAddr) -> Transport {
+fn start(
+    authority: &Authority,
+    incarnations: &TempDir,
+    node: u64,
+    address: SocketAddr,
+) -> Transport {
     let issued = authority.issue(NodeId::new(node).unwrap()).unwrap();
     let credentials = issued.credentials(authority).unwrap();
+    let directory = incarnations.path().join(node.to_string());
+    std::fs::create_dir_all(&directory).unwrap();
     Transport::builder(CredentialStore::new(credentials))
+        .incarnation(Incarnation::persisted(&directory).unwrap())
         .bind(address)
         .roster(Roster::closed())
         .start()
