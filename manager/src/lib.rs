@@ -103,6 +103,7 @@
 //!
 //! The features of `quicraft-transport` select the cryptography provider.
 
+pub mod backup;
 mod batch;
 mod cluster;
 mod config;
@@ -111,6 +112,7 @@ mod error;
 mod forward;
 mod group;
 mod group_name;
+pub mod health;
 mod leaders;
 mod lock;
 #[cfg(feature = "log-store")]
@@ -119,6 +121,7 @@ mod manager;
 mod many;
 mod meta;
 pub mod raft_config;
+pub mod recovery;
 mod renamed;
 mod sessions;
 mod shard_family;
@@ -126,6 +129,7 @@ mod shard_hash;
 mod stopping;
 mod watch;
 mod wide_id;
+pub mod zones;
 
 #[cfg(test)]
 mod golden;

@@ -5,6 +5,7 @@
 //! [`http`] is the client API, through which any node serves any request. [`node`] connects these
 //! parts to the transport, and [`process`] wraps the node in a command-line program.
 
+pub mod backup;
 mod calls;
 pub mod config;
 pub mod events;

@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 mod admin;
+mod backup;
 mod behind;
 mod bounds;
 mod cluster;
@@ -15,6 +16,7 @@ mod entries;
 mod failing;
 mod folder;
 mod front;
+mod health;
 mod log;
 mod meta;
 mod moving;
@@ -25,3 +27,4 @@ mod sharing;
 mod snapshots;
 mod suite;
 mod vanished;
+mod zones;

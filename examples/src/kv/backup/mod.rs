@@ -1,0 +1,1 @@
+//! The backup, restore and recovery commands of `kv`.

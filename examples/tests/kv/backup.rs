@@ -1,0 +1,1 @@
+//! Tests of backup, restore and recovery in `kv`.

@@ -1,0 +1,1 @@
+//! Tests of health checks and resource limits in `kv`.

@@ -1,0 +1,1 @@
+//! Backs up a running cluster, and restores a backup as a new cluster.

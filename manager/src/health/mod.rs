@@ -1,0 +1,1 @@
+//! Reports whether this node can serve requests, and if not, why.

@@ -1,0 +1,1 @@
+//! Turns the survivors of a lost majority into a working cluster.

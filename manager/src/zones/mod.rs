@@ -1,0 +1,1 @@
+//! Spreads voters across zones, and keeps leaders in their preferred zones.
