@@ -114,6 +114,8 @@ mod reader;
 mod recover;
 mod segment;
 mod shared;
+#[doc(hidden)]
+pub mod simulation;
 mod storage;
 mod store;
 mod stored;

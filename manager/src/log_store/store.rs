@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use openraft::RaftTypeConfig;
 use quicraft_transport::GroupId;
+use quicraft_transport::folder_lock::FolderLock;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::disk::Disk;
@@ -73,28 +74,38 @@ impl LogStore {
             return Err(LogStoreError::MissingLog { folder });
         }
         make(folder)?;
-        let lock = lock_folder(folder)?;
+        let locked = lock_folder(folder)?;
         let disk: Arc<dyn Disk> = Arc::new(folder.to_owned());
-        let ledger = Ledger::open(&disk, options)?;
+        let (store, writer) = Self::recover(&disk, options, Some(locked))?;
+        let thread = std::thread::Builder::new().name("quicraft-log".to_owned());
+        let thread = thread.spawn(move || writer.run());
+        let thread = thread.map_err(LogStoreError::io("start the writer of", folder))?;
+        *lock(&store.inner.writer) = Some(thread);
+        Ok(store)
+    }
+
+    /// Reads the logs on `disk`. Returns the store and its writer, which the caller must run.
+    pub(super) fn recover(
+        disk: &Arc<dyn Disk>,
+        options: LogStoreOptions,
+        locked: Option<FolderLock>,
+    ) -> Result<(Self, Writer), LogStoreError> {
+        let ledger = Ledger::open(disk, options)?;
         let shared = Arc::clone(&ledger.shared);
         let (sender, receiver) = mpsc::channel(QUEUE_OPERATIONS);
         let writer = Writer {
             ledger,
             receiver,
-            _lock: Some(lock),
+            _lock: locked,
         };
-        let thread = std::thread::Builder::new().name("quicraft-log".to_owned());
-        let thread = thread.spawn(move || writer.run());
-        let thread = thread.map_err(LogStoreError::io("start the writer of", folder))?;
-        Ok(Self {
-            inner: Arc::new(Inner {
-                shared,
-                sender,
-                budget: Arc::new(Semaphore::new(QUEUE_BYTES)),
-                appends: AtomicU64::new(0),
-                writer: Mutex::new(Some(thread)),
-            }),
-        })
+        let inner = Arc::new(Inner {
+            shared,
+            sender,
+            budget: Arc::new(Semaphore::new(QUEUE_BYTES)),
+            appends: AtomicU64::new(0),
+            writer: Mutex::new(None),
+        });
+        Ok((Self { inner }, writer))
     }
 
     /// Returns the storage for a group's `Raft`. The storage of a new group is empty.

@@ -59,7 +59,7 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, work: Vec<Queued>) -> Result<(), LogStoreError> {
+    pub(super) fn write(&mut self, work: Vec<Queued>) -> Result<(), LogStoreError> {
         let written = self.ledger.write(&work);
         if let Err(error) = &written {
             // Store the error before notifying callers, so that a retry sees the same error. Later

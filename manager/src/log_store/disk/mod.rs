@@ -16,7 +16,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// A directory of files.
-pub(crate) trait Disk: Debug + Send + Sync {
+#[doc(hidden)]
+pub trait Disk: Debug + Send + Sync {
     /// Returns the path of a file, for use in messages.
     fn path(&self, name: &str) -> PathBuf;
     /// Returns the names of all files.
@@ -32,7 +33,8 @@ pub(crate) trait Disk: Debug + Send + Sync {
 }
 
 /// An open file that several threads may read while one thread writes to it.
-pub(crate) trait DiskFile: Debug + Send + Sync {
+#[doc(hidden)]
+pub trait DiskFile: Debug + Send + Sync {
     fn size(&self) -> io::Result<u64>;
     /// Fills `buffer` with the bytes that start at `offset`.
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
