@@ -26,9 +26,9 @@ use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{OptionalSend, RPCTypes, RaftTypeConfig};
 
 use super::append::{AppendContext, AppendResult, Outage, pipeline};
-use super::compat::{AppendResponse, response_of, transfer_claim};
+use super::compat::{AppendResponse, is_alpha, response_of, transfer_claim};
 use super::errors::{rpc_error, snapshot_error};
-use super::heartbeat::HeartbeatClient;
+use super::heartbeat::{HeartbeatClient, Waits};
 use super::wire::{
     HeartbeatReply, SnapshotHead, TransferReply, TransferRequest, VoteReply, VoteRequestBody,
     encode_heartbeat, encode_vote, end_of, method,
@@ -124,7 +124,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     async fn heartbeat(
         &mut self,
         request: AppendEntriesRequest<C>,
-        limit: Duration,
+        waits: Waits,
     ) -> AppendResult<C> {
         let ends = &self.client.ends;
         let route = ends.route;
@@ -134,7 +134,10 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         if !request.entries.is_empty() {
             // openraft never sends entries here. If it did, they would go out as a regular append.
             let (peer, once) = (heartbeats.peer.clone(), stream::once(ready(request)));
-            let reply = self.replicate(&peer, Box::pin(once), limit).next().await;
+            let reply = self
+                .replicate(&peer, Box::pin(once), waits.expected)
+                .next()
+                .await;
             let ended = || self.failed(Purpose::Append, RaftCallError::SessionEnded(route));
             return reply.unwrap_or_else(|| Err(ended()));
         }
@@ -142,7 +145,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         let beating = async {
             let (prev, mut bytes) = (request.prev_log_id.clone(), BytesMut::with_capacity(32));
             encode_heartbeat(request, implied, &mut bytes).map_err(|error| route.wire(error))?;
-            let reply = heartbeats.send(bytes, limit).await?;
+            let reply = heartbeats.send(bytes, waits).await?;
             let reply = reply.ok_or(WireError::Malformed("invalid heartbeat response frame"));
             let reply = reply.and_then(|reply| HeartbeatReply::<C>::decode(&reply)?.judge(prev));
             Ok::<_, CallFailure>(reply.map_err(|error| route.wire(error))?)
@@ -156,17 +159,28 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
     fn heartbeats<'s, In>(
         &'s mut self,
         input: In,
-        limit: Duration,
+        option: RPCOption,
     ) -> BoxStream<'s, AppendResult<C>>
     where
         In: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
+        // openraft dates a response by its request, so a late response renews the lease safely.
+        // 0.10.0-alpha.37 stops waiting after one heartbeat interval, but later versions do not.
+        let waits = Waits {
+            expected: option.soft_ttl(),
+            limit: match is_alpha::<C>() {
+                true => option.hard_ttl(),
+                false => option
+                    .hard_ttl()
+                    .max(self.client.handle.config().idle_timeout),
+            },
+        };
         Box::pin(stream::unfold(
             Some((self, input)),
             move |state| async move {
                 let (this, mut input) = state?;
                 let request = input.next().await?;
-                let result = this.heartbeat(request, limit).await;
+                let result = this.heartbeat(request, waits).await;
                 let more = matches!(result, Ok(Ok(_))).then_some((this, input));
                 Some((result, more))
             },
@@ -288,7 +302,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         // taken before an error is reported. If there is no peer, each request fails individually.
         let replies = match &self.client.peer {
             Some(peer) if !self.is_for_heartbeats => self.replicate(peer, input, option.hard_ttl()),
-            _ => self.heartbeats(input, option.soft_ttl()),
+            _ => self.heartbeats(input, option),
         };
         Box::pin(ready(Ok(replies)))
     }

@@ -27,4 +27,15 @@ pub trait RaftGuard<C: RaftTypeConfig>: Send + Sync {
     ///
     /// Returns the refusal to send to the candidate.
     fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal>;
+
+    /// Returns whether the leader of `vote`, which is this node's current vote, still works. The
+    /// result replaces openraft's leader lease for one vote or pre-vote request.
+    ///
+    /// - `Some(true)` rejects the candidate, unless the leader is transferring leadership to it.
+    /// - `Some(false)` judges the candidate by its term and log alone. This makes lease reads unsafe.
+    /// - `None`, the default, leaves the decision to openraft.
+    fn is_leader_working(&self, vote: &VoteOf<C>) -> Option<bool> {
+        let _ = vote;
+        None
+    }
 }

@@ -11,6 +11,7 @@ mod alpha;
 mod append;
 mod guard;
 mod lease;
+mod voting;
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,10 +27,10 @@ use openraft::{Raft, RaftTypeConfig};
 use tokio::io::AsyncRead;
 
 use self::lease::GrantedLease;
-use super::compat::{TransferClaim, outcome_of, split_hint};
+use super::compat::{outcome_of, split_hint};
 use super::wire::{
     HeartbeatReply, SnapshotHead, SnapshotOfferRequest, TransferReply, TransferRequest, VoteReply,
-    decode_heartbeat, decode_vote, honor_claim, method,
+    decode_heartbeat, decode_vote, method,
 };
 use crate::link::SnapshotStreamBody;
 use crate::raft_common::dispatcher::{Dispatcher, internal, not_served, spawn_on, undecodable};
@@ -202,14 +203,10 @@ where
             guard.candidate(request.last_log_id.as_ref())?;
         }
         self.lease.renewed().await;
-        let response = if context.method == method::PRE_VOTE {
-            self.raft.pre_vote(request).await
-        } else if claim == TransferClaim::None {
-            self.raft.vote(request).await
-        } else {
-            let followed = self.raft.with_raft_state(|state| state.vote_ref().clone());
-            let followed = followed.await.map_err(|fatal| fatal_refusal(&fatal))?;
-            self.raft.vote(honor_claim(request, &claim, followed)).await
+        let guard = self.guard.as_deref();
+        let response = match context.method {
+            method::PRE_VOTE => voting::pre_vote(&self.raft, guard, request).await,
+            _ => voting::vote(&self.raft, guard, request, &claim).await,
         };
         encode(&VoteReply::from(response.map_err(stopped)?)).map_err(internal)
     }

@@ -19,7 +19,7 @@ use tokio_util::io::StreamReader;
 use super::*;
 use crate::Event;
 use crate::link::ReadChunks;
-use crate::openraft_010::compat::is_alpha;
+use crate::openraft_010::compat::{TransferClaim, is_alpha};
 use crate::openraft_010::limits::APPEND_JOINED_FRAMES_MAX;
 use crate::openraft_010::testing::{
     GROUP, Machine, TestConfig, TestRaft, WiredFactory, context, entry, leader_vote, log_id, raft,

@@ -24,7 +24,7 @@ use super::limits::HEARTBEATS_ANSWERED_MAX;
 use crate::link::{LocalNode, lock};
 use crate::{GroupId, NodeId};
 
-pub(crate) use self::sending::HeartbeatClient;
+pub(crate) use self::sending::{HeartbeatClient, Waits};
 
 /// The reserved group ID to which heartbeat frames are addressed. The next higher ID is reserved
 /// for the manager.

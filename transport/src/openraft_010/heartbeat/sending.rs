@@ -64,13 +64,22 @@ pub(super) fn queue() -> (mpsc::Sender<Heartbeat>, mpsc::Receiver<Heartbeat>) {
     mpsc::channel(HEARTBEATS_GATHERED_MAX - HEARTBEATS_PER_FRAME_MAX)
 }
 
+/// How long the response to a heartbeat may take.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Waits {
+    /// The time that a response normally takes at most. It is shorter than the heartbeat interval.
+    pub(crate) expected: Duration,
+    /// The time after which the heartbeat fails.
+    pub(crate) limit: Duration,
+}
+
 /// Sends the heartbeats of one group to one peer.
 #[derive(Debug)]
 pub(crate) struct HeartbeatClient {
     pub(crate) peer: Peer,
     pub(super) group: GroupId,
     pub(super) queue: mpsc::Sender<Heartbeat>,
-    /// The deadline of the most recent heartbeat.
+    /// The time by which the response to the most recent heartbeat was expected.
     pub(super) expires: Option<Instant>,
 }
 
@@ -107,7 +116,7 @@ impl HeartbeatClient {
     pub(crate) async fn send(
         &mut self,
         bytes: BytesMut,
-        limit: Duration,
+        Waits { expected, limit }: Waits,
     ) -> Result<Option<Bytes>, CallError> {
         let (peer, group, now) = (&self.peer, self.group, Instant::now());
         let deadline = now + limit;
@@ -124,9 +133,9 @@ impl HeartbeatClient {
                 limit: most,
             });
         }
-        // Periodic heartbeats time out before the next one is due, so a heartbeat that comes
-        // earlier must be for a read.
-        let before = self.expires.replace(deadline);
+        // Periodic heartbeats are further apart, so a heartbeat that comes earlier must be for a
+        // read.
+        let before = self.expires.replace(now + expected);
         let (outcome, coming) = oneshot::channel();
         let heartbeat = Heartbeat {
             group,

@@ -26,6 +26,10 @@ use crate::{
 
 const WINDOW: Duration = Duration::from_millis(2);
 const LIMIT: Duration = Duration::from_millis(100);
+const WAITS: super::Waits = super::Waits {
+    expected: LIMIT,
+    limit: LIMIT,
+};
 const FIRST: u64 = 1_000;
 
 /// A heartbeat frame that the mock peer has received from the sending task.
@@ -349,27 +353,27 @@ async fn client_enforces_limits_and_marks_heartbeats_for_reads() {
     };
     // Leave room for the frame number, and for the heartbeat's group ID and length.
     let most = CONTROL_BODY_BYTES_MAX - 20 - 1 - 3;
-    let error = client.send(BytesMut::zeroed(most + 1), LIMIT).await;
+    let error = client.send(BytesMut::zeroed(most + 1), WAITS).await;
     assert!(matches!(error, Err(CallError::TooLarge { .. })));
 
     // A heartbeat sent before the previous one's deadline is not periodic, so a read must be
     // waiting for it.
     assert!(
         client
-            .send(BytesMut::zeroed(most), LIMIT)
+            .send(BytesMut::zeroed(most), WAITS)
             .now_or_never()
             .is_none()
     );
     assert!(!handed_over.recv().await.unwrap().awaited);
-    let error = client.send(BytesMut::new(), LIMIT).await;
+    let error = client.send(BytesMut::new(), WAITS).await;
     assert!(matches!(error, Err(CallError::Timeout { limit, .. }) if limit == LIMIT));
     assert!(handed_over.recv().await.unwrap().awaited);
-    assert!(client.send(BytesMut::new(), LIMIT).now_or_never().is_none());
+    assert!(client.send(BytesMut::new(), WAITS).now_or_never().is_none());
     assert!(!handed_over.recv().await.unwrap().awaited);
 
-    assert!(client.send(BytesMut::new(), LIMIT).now_or_never().is_none());
+    assert!(client.send(BytesMut::new(), WAITS).now_or_never().is_none());
     let mut events = transport.events();
-    let error = client.send(BytesMut::new(), LIMIT).await;
+    let error = client.send(BytesMut::new(), WAITS).await;
     let Err(CallError::Unreachable { reason, .. }) = error else {
         panic!("{error:?}");
     };

@@ -33,7 +33,7 @@ pub(crate) use self::append::{AppendFrame, AppendReply, AppendSplitter, decode_a
 pub(crate) use self::heartbeat::{HeartbeatReply, decode_heartbeat, encode_heartbeat};
 pub(crate) use self::snapshot::SnapshotHead;
 pub(crate) use self::transfer::{TransferReply, TransferRequest};
-pub(crate) use self::vote::{VoteReply, VoteRequestBody, decode_vote, encode_vote, honor_claim};
+pub(crate) use self::vote::{VoteReply, VoteRequestBody, decode_vote, encode_vote, is_authorized};
 pub(crate) use crate::raft_common::wire::SnapshotOfferRequest;
 #[cfg(test)]
 pub(crate) use crate::raft_common::wire::SnapshotReply;

@@ -9,7 +9,7 @@ use openraft::vote::{RaftLeaderId as _, RaftVote};
 use serde::{Deserialize, Serialize};
 
 use super::{HINTS_AND_TRANSFER_VOTES_SINCE, method};
-use crate::openraft_010::compat::{TransferClaim, transfer_claim, transfer_vote_request};
+use crate::openraft_010::compat::{TransferClaim, transfer_claim};
 use crate::raft_common::codec::CodecError;
 use crate::raft_common::wire::{WireError, decode, encode};
 
@@ -64,7 +64,7 @@ pub(crate) fn encode_vote<C: RaftTypeConfig>(
 ///
 /// Returns the request and, separately, the candidate's claim that leadership was transferred to
 /// it. The claim is unverified, so the request is never marked as a leadership transfer. Pass both
-/// values to [`honor_claim`], which verifies the claim and marks the request.
+/// values to [`is_authorized`], and mark the request only if that returns `true`.
 pub(crate) fn decode_vote<C: RaftTypeConfig>(
     method: u16,
     bytes: &[u8],
@@ -89,8 +89,8 @@ pub(crate) fn decode_vote<C: RaftTypeConfig>(
     Ok((VoteRequest::new(vote, last_log_id), claim))
 }
 
-/// Marks a vote request as part of a leadership transfer, but only if the leader that this node
-/// follows has authorized the transfer. `claim` is what the candidate says about the transfer, and
+/// Returns whether a vote request is part of a leadership transfer that the leader that this node
+/// follows has authorized. `claim` is what the candidate says about the transfer, and
 /// `followed` is this node's current vote.
 ///
 /// A transfer overrides the leader's lease, so only that leader may authorize it. Otherwise a
@@ -100,22 +100,18 @@ pub(crate) fn decode_vote<C: RaftTypeConfig>(
 /// If the request does not name the authorizing leader, the candidate's last log entry identifies
 /// that leader. This works because every leader starts its term by writing an entry, and the target
 /// of a transfer only campaigns once it has the leader's whole log.
-pub(crate) fn honor_claim<C: RaftTypeConfig>(
-    request: VoteRequest<C>,
+pub(crate) fn is_authorized<C: RaftTypeConfig>(
+    request: &VoteRequest<C>,
     claim: &TransferClaim<C>,
-    followed: VoteOf<C>,
-) -> VoteRequest<C> {
-    let is_authorized = match claim {
+    followed: &VoteOf<C>,
+) -> bool {
+    match claim {
         TransferClaim::None => false,
-        TransferClaim::From(leader) => *leader == followed,
+        TransferClaim::From(leader) => leader == followed,
         TransferClaim::Anonymous => request
             .last_log_id
             .as_ref()
             .is_some_and(|last| *last.committed_leader_id() == followed.leader_id().to_committed()),
-    };
-    match is_authorized {
-        true => transfer_vote_request(request, followed),
-        false => request,
     }
 }
 

@@ -1,0 +1,63 @@
+//! Passes vote and pre-vote requests to openraft, and decides whether the current leader's lease
+//! applies to them.
+
+use openraft::errors::RaftError;
+use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::storage::RaftStateMachine;
+use openraft::vote::{RaftLeaderId as _, RaftVote as _};
+use openraft::{Raft, RaftTypeConfig};
+
+use super::RaftGuard;
+use crate::openraft_010::compat::{TransferClaim, transfer_vote_request};
+use crate::openraft_010::wire::is_authorized;
+
+pub(super) async fn pre_vote<C, SM>(
+    raft: &Raft<C, SM>,
+    guard: Option<&dyn RaftGuard<C>>,
+    request: VoteRequest<C>,
+) -> Result<VoteResponse<C>, RaftError<C>>
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    let (term, last_log_id) = (request.vote.leader_id().term(), request.last_log_id.clone());
+    let mut response = raft.pre_vote(request).await?;
+    // A pre-vote changes no state, so its result can be overruled afterwards.
+    if let Some(works) = guard.and_then(|guard| guard.is_leader_working(&response.vote)) {
+        let is_newer = term > response.vote.leader_id().term();
+        response.vote_granted = !works && is_newer && last_log_id >= response.last_log_id;
+    }
+    Ok(response)
+}
+
+pub(super) async fn vote<C, SM>(
+    raft: &Raft<C, SM>,
+    guard: Option<&dyn RaftGuard<C>>,
+    request: VoteRequest<C>,
+    claim: &TransferClaim<C>,
+) -> Result<VoteResponse<C>, RaftError<C>>
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    if guard.is_none() && *claim == TransferClaim::None {
+        return raft.vote(request).await;
+    }
+    let followed = raft.with_raft_state(|state| state.vote_ref().clone());
+    let followed = followed.await?;
+    let works = match is_authorized(&request, claim, &followed) {
+        true => Some(false),
+        false => guard.and_then(|guard| guard.is_leader_working(&followed)),
+    };
+    match works {
+        None => raft.vote(request).await,
+        // openraft ignores the lease only for a request that is marked as a leadership transfer.
+        Some(false) => raft.vote(transfer_vote_request(request, followed)).await,
+        Some(true) => {
+            // A pre-vote reports this node's vote and log without changing them.
+            let mut response = raft.pre_vote(request).await?;
+            response.vote_granted = false;
+            Ok(response)
+        }
+    }
+}
