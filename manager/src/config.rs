@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::timing::{PROBES, Timing};
+
 use quicraft_transport::limits::WAIT_MAX;
 
 /// The maximum value of any concurrency setting. At 10 ms per commit, a million concurrent requests
@@ -106,6 +108,17 @@ pub struct RaftManagerConfig {
     /// Defaults to `true`, which makes a group's failover take up to one sixth longer. The setting
     /// must be the same on all nodes.
     pub stagger_elections: bool,
+    /// How this node decides when to send heartbeats and when to replace a leader.
+    ///
+    /// Defaults to [`Timing::Fixed`]. [`RaftManagerConfig::adaptive`] selects
+    /// [`Timing::Adaptive`], which suits any network.
+    pub timing: Timing,
+    /// With [`Timing::Adaptive`], the shortest silence after which a peer counts as failed. Slow
+    /// paths lengthen it. Each peer is probed three times within this time.
+    ///
+    /// Defaults to 450 ms, so a failover on a local network takes about half a second. Raise it if
+    /// processes may be paused for longer than 300 ms. Nodes may have different values.
+    pub failure_timeout_min: Duration,
 }
 
 impl Default for RaftManagerConfig {
@@ -128,6 +141,8 @@ impl Default for RaftManagerConfig {
             drain_timeout: Duration::from_secs(5),
             candidate_silence_max: Duration::from_secs(3),
             stagger_elections: true,
+            timing: Timing::Fixed,
+            failure_timeout_min: Duration::from_millis(450),
         }
     }
 }
@@ -160,9 +175,21 @@ pub enum InvalidConfig {
         /// The value of `retry_max`.
         max: Duration,
     },
+    /// Adaptive timing was requested, but the transport already has a service with the group ID
+    /// that probes use. Usually another manager on the same transport has not been shut down.
+    #[error("timing is adaptive, but group {} is already in use on this transport", PROBES.get())]
+    ProbesTaken,
 }
 
 impl RaftManagerConfig {
+    /// Returns the default settings with [`Timing::Adaptive`]. New applications should start here.
+    pub fn adaptive() -> Self {
+        Self {
+            timing: Timing::Adaptive,
+            ..Self::default()
+        }
+    }
+
     /// Validates the settings.
     ///
     /// # Errors
@@ -201,6 +228,7 @@ impl RaftManagerConfig {
             ("transfer_timeout", self.transfer_timeout),
             ("drain_timeout", self.drain_timeout),
             ("candidate_silence_max", self.candidate_silence_max),
+            ("failure_timeout_min", self.failure_timeout_min),
         ];
         for (setting, time) in times {
             // These may be zero. `retry_max` is checked against `retry_min` below.

@@ -127,6 +127,7 @@ mod sessions;
 mod shard_family;
 mod shard_hash;
 mod stopping;
+mod timing;
 mod watch;
 mod wide_id;
 pub mod zones;
@@ -160,6 +161,7 @@ pub use sessions::{ClientSession, CommandId, Delivery, SessionLimits, SessionTab
 pub use shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
 pub use shard_hash::shard_hash;
 pub use stopping::GroupStopped;
+pub use timing::Timing;
 pub use watch::{
     ClusterStatus, EVENTS_KEPT_MAX, Event, FollowerReport, FollowerSample, FormationStage,
     GroupHealth, GroupReport, GroupSample, GroupView, HostFacts, LinkReport, LinkStanding,

@@ -97,8 +97,7 @@ impl Cluster {
         SM: RaftStateMachine<C>,
     {
         if group.inner.raft.restrictions.campaigns() {
-            let raft = group.raft();
-            raft.runtime_config().elect(raft.config().enable_elect);
+            group.inner.raft.resume_elections();
         }
         self.problem(group.name(), None);
     }

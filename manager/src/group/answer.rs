@@ -41,11 +41,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns the log entry that a state machine must have applied before it serves a linearizable
     /// read. Fails unless the local Raft is the leader.
     pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
+        self.record_request();
         let policy = match policy {
             ReadPolicy::LeaseRead if !self.is_lease_granted() => ReadPolicy::ReadIndex,
             policy => policy,
         };
-        let option = linearizer_option(self.config(), policy);
+        let option = linearizer_option(self.config(), policy, self.silence());
         match self.get_read_linearizer(option).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().clone()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
@@ -61,6 +62,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Converts openraft's `ForwardToLeader` rejection, after which the request has had no effect.
     /// The result says whether to try another node or to retry on this node later.
     fn elsewhere(&self, to: &ForwardToLeader<C>) -> MemberError {
+        if to.reason == ForwardReason::LeadershipTransfer {
+            self.record_transfer();
+        }
         match to.reason {
             ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
                 MemberError::NotLeader(to.leader_id.as_ref().map(|node| self.ids.number(node)))
@@ -71,13 +75,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 }
 
-/// Returns the openraft options for a linearizable read with the given `policy`.
+/// Returns the openraft options for a linearizable read with the given `policy`. A read-index read
+/// waits up to `wait` for a quorum.
 ///
 /// openraft may timestamp the latest quorum acknowledgement up to one heartbeat interval too late
 /// (see [`quicraft_transport::openraft_010`]), so the leader lease is shortened by that interval.
-fn linearizer_option(config: &Config, policy: ReadPolicy) -> LinearizerOption {
+fn linearizer_option(config: &Config, policy: ReadPolicy, wait: Duration) -> LinearizerOption {
     match policy {
-        ReadPolicy::ReadIndex => policy.into(),
+        ReadPolicy::ReadIndex => LinearizerOption::from(policy).with_wait_timeout(wait),
         ReadPolicy::LeaseRead => {
             let lease = config.election_timeout_max;
             let age_max = lease.saturating_sub(config.heartbeat_interval);

@@ -58,6 +58,7 @@ where
         let (mut leader, mut changed) = (seen.me, None);
         let change = change_of(step, id, votes, node).filter(|_| !goal.dry);
         if let Some((members, retain)) = change {
+            self.check_quorum()?;
             // Apply the change only if the membership is still the one that it was planned on.
             let seen = Precondition::LastMembershipLogId {
                 last_membership_log_id: metrics.membership_config.log_id().clone(),

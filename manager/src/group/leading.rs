@@ -136,6 +136,28 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         (Vec::from_iter(voters), learners)
     }
 
+    /// Returns the time since this leader last heard from a quorum, or `None` if it never has.
+    pub(super) fn since_quorum(&self, metrics: &RaftMetrics<C>) -> Option<Duration> {
+        let acked = metrics.last_quorum_acked?.elapsed();
+        if !self.is_adaptive() {
+            return Some(acked);
+        }
+        let members = self.members(metrics);
+        let membership = self.standard.get(metrics.membership_config.membership());
+        let majorities = membership.get_joint_config().iter().map(|voters| {
+            let heard = |id| members.get(&self.ids.number(id))?.since_acked;
+            let mut times: Vec<_> = voters.iter().filter_map(heard).collect();
+            times.sort_unstable();
+            times.get(voters.len() / 2).copied().unwrap_or(acked)
+        });
+        majorities.max()
+    }
+
+    fn since_heard(&self, follower: u64, since_acked: Duration) -> Duration {
+        let timers = self.timers.as_ref();
+        timers.map_or(since_acked, |it| it.since_heard(follower, since_acked))
+    }
+
     /// Returns the replication state of every voter and learner, including this node. The result is
     /// meaningful only on the leader.
     pub(crate) fn members(&self, metrics: &RaftMetrics<C>) -> BTreeMap<u64, FollowerSample> {
@@ -152,7 +174,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 let acked = acked.and_then(|all| all.get(id)?.as_ref());
                 (
                     matched.and_then(|all| all.get(id)?.index()),
-                    acked.map(|at| at.elapsed()),
+                    acked.map(|at| self.since_heard(self.ids.number(id), at.elapsed())),
                 )
             };
             let node = self.ids.number(id);

@@ -37,12 +37,23 @@ struct Asked {
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
+    /// Returns the duration of the lease that this node grants to a leader, in milliseconds.
+    pub(super) fn lease_millis(&self) -> u64 {
+        match self.is_adaptive() {
+            true => 0,
+            false => self.config().election_timeout_max,
+        }
+    }
+
     /// Returns whether this leader may rely on its lease for a read. Every voter that recently
     /// acknowledged the leader must grant a lease at least as long as the leader's own.
     ///
     /// If a voter's lease duration is unknown, this asks the voter in the background and returns
     /// `false`.
     pub(super) fn is_lease_granted(&self) -> bool {
+        if self.is_adaptive() {
+            return false;
+        }
         let recent: Vec<_> = {
             let metrics = self.now.borrow_watched();
             let acks = metrics.heartbeat.as_ref();

@@ -24,7 +24,9 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use super::leases::Leases;
+use super::purging::purge_behind_snapshots;
 use super::returning::Restrictions;
+use super::timers::{self, Timers};
 use super::writes::Writes;
 use crate::ClusterNode;
 use crate::forward::{Guide, Origin};
@@ -43,12 +45,33 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) keep_nodes: bool,
     pub(crate) restrictions: Arc<Restrictions<C>>,
     pub(super) leases: Leases,
+    /// `None` with fixed timing, when openraft runs its own timers.
+    pub(super) timers: Option<Arc<Timers>>,
     pub(super) writes: Writes<C>,
     /// Tracks proposals forwarded by peers that have not received a response yet.
     pub(super) forwarded: TaskTracker,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
+    /// Runs the Raft and its background tasks. The Raft starts elections only if `campaigns` is
+    /// true, and keeps `entries_wanted` entries that a snapshot covers.
+    pub(super) fn launch(self: &Arc<Self>, campaigns: bool, entries_wanted: u64) {
+        if !campaigns {
+            self.runtime_config().elect(false);
+        }
+        self.run();
+        let runtime = self.origin.handle.runtime();
+        drop(runtime.spawn(purge_behind_snapshots(Arc::downgrade(self), entries_wanted)));
+        if let Some(timers) = &self.timers {
+            drop(runtime.spawn(timers::run(Arc::downgrade(self), Arc::clone(timers))));
+        }
+    }
+
+    /// Returns whether the group uses [adaptive timing](crate::Timing::Adaptive).
+    pub(crate) const fn is_adaptive(&self) -> bool {
+        self.timers.is_some()
+    }
+
     /// Returns openraft's ID for `node`, or `None` if `node` is 0 or has no corresponding Raft ID.
     pub(super) fn id_of(&self, node: u64) -> Option<C::NodeId> {
         self.ids.try_raft(NodeId::new(node).ok()?)
@@ -124,10 +147,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 
     /// Returns how long a member may go without acknowledging a message before it is presumed dead.
-    /// This is the maximum election timeout, which is also how long followers wait for a silent
-    /// leader.
-    pub(super) fn silence(&self) -> Duration {
-        Duration::from_millis(self.config().election_timeout_max)
+    /// With fixed timing this is the maximum election timeout, which is also how long followers wait
+    /// for a silent leader.
+    pub(crate) fn silence(&self) -> Duration {
+        let fixed = || Duration::from_millis(self.config().election_timeout_max);
+        self.timers.as_deref().map_or_else(fixed, Timers::silence)
     }
 }
 

@@ -16,11 +16,13 @@ mod plan;
 mod purging;
 mod returning;
 mod service;
+mod timers;
 mod transfer;
 mod writes;
 
 use std::fmt;
 use std::future::ready;
+use std::mem::replace;
 use std::sync::{Arc, Mutex};
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -41,6 +43,7 @@ pub use operations::{GroupOperations, GroupStatus};
 use crate::config::RaftManagerConfig;
 use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::raft_config::staggered;
+use crate::timing::{Probes, without_timers};
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
 use leases::Leases;
 use lent::MachineTracker;
@@ -48,6 +51,7 @@ pub(crate) use local_raft::LocalRaft;
 pub(crate) use returning::{Left, Restrictions, Returned};
 use service::GroupService;
 pub(crate) use service::policy_byte;
+use timers::Timers;
 use writes::Writes;
 
 /// The settings and storage needed to start a group.
@@ -161,6 +165,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Group<C, SM> {
     /// Unlike [`Group::propose`], openraft's `client_write` does not check the size of a command.
     /// An entry larger than
     /// [`frame_bytes_max`](quicraft_transport::TransportConfig::frame_bytes_max) stalls the group.
+    /// With [`Timing::Adaptive`](crate::Timing::Adaptive), a lease read on this handle is unsafe.
     pub fn raft(&self) -> &Raft<C, SM> {
         &self.inner.raft
     }
@@ -182,6 +187,7 @@ where
         mut spec: GroupSpec<L, SM, S>,
         ids: NodeIds<C::NodeId>,
         in_cluster: InCluster,
+        probes: Option<Arc<Probes>>,
     ) -> Result<Self, StartGroupError>
     where
         C::Node: ClusterNode,
@@ -211,6 +217,10 @@ where
         let factory = RaftFactory::with_ids(handle, id, spec.snapshots.clone(), ids.clone());
         let mut settings = raft_settings(&spec.raft, &origin, campaigns);
         let entries_wanted = purging::keep_more(&mut settings, origin.config.catch_up_entries_max);
+        let timers = probes.map(|probes| {
+            let adaptive = without_timers(&settings);
+            Arc::new(Timers::new(id, probes, replace(&mut settings, adaptive)))
+        });
         let machine = MachineTracker::default();
         let log = machine.lend(spec.log);
         let built = Raft::build(me, Arc::new(settings), factory, log, spec.machine).await;
@@ -225,6 +235,7 @@ where
             keep_nodes: in_cluster.taken_over,
             restrictions,
             leases: Leases::default(),
+            timers,
             writes: Writes::<C>::new(),
             forwarded: TaskTracker::new(),
         });
@@ -236,12 +247,7 @@ where
                 source,
             }
         })?;
-        if !campaigns {
-            raft.runtime_config().elect(false);
-        }
-        raft.run();
-        let purging = purging::purge_behind_snapshots(Arc::downgrade(&raft), entries_wanted);
-        drop(handle.runtime().spawn(purging));
+        raft.launch(campaigns, entries_wanted);
         Ok(Self {
             inner: Arc::new(GroupInner {
                 client: GroupClient::new(origin, Arc::clone(&raft) as _, true),
@@ -281,11 +287,13 @@ where
     ) -> Result<Proposed<C>, RequestError> {
         let GroupInner { client, raft, .. } = &*self.inner;
         client.origin.accepts()?;
+        raft.record_request();
         let here = ProposeHere {
             seems_to_lead: raft.seems_to_lead(),
             propose: |command: &C::D, bytes| raft.propose(command.clone(), bytes, options.deadline),
         };
-        client.propose(command, options, Some(here)).await
+        let proposed = client.propose(command, options, Some(here)).await;
+        proposed.map_err(|error| raft.explain(error))
     }
 
     /// Waits until the local state machine reflects every write that was acknowledged before this
@@ -297,7 +305,8 @@ where
     /// while there is a leader.
     ///
     /// The leader still needs a round trip for its first lease read. It also needs one for every
-    /// lease read while some voter's `election_timeout_max` is shorter than the leader's.
+    /// lease read while some voter's `election_timeout_max` is shorter than the leader's, or while
+    /// some voter uses [`Timing::Adaptive`](crate::Timing::Adaptive).
     ///
     /// # Errors
     ///
@@ -311,9 +320,10 @@ where
     pub async fn read(&self, policy: ReadPolicy, deadline: Instant) -> Result<u64, RequestError> {
         let GroupInner { client, raft, .. } = &*self.inner;
         client.origin.accepts()?;
+        raft.record_request();
         let here = || raft.read_point(policy.clone());
         let point = client.read_point(policy.clone(), deadline, Some(here));
-        let (asked, point) = point.await?;
+        let (asked, point) = point.await.map_err(|error| raft.explain(error))?;
         let wait = deadline.saturating_duration_since(Instant::now());
         let applied = Metric::Applied(Some(point.log_id().clone()));
         match raft.wait(Some(wait)).ge(applied, "a read").await {

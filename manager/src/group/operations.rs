@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig};
 use quicraft_transport::GroupId;
@@ -300,7 +300,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
             last_log_index: metrics.last_log_index,
             applied_index: metrics.last_applied.index(),
             snapshot_index: metrics.snapshot.index(),
-            since_quorum: metrics.last_quorum_acked.map(|at| at.elapsed()),
+            since_quorum: self.since_quorum(&metrics),
         }
     }
 }

@@ -49,7 +49,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupService<C, SM> {
         let (origin, ids) = (&raft.origin, raft.ids.clone());
         let openraft = Raft::clone(&raft);
         let protocol = RaftService::with_ids(&origin.handle, origin.id, openraft, snapshots, ids)
-            .guarded(Arc::clone(&raft.restrictions) as _);
+            .guarded(Arc::clone(&raft) as _);
         Self {
             protocol: Box::new(protocol),
             requests: Arc::new(Semaphore::new(origin.config.requests_max)),
@@ -104,7 +104,7 @@ where
             }
             method::LEASE => {
                 let () = decoded(&body)?;
-                encoded(&self.config().election_timeout_max)
+                encoded(&self.lease_millis())
             }
             other => {
                 let text = format!("method {other} is not served here");

@@ -76,6 +76,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         if self.trigger().transfer_leader(target).await.is_err() {
             return Err(not(None));
         }
+        self.record_transfer();
         let mut metrics = self.server_metrics();
         let outcome = async {
             loop {

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use openraft::RaftTypeConfig;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
-use quicraft_transport::{GroupId, TransportHandle};
+use quicraft_transport::{GroupId, Registration, TransportHandle};
 use tokio::sync::broadcast;
 
 use crate::cluster::{Cluster, ClusterError, FormationReport, needs_cluster};
@@ -19,6 +19,7 @@ use crate::forward::{GroupClient, Members, Origin, RemoteGroup};
 use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, InCluster};
 use crate::lock::lock;
 use crate::many::each_group;
+use crate::timing::{PROBES, Probes, Timing};
 use crate::watch::{Event, NodeReport, Watched, Watcher};
 use crate::{ClusterNode, GroupName, Meta, OperationError, StartGroupError};
 use place::Place;
@@ -44,6 +45,8 @@ struct Shared {
     groups: Mutex<Groups>,
     cluster: Mutex<Option<Arc<Cluster>>>,
     watcher: Watcher,
+    /// The probes of adaptive timing, which peers can reach until the manager shuts down.
+    probes: Mutex<Option<(Arc<Probes>, Registration)>>,
 }
 
 #[derive(Default)]
@@ -100,7 +103,14 @@ impl RaftManager {
     ) -> Result<Self, InvalidConfig> {
         config.validate()?;
         let every = config.watch_interval;
+        let probes = (config.timing == Timing::Adaptive).then(|| {
+            let probes = Arc::new(Probes::new(transport.clone(), config.failure_timeout_min));
+            let registration = transport.register(PROBES, Arc::clone(&probes) as _);
+            let registration = registration.map_err(|_| InvalidConfig::ProbesTaken)?;
+            Ok((probes, registration))
+        });
         let shared = Arc::new(Shared {
+            probes: Mutex::new(probes.transpose()?),
             watcher: Watcher::new(&transport),
             transport,
             config: Arc::new(config),
@@ -245,7 +255,10 @@ impl RaftManager {
         }
         let in_cluster = cluster.as_ref().map(|it| it.knows(&spec.name, spec.id));
         let in_cluster = in_cluster.unwrap_or(InCluster::NO);
-        let group = Group::start(transport, config, spec, ids, in_cluster).await?;
+        let probes = lock(&self.shared.probes)
+            .as_ref()
+            .map(|it| Arc::clone(&it.0));
+        let group = Group::start(transport, config, spec, ids, in_cluster, probes).await?;
         let client = group.inner.client.clone();
         if let Err(stopping) = place.fill(Arc::new(group.clone()), client) {
             drop(group.shutdown().await);
@@ -454,6 +467,7 @@ impl RaftManager {
             });
         }
         self.shared.watcher.stop();
+        drop(lock(&self.shared.probes).take());
     }
 
     /// Returns the groups running on this node, sorted by name.

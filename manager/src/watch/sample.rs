@@ -25,6 +25,14 @@ pub struct GroupSample {
     pub closing: bool,
     /// The group's openraft config.
     pub config: Arc<openraft::Config>,
+    /// Whether the group has a working leader, which means that this node leads and reaches a
+    /// quorum, or that its leader is known to be alive. Only set with
+    /// [adaptive timing](crate::Timing::Adaptive).
+    pub has_leader: Option<bool>,
+    /// Whether this node leads the group and has stopped its heartbeats, because the group is idle.
+    pub asleep: bool,
+    /// How long a follower may be silent before it counts as dead.
+    pub dead_after: Duration,
     /// All other voters and learners, sorted by node ID. Only set on the leader.
     pub followers: Option<Vec<FollowerSample>>,
 }
@@ -62,6 +70,9 @@ where
         term: metrics.current_term.as_u64(),
         closing: raft.origin.is_closed(),
         config: Arc::clone(raft.config()),
+        has_leader: raft.has_leader(),
+        asleep: raft.is_asleep(),
+        dead_after: raft.silence(),
         followers,
     }
 }

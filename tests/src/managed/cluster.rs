@@ -77,6 +77,11 @@ impl ManagedCluster {
         &self.spec
     }
 
+    /// Returns the settings that nodes use from their next start.
+    pub const fn spec_mut(&mut self) -> &mut ManagedSpec {
+        &mut self.spec
+    }
+
     /// Starts all bootstrap nodes and waits until each reports that the cluster has formed.
     ///
     /// # Panics

@@ -75,6 +75,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         if left.is_zero() {
             return Err(MemberError::NotNow("the deadline has passed".to_owned()));
         }
+        self.record_request();
+        self.check_quorum()?;
         let queued = match self.writes.admit(command, bytes, deadline) {
             Admitted::Queued(queued) => queued,
             Admitted::Alone(command, _turn) => return self.write_alone(command, deadline).await,

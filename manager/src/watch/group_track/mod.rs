@@ -72,7 +72,7 @@ impl GroupTrack {
         }
         self.last = Some(GroupReport {
             term: sample.term,
-            dead_after: dead_after(&sample),
+            dead_after: sample.dead_after,
             status: sample.status,
             followers,
         });
@@ -155,7 +155,7 @@ impl GroupTrack {
         let silent = since_acked.unwrap_or(now - known.since);
         // Without heartbeats, silence is normal for a follower that is up to date.
         let expects_ack = sample.config.enable_heartbeat || matched < last;
-        let liveness = match silent > dead_after(sample) {
+        let liveness = match silent > sample.dead_after {
             true if expects_ack => Liveness::Dead,
             false if since_acked.is_some() => Liveness::Alive,
             true | false => Liveness::Unknown,
@@ -182,9 +182,4 @@ impl GroupTrack {
             since_acked,
         }
     }
-}
-
-/// Returns how long a follower may be silent before it counts as dead.
-fn dead_after(sample: &GroupSample) -> Duration {
-    Duration::from_millis(sample.config.election_timeout_max)
 }

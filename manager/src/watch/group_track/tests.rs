@@ -19,11 +19,11 @@ fn name() -> GroupName {
 }
 
 fn sample(term: u64, leader: Option<u64>) -> GroupSample {
-    let config = openraft::Config {
-        election_timeout_max: 2_000,
-        ..openraft::Config::default()
-    };
+    let config = openraft::Config::default();
     GroupSample {
+        has_leader: None,
+        asleep: false,
+        dead_after: Duration::from_secs(2),
         status: GroupStatus {
             name: name(),
             id: GroupId::new(1),

@@ -1,0 +1,256 @@
+//! Decides whether a follower still has a leader, and when it starts an election.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::limits::{ELECTION_PAUSE_MAX, ELECTION_STEP};
+use super::{PeerView, Role};
+
+/// How long a follower keeps its leader, unless something changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tenure {
+    /// The leader's node confirms that it leads. The follower needs no timer.
+    Confirmed,
+    /// The follower waits until this time for a message or a confirmation.
+    Until(Instant),
+    /// The leader has asked to be replaced.
+    Over,
+}
+
+impl Tenure {
+    /// Returns the tenure of the leader with the hashed vote `vote`, whose last message arrived at
+    /// `heard`. `fixed_timeout` is how long to wait for a leader that uses fixed timing.
+    pub(crate) fn of(
+        leader: &PeerView,
+        vote: u64,
+        heard: Instant,
+        fixed_timeout: Duration,
+    ) -> Self {
+        match leader.role {
+            Some(role) if leader.alive && role == (Role::Leader { vote }) => Self::Confirmed,
+            Some(role) if leader.alive && role == (Role::Resigned { vote }) => Self::Over,
+            // The messages of a new leader arrive before its new role does.
+            Some(_) => Self::Until(heard + leader.timeout),
+            None => Self::Until(heard + leader.timeout.max(fixed_timeout)),
+        }
+    }
+
+    pub(crate) fn holds_at(self, now: Instant) -> bool {
+        match self {
+            Self::Confirmed => true,
+            Self::Until(end) => now < end,
+            Self::Over => false,
+        }
+    }
+}
+
+/// The facts that determine when a voter starts an election.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Surroundings {
+    pub(crate) tenure: Tenure,
+    /// Whether this node is a voter, and a quorum of the voters is alive and runs the group.
+    pub(crate) can_win: bool,
+    /// The number of voters that try before this node does.
+    pub(crate) rank: u32,
+    /// The longest round-trip time to a live voter.
+    pub(crate) round_trip: Duration,
+    /// Whether the group is in use, and so does not queue with the idle groups.
+    pub(crate) urgent: bool,
+    /// A random number, which keeps the retries of two voters apart.
+    pub(crate) random: u8,
+}
+
+/// What a follower does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Campaign {
+    /// Nothing, until this time or until something changes.
+    Wait(Option<Instant>),
+    /// Wait until this time for the turn of an idle group, or until a request makes it urgent.
+    Queue(Instant),
+    /// Start an election with a pre-vote, and decide again at this time.
+    Start(Instant),
+}
+
+/// The election attempts that a follower has made since it last had a leader.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Following {
+    attempts: u32,
+    next_attempt: Option<Instant>,
+    /// The time that was reserved for the next attempt of an idle group.
+    turn: Option<Instant>,
+}
+
+impl Surroundings {
+    /// Returns the time that one election attempt needs to reach the other voters.
+    fn step(&self) -> Duration {
+        ELECTION_STEP + 2 * self.round_trip
+    }
+}
+
+impl Following {
+    /// Postpones the next attempt until after `end`, because an election is running.
+    pub(crate) fn defer(&mut self, end: Instant, facts: Surroundings) {
+        let due = end + facts.step() * facts.rank;
+        self.next_attempt = self.next_attempt.max(Some(due));
+    }
+
+    /// Decides what to do at `now`. `reserve` returns the next free turn for an idle group.
+    pub(crate) fn step(
+        &mut self,
+        now: Instant,
+        facts: Surroundings,
+        reserve: impl FnOnce() -> Instant,
+    ) -> Campaign {
+        if facts.tenure.holds_at(now) || !facts.can_win {
+            *self = Self::default();
+            return Campaign::Wait(match facts.tenure {
+                Tenure::Until(end) if facts.can_win => Some(end),
+                Tenure::Until(_) | Tenure::Confirmed | Tenure::Over => None,
+            });
+        }
+        let step = facts.step();
+        let due = *self.next_attempt.get_or_insert(now + step * facts.rank);
+        if now < due {
+            return Campaign::Wait(Some(due));
+        }
+        if !facts.urgent {
+            let turn = *self.turn.get_or_insert_with(reserve);
+            if now < turn {
+                return Campaign::Queue(turn);
+            }
+        }
+        let pause = step.saturating_mul(1 << self.attempts.min(16));
+        let pause = pause.min(ELECTION_PAUSE_MAX).max(step);
+        let next = now + pause + pause * u32::from(facts.random) / 512;
+        *self = Self {
+            attempts: self.attempts.saturating_add(1),
+            next_attempt: Some(next),
+            turn: None,
+        };
+        Campaign::Start(next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    const LEADERLESS: Surroundings = Surroundings {
+        tenure: Tenure::Over,
+        can_win: true,
+        rank: 0,
+        round_trip: Duration::ZERO,
+        urgent: true,
+        random: 0,
+    };
+
+    fn step(following: &mut Following, now: Instant, facts: Surroundings) -> Campaign {
+        following.step(now, facts, || now + 1_000 * MS)
+    }
+
+    #[test]
+    fn only_a_live_leader_with_the_same_vote_is_confirmed() {
+        let heard = Instant::now();
+        let tenure = |alive, role| {
+            let (timeout, round_trip) = (450 * MS, MS);
+            let leader = PeerView {
+                alive,
+                timeout,
+                round_trip,
+                role,
+            };
+            Tenure::of(&leader, 7, heard, 2_000 * MS)
+        };
+        let brief = Tenure::Until(heard + 450 * MS);
+        assert_eq!(
+            tenure(true, Some(Role::Leader { vote: 7 })),
+            Tenure::Confirmed
+        );
+        assert_eq!(tenure(true, Some(Role::Resigned { vote: 7 })), Tenure::Over);
+        assert_eq!(tenure(false, Some(Role::Leader { vote: 7 })), brief);
+        assert_eq!(tenure(true, Some(Role::Leader { vote: 8 })), brief);
+        assert_eq!(tenure(true, Some(Role::Resigned { vote: 6 })), brief);
+        assert_eq!(tenure(true, Some(Role::Member { vote: 7 })), brief);
+        assert_eq!(tenure(true, Some(Role::Absent)), brief);
+        assert_eq!(tenure(true, None), Tenure::Until(heard + 2_000 * MS));
+    }
+
+    #[test]
+    fn no_timer_runs_with_a_confirmed_leader_or_without_a_quorum() {
+        let (tenure, can_win) = (Tenure::Confirmed, false);
+        for facts in [
+            Surroundings {
+                tenure,
+                ..LEADERLESS
+            },
+            Surroundings {
+                can_win,
+                ..LEADERLESS
+            },
+        ] {
+            let next = step(&mut Following::default(), Instant::now(), facts);
+            assert_eq!(next, Campaign::Wait(None));
+        }
+    }
+
+    #[test]
+    fn voters_try_in_order_of_rank() {
+        let (now, mut following) = (Instant::now(), Following::default());
+        let facts = Surroundings {
+            rank: 2,
+            round_trip: 70 * MS,
+            ..LEADERLESS
+        };
+        let due = now + 330 * MS;
+        assert_eq!(step(&mut following, now, facts), Campaign::Wait(Some(due)));
+        assert_eq!(
+            step(&mut following, due, facts),
+            Campaign::Start(due + 165 * MS)
+        );
+    }
+
+    #[test]
+    fn running_election_postpones_the_next_attempt() {
+        let (now, mut following) = (Instant::now(), Following::default());
+        step(&mut following, now, LEADERLESS);
+        let end = now + 450 * MS;
+        following.defer(end, LEADERLESS);
+        let waiting = step(&mut following, now + 100 * MS, LEADERLESS);
+        assert_eq!(waiting, Campaign::Wait(Some(end)));
+        assert_eq!(
+            step(&mut following, end, LEADERLESS),
+            Campaign::Start(end + 50 * MS)
+        );
+    }
+
+    #[test]
+    fn pauses_double_up_to_the_limit() {
+        let (mut now, mut following) = (Instant::now(), Following::default());
+        let mut pauses = Vec::new();
+        while let Campaign::Start(next) = step(&mut following, now, LEADERLESS)
+            && pauses.len() < 40
+        {
+            pauses.push(next - now);
+            now = next;
+        }
+        assert_eq!(pauses[..3], [25 * MS, 50 * MS, 100 * MS]);
+        assert_eq!(pauses[39], ELECTION_PAUSE_MAX);
+    }
+
+    #[test]
+    fn idle_group_waits_for_its_turn_until_it_is_used() {
+        let (now, mut following) = (Instant::now(), Following::default());
+        let idle = Surroundings {
+            urgent: false,
+            ..LEADERLESS
+        };
+        let turn = Campaign::Queue(now + 1_000 * MS);
+        assert_eq!(step(&mut following, now, idle), turn);
+        assert_eq!(step(&mut following, now + MS, idle), turn);
+        let used = step(&mut following, now + MS, LEADERLESS);
+        assert_eq!(used, Campaign::Start(now + 26 * MS));
+    }
+}

@@ -1,0 +1,61 @@
+//! The constants of adaptive timing.
+
+use std::time::Duration;
+
+/// The number of probes that a node sends to each peer within the minimum failure timeout.
+pub(super) const PROBES_PER_TIMEOUT: u32 = 3;
+
+/// The number of round trips that a response may take before the peer counts as failed. This allows
+/// for two consecutive retransmissions, or for a round-trip time that suddenly triples.
+pub(super) const TIMEOUT_ROUND_TRIPS: u32 = 6;
+
+/// The longest round-trip time that the failure timeout takes into account.
+pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
+
+/// How long a node waits for the response to one probe before it sends the next.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum number of roles in one response to a probe. An encoded role has at most 20 bytes, so
+/// the response fits in a frame of the Control lane.
+pub(super) const ROLES_PER_RESPONSE_MAX: usize = 2_048;
+
+/// How many more closed groups than running groups a node remembers for its peers.
+pub(super) const CLOSED_GROUPS_MAX: usize = 1_024;
+
+/// The maximum number of groups that a node remembers for one peer. Roles in further groups are
+/// ignored, which the rest of this module treats like a group that the peer does not run.
+pub(super) const PEER_ROLES_MAX: usize = 1 << 20;
+
+/// The interval between the heartbeats of a group that is awake. Probes detect failures, so these
+/// heartbeats only confirm that the followers are up to date.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How much longer than the failure timeout a leader may wait for a quorum of live nodes, before it
+/// asks to be replaced. This catches a leader whose node responds while its Raft is stuck.
+pub(super) const STALL_MAX: Duration = Duration::from_secs(2);
+
+/// The time by which the voters of a group stagger their first election attempts, in addition to
+/// two round trips. It covers storing a vote on disk.
+pub(super) const ELECTION_STEP: Duration = Duration::from_millis(25);
+
+/// The longest pause between election attempts.
+pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// The interval at which a node starts elections in idle groups. When a node that led thousands of
+/// groups fails, this leaves most of the CPU time to the groups that are in use.
+pub(super) const IDLE_ELECTION_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How long after its last request or message a group counts as in use.
+pub(crate) const URGENT_FOR: Duration = Duration::from_secs(10);
+
+/// The timeout of a heartbeat, in milliseconds.
+pub(super) const HEARTBEAT_TIMEOUT_MS: u64 = 10_000;
+
+/// The timeout of a vote request, in milliseconds.
+pub(super) const VOTE_TIMEOUT_MS: u64 = 20_000;
+
+/// A lease of a hundred years, in milliseconds, so that openraft never acts on its expiry.
+pub(super) const ENDLESS_LEASE_MS: u64 = 100 * 365 * 24 * 3_600_000;
+
+/// The longest time after an acknowledgement in which a heartbeat is skipped, in milliseconds.
+pub(super) const HEARTBEAT_SKIP_MAX_MS: u64 = 250;

@@ -1,0 +1,120 @@
+//! Adaptive timing: detects failed leaders with one probe per pair of nodes, instead of with the
+//! heartbeats and election timers of every group.
+//!
+//! openraft's timeouts cannot change while it runs, and a timeout that suits one network makes a
+//! group unavailable on a slower one. With [`Timing::Adaptive`], the manager therefore switches
+//! openraft's timers off and takes over their three jobs:
+//!
+//! - Each node probes the nodes that it shares a group with (`probe`). How long it waits for a
+//!   response follows the measured round trip (`detector`). A response lists the groups in which
+//!   the responding node's role has changed (`roles`).
+//! - A follower keeps its leader for as long as the leader's node responds and lists itself as the
+//!   leader. Otherwise the follower starts an election (`follower`).
+//! - A leader sends heartbeats only until all its followers are up to date (`leader`). The group
+//!   then sleeps: it has no timers and sends no messages.
+//!
+//! Followers do not know whether their leader sleeps, so falling asleep and waking up need no
+//! messages and cannot race with anything. Raft's safety does not depend on any of this, because
+//! these decisions only affect when heartbeats and elections happen. Leases would depend on it, so
+//! there are none.
+
+mod detector;
+mod follower;
+mod leader;
+mod limits;
+mod probe;
+mod roles;
+mod signals;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openraft::Config;
+
+pub(crate) use follower::{Campaign, Following, Surroundings, Tenure};
+pub(crate) use leader::{Follower, Leading, Replication};
+pub(crate) use limits::{HEARTBEAT_INTERVAL, URGENT_FOR};
+pub(crate) use probe::{PROBES, PeerProbe, Probes};
+pub(crate) use roles::Role;
+pub(crate) use signals::Signals;
+
+/// How a node decides when to send heartbeats and when to replace a leader.
+///
+/// Nodes with different settings work together, so a cluster can change this setting one node at a
+/// time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Timing {
+    /// Each group uses the heartbeat interval and election timeouts of its openraft config. They
+    /// must suit the slowest path between the nodes, at all times.
+    #[default]
+    Fixed,
+    /// Timeouts follow the measured round-trip times, and idle groups send nothing.
+    ///
+    /// A leader is replaced when its node has been silent for
+    /// [`failure_timeout_min`](crate::RaftManagerConfig::failure_timeout_min), or for about six
+    /// round trips if that is longer. The timeouts in a group's openraft config apply only towards
+    /// nodes that use fixed timing.
+    ///
+    /// openraft's own timers are switched off, which has these consequences:
+    ///
+    /// - Leaders have no lease. [`Group::read`](crate::Group::read) confirms every read with a
+    ///   round trip, whatever its policy. **Never make a lease read directly on
+    ///   [`Group::raft`](crate::Group::raft)**, because it could return outdated data. Nodes of
+    ///   release `b5741c3` and older must not make lease reads in the same cluster either.
+    /// - A write or read made directly on [`Group::raft`](crate::Group::raft) waits while the
+    ///   leader has no quorum, so give it a timeout.
+    /// - openraft's `runtime_config()` must not be used to switch the timers back on.
+    ///
+    /// The probes use the group ID `u64::MAX - 2`, so no group can have that ID.
+    Adaptive,
+}
+
+/// This node's current view of a peer, for one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PeerView {
+    /// Whether the peer responds to probes.
+    pub(crate) alive: bool,
+    /// How long the peer may be silent before it counts as failed.
+    pub(crate) timeout: Duration,
+    /// An upper estimate of the round-trip time to the peer.
+    pub(crate) round_trip: Duration,
+    /// The peer's role in the group. `None` if the peer uses fixed timing, or has not responded to
+    /// a probe yet.
+    pub(crate) role: Option<Role>,
+}
+
+impl PeerView {
+    /// Returns whether the peer is alive and, as far as this node knows, runs the group.
+    pub(crate) fn is_present(&self) -> bool {
+        self.alive && self.role != Some(Role::Absent)
+    }
+}
+
+/// Returns whether the nodes that satisfy `counts` are a majority of each set of `voters`.
+pub(crate) fn is_quorum(voters: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
+    let counted = |set: &BTreeSet<u64>| set.iter().filter(|&&node| counts(node)).count();
+    voters.iter().all(|set| counted(set) > set.len() / 2)
+}
+
+/// Returns `config` with openraft's timers switched off.
+///
+/// openraft also uses its timing settings as the timeouts of RPCs, and refuses writes when its
+/// lease has expired. They are all set so high that a slow path never reaches them.
+pub(crate) fn without_timers(config: &Config) -> Config {
+    Config {
+        enable_tick: false,
+        enable_elect: false,
+        heartbeat_interval: limits::HEARTBEAT_TIMEOUT_MS,
+        election_timeout_min: limits::VOTE_TIMEOUT_MS,
+        election_timeout_max: limits::ENDLESS_LEASE_MS,
+        // A follower that has just acknowledged an append needs no heartbeat.
+        heartbeat_min_interval: Some(
+            (config.heartbeat_interval / 2).min(limits::HEARTBEAT_SKIP_MAX_MS),
+        ),
+        quorum_loss_probe_interval: None,
+        // After a restart, a restored leader's entries could conflict with those that it lost.
+        enable_leader_restore: Some(false),
+        ..config.clone()
+    }
+}

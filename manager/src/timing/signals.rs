@@ -1,0 +1,96 @@
+//! Lets requests, messages and probes wake the task that runs a group's timers.
+
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// What has recently happened in one group. Requests and messages update this on every call, so it
+/// uses no locks.
+#[derive(Debug)]
+pub(crate) struct Signals {
+    opened: Instant,
+    wake: Notify,
+    /// The time of the last proposal or read, in milliseconds since `opened` plus one, or zero.
+    requested: AtomicU64,
+    /// The time of the last message from a leader, in the same form.
+    heard: AtomicU64,
+    /// The number of times that a peer's liveness or role has changed.
+    peer_changes: AtomicU64,
+    /// Whether the next request has to wake the task.
+    wakes_on_request: AtomicBool,
+}
+
+impl Signals {
+    pub(crate) fn new() -> Self {
+        Self {
+            opened: Instant::now(),
+            wake: Notify::new(),
+            requested: AtomicU64::new(0),
+            heard: AtomicU64::new(0),
+            peer_changes: AtomicU64::new(0),
+            wakes_on_request: AtomicBool::new(false),
+        }
+    }
+
+    /// Records a proposal or a read.
+    pub(crate) fn record_request(&self) {
+        self.stamp(&self.requested);
+        if self.wakes_on_request.load(SeqCst) && self.wakes_on_request.swap(false, SeqCst) {
+            self.wake();
+        }
+    }
+
+    /// Records a message from a leader.
+    pub(crate) fn record_message(&self) {
+        self.stamp(&self.heard);
+    }
+
+    /// Records that the liveness or the role of a peer has changed.
+    pub(super) fn record_peer_change(&self) {
+        self.peer_changes.fetch_add(1, Relaxed);
+        self.wake();
+    }
+
+    pub(crate) fn last_request(&self) -> Option<Instant> {
+        self.time_of(&self.requested)
+    }
+
+    pub(crate) fn last_message(&self) -> Option<Instant> {
+        self.time_of(&self.heard)
+    }
+
+    pub(crate) fn peer_changes(&self) -> u64 {
+        self.peer_changes.load(Relaxed)
+    }
+
+    /// Sets whether the next request wakes the task. To miss no request, enable this before calling
+    /// [`Self::last_request`].
+    pub(crate) fn wake_on_request(&self, enabled: bool) {
+        self.wakes_on_request.store(enabled, SeqCst);
+    }
+
+    pub(crate) fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    /// Waits until the task is woken. Returns immediately if it was woken since the last call.
+    pub(crate) async fn woken(&self) {
+        self.wake.notified().await;
+    }
+
+    fn stamp(&self, time: &AtomicU64) {
+        let now = u64::try_from(self.opened.elapsed().as_millis() + 1).unwrap_or(u64::MAX);
+        // Most calls only read, so that busy threads do not compete for the cache line.
+        if time.load(Relaxed) < now {
+            time.fetch_max(now, SeqCst);
+        }
+    }
+
+    fn time_of(&self, time: &AtomicU64) -> Option<Instant> {
+        let millis = time.load(SeqCst).checked_sub(1)?;
+        Some(self.opened + Duration::from_millis(millis))
+    }
+}
