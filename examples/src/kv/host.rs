@@ -331,6 +331,10 @@ fn manager_config(config: &Config) -> RaftManagerConfig {
     let mut manager = RaftManagerConfig::default();
     manager.requests_max = config.max_requests;
     manager.shutdown_timeout = SHUTDOWN;
+    if config.raft.adaptive {
+        manager.timing = quicraft_manager::Timing::Adaptive;
+        manager.failure_timeout_min = config.raft.failure_timeout_min;
+    }
     manager
 }
 

@@ -118,6 +118,12 @@ pub enum ConfigError {
         /// The largest allowed value.
         max: u64,
     },
+    /// Settings of both adaptive and fixed timing were given.
+    #[error(
+        "failure-timeout-ms is for adaptive timing, but heartbeat-ms, election-min-ms or \
+         election-max-ms selects fixed timing; remove one or the other"
+    )]
+    MixedTiming,
     /// The timing settings are inconsistent. The heartbeat interval must be less than the minimum
     /// election timeout, which must be less than the maximum election timeout.
     #[error(

@@ -49,6 +49,13 @@ pub struct CertificateFiles {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftTimes {
+    /// Whether timeouts follow the measured round-trip times. This is the default, unless one of the
+    /// next three settings is given. With adaptive timing, those settings apply only towards nodes
+    /// that use fixed timing.
+    pub adaptive: bool,
+    /// With adaptive timing, the shortest silence after which a peer counts as failed. Defaults to
+    /// 450 ms.
+    pub failure_timeout_min: Duration,
     /// The heartbeat interval. Defaults to 75 ms, as in `raft_config::datacenter`.
     pub heartbeat: Duration,
     /// The minimum election timeout. Defaults to 160 ms.
@@ -314,8 +321,15 @@ fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
         settings.election_max_ms,
     ];
     // If any of the three is set, the others keep the slower defaults that existing configuration
-    // files were written for.
-    let [heartbeat, min, max] = if set == [None; 3] {
+    // files were written for. Otherwise they have the values that release `b5741c3` uses, so that
+    // its nodes get the heartbeats that they expect.
+    let adaptive = set == [None; 3];
+    if !adaptive && settings.failure_timeout_ms.is_some() {
+        return Err(ConfigError::MixedTiming);
+    }
+    let failure = settings.failure_timeout_ms;
+    let failure = ranged("failure-timeout-ms", failure, 450, 30..=600_000)?;
+    let [heartbeat, min, max] = if adaptive {
         let near = datacenter();
         [
             near.heartbeat_interval,
@@ -337,6 +351,8 @@ fn raft_times(settings: &Settings) -> Result<RaftTimes, ConfigError> {
     }
     let entries = 1_000_000_000;
     Ok(RaftTimes {
+        adaptive,
+        failure_timeout_min: Duration::from_millis(failure),
         heartbeat: Duration::from_millis(heartbeat),
         election_min: Duration::from_millis(min),
         election_max: Duration::from_millis(max),

@@ -62,19 +62,23 @@ pub struct Settings {
     /// [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub allow_insecure_key_permissions: Option<bool>,
-    /// Heartbeat interval in milliseconds, which should be at least twice the round-trip time
-    /// [default: 75, or 200 if an election timeout is set]
+    /// Shortest silence in milliseconds after which a node counts as failed. The timeout grows by
+    /// itself on slow networks [default: 450]
+    #[arg(long, value_name = "MS")]
+    pub failure_timeout_ms: Option<u64>,
+    /// Use fixed timing with this heartbeat interval in milliseconds, which should be at least twice
+    /// the round-trip time [default: adaptive timing, or 200 if an election timeout is set]
     #[arg(long, value_name = "MS")]
     pub heartbeat_ms: Option<u64>,
-    /// Minimum election timeout in milliseconds [default: 160, or 1000 if --heartbeat-ms or
-    /// --election-max-ms is set]
+    /// Use fixed timing with this minimum election timeout in milliseconds [default: adaptive timing,
+    /// or 1000 if --heartbeat-ms or --election-max-ms is set]
     #[arg(long, value_name = "MS")]
     pub election_min_ms: Option<u64>,
-    /// Maximum election timeout in milliseconds [default: 280, or 2000 if --heartbeat-ms or
-    /// --election-min-ms is set]
+    /// Use fixed timing with this maximum election timeout in milliseconds [default: adaptive timing,
+    /// or 2000 if --heartbeat-ms or --election-min-ms is set]
     #[arg(long, value_name = "MS")]
     pub election_max_ms: Option<u64>,
-    /// Run a pre-vote before starting an election [default: true]
+    /// Run a pre-vote before starting an election. Adaptive timing always does [default: true]
     #[arg(long, value_name = "BOOL")]
     pub pre_vote: Option<bool>,
     /// Number of log entries after which a group builds a snapshot. The snapshot is postponed until
@@ -155,6 +159,7 @@ impl Settings {
                 .allow_insecure_key_permissions
                 .or(other.allow_insecure_key_permissions),
             heartbeat_ms: self.heartbeat_ms.or(other.heartbeat_ms),
+            failure_timeout_ms: self.failure_timeout_ms.or(other.failure_timeout_ms),
             election_min_ms: self.election_min_ms.or(other.election_min_ms),
             election_max_ms: self.election_max_ms.or(other.election_max_ms),
             pre_vote: self.pre_vote.or(other.pre_vote),
