@@ -94,7 +94,7 @@ fn start(
         .config(TransportConfig::default().with_timing(RaftTiming::derive(raft_config)))
         .release(RELEASE)
         .start()?;
-    let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default())?;
+    let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive())?;
     Ok(Node { manager, transport })
 }
 

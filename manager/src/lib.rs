@@ -32,6 +32,7 @@
 //! | [`RaftManager::status`], [`RaftManager::events`] | Inspect the cluster and watch it change. |
 //! | [`ShardFamily`] | Map keys to groups. |
 //! | [`SessionTable`], [`ClientSession`] | Apply each command once, even if it is retried. |
+//! | [`Timing`] | Let timeouts follow the network, and let idle groups sleep. |
 //! | [`raft_config`] | Get openraft presets for local and wide-area networks. |
 //!
 //! The cluster's own state is replicated by a group called `meta`, on the application's storage.
@@ -63,7 +64,7 @@
 //! let credentials = authority.issue(NodeId::new(1)?)?.credentials(&authority)?;
 //! let transport = Transport::builder(CredentialStore::new(credentials));
 //! let transport = transport.bind("127.0.0.1:0".parse()?).start()?;
-//! let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default())?;
+//! let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive())?;
 //!
 //! let (log, machine) = new_mem_store();
 //! let (name, id) = (GroupName::parse("orders/0")?, GroupId::new(7));

@@ -62,7 +62,7 @@ fn start(authority: &Authority, id: u64) -> Result<(Transport, RaftManager), Box
         .bind("127.0.0.1:0".parse()?)
         .config(TransportConfig::default().with_timing(timing))
         .start()?;
-    let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default())?;
+    let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive())?;
     Ok((transport, manager))
 }
 
