@@ -200,6 +200,7 @@ mod tests {
         assert_eq!(copy.get(0), Role::Absent);
     }
 
+    /// Protocol rule M7.
     #[test]
     fn encoding_is_stable() {
         let mut own = OwnRoles::new(7);
