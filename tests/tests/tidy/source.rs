@@ -114,7 +114,8 @@ fn read_tree() -> Vec<Source> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(repo_root()).expect("cannot list the repository root") {
         let path = entry.expect("cannot read a directory entry").path();
-        if path.is_file() {
+        // In a git worktree, `.git` is a file.
+        if path.is_file() && !path.ends_with(".git") {
             paths.push(path);
         }
     }
