@@ -66,7 +66,7 @@ pub enum Timing {
     ///   leader has no quorum, so give it a timeout.
     /// - openraft's `runtime_config()` must not be used to switch the timers back on.
     ///
-    /// The probes use the group ID `u64::MAX - 2`, so no group can have that ID.
+    /// The probes use the group ID `0xffff_ffff_ffff_0000`, so no group can have that ID.
     Adaptive,
 }
 
