@@ -21,12 +21,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::cluster::GroupActed;
-use crate::control::wire::{Act, CONTROL, Close, Identity, Neighbours, Seated};
+use crate::control::wire::{Act, CONTROL, Close, Identity, Links, Neighbours, Seated};
 use crate::forward::Answer;
 use crate::group::{ActionOutcome, Changed, GroupProgress, Transferred};
 use crate::meta::{GroupRecord, NodeEntry};
 use crate::raft_config::{Advice, TimingWarning, UnsafeTiming};
 use crate::watch::{FollowerReport, GroupReport, HostFacts, LinkReport, NodeReport};
+use crate::zones::{GroupZones, SpreadRole, ZoneCommand, ZonePolicy, Zones};
 use crate::{
     CommandId, FormationStage, GroupAction, GroupGoal, GroupName, GroupRefusal, GroupRole,
     GroupSelection, GroupStatus, GroupStep, LinkStanding, Liveness, MetaCommand, MetaRefusal,
@@ -258,6 +259,7 @@ fn rows_of_nodes() -> Vec<Row> {
         floor: 9,
         nodes: vec![node()],
     };
+    let links = Links::from([(2, Some(Duration::new(5, 6))), (3, None)]);
     let nothing = || (encoded(&()), "");
     vec![
         (
@@ -288,6 +290,12 @@ fn rows_of_nodes() -> Vec<Row> {
             6,
             nothing(),
             (encoded(&neighbours), "09 01 04 01 03 613a31 00 00"),
+        ),
+        (
+            "LINKS",
+            8,
+            (encoded(&BTreeSet::from([3_u64])), "01 03"),
+            (encoded(&links), "02 02 01 05 06 03 00"),
         ),
     ]
 }
@@ -464,7 +472,41 @@ fn commands_about_a_group() -> Vec<(MetaCommand, &'static str)> {
             },
             "0b 03 612f31 09",
         ),
+        (
+            MetaCommand::Zones(ZoneCommand::Label {
+                node: 4,
+                zone: None,
+            }),
+            "0c 00 04 00",
+        ),
     ]
+}
+
+fn policy() -> ZonePolicy {
+    ZonePolicy::leaders_in(["z".parse().unwrap()])
+}
+
+#[test]
+fn zone_commands_have_golden_bytes() {
+    let (node, zone) = (4, "z".parse().ok());
+    let (groups, policy, successor) = (GroupSelection::All, policy(), Some(5));
+    let assign = ZoneCommand::Assign {
+        group: name("a/1"),
+        voters: BTreeSet::from([1, 2]),
+        node,
+        role: SpreadRole::Standby,
+    };
+    all_variants(&[
+        (ZoneCommand::Label { node, zone }, "00 04 01 01 7a"),
+        (ZoneCommand::Policy { groups, policy }, "01 00 01 01 7a 01"),
+        (ZoneCommand::Vacate { node, successor }, "02 04 01 05"),
+        (assign, "03 03 612f31 02 01 02 04 01"),
+    ]);
+    all_variants(&[
+        (SpreadRole::Voter, "00"),
+        (SpreadRole::Standby, "01"),
+        (SpreadRole::Released, "02"),
+    ]);
 }
 
 /// Later releases must be able to read the `meta` group's log.
@@ -619,11 +661,30 @@ fn states_have_golden_bytes() {
         groups: BTreeMap::from([(name("a/1"), record)]),
         meta: Some(name("meta")),
         retired: BTreeSet::from([8]),
+        zones: None,
     };
+    let released = "07 01 04 04 01 03 613a31 00 00 01 01 \
+                    01 03 612f31 09 02 01 02 01 04 02 01 01 04 6d657461";
+    has_bytes(&state, &format!("{released} 01 08"));
+    // An application may store its own data after the state.
+    has_bytes(&(state.clone(), 1_u8), &format!("{released} 01 08 01"));
+    let group = GroupZones {
+        policy: policy(),
+        voters: 3,
+        standby: BTreeSet::from([4]),
+    };
+    let zones = Some(Zones {
+        nodes: BTreeMap::from([(4, "z".parse().unwrap())]),
+        groups: BTreeMap::from([(name("a/1"), group)]),
+        policy: ZonePolicy::default(),
+        vacating: BTreeSet::from([2]),
+    });
     has_bytes(
-        &state,
-        "07 01 04 04 01 03 613a31 00 00 01 01 \
-         01 03 612f31 09 02 01 02 01 04 02 01 01 04 6d657461 01 08",
+        &(MetaState { zones, ..state }, 9_u8),
+        &format!(
+            "{released} 03 08 fdffffffffffffffff fdffffffffffffffff \
+             01 01 04 01 7a 01 03 612f31 01 01 7a 01 03 01 04 00 01 01 02 09"
+        ),
     );
     let mut sessions = SessionTable::new(SessionLimits::default());
     let id = CommandId {
@@ -769,7 +830,7 @@ fn report_enums_have_golden_bytes() {
 #[test]
 fn the_variants_of_an_enum_are_counted() {
     assert_eq!(variants::<GroupRole>(), 2);
-    assert_eq!(variants::<MetaCommand>(), 12);
+    assert_eq!(variants::<MetaCommand>(), 13);
     let source = "    pub(crate) const A: u16 = 0x10;\n    pub(crate) const B: u16 = 7;\n";
     assert_eq!(methods(source).collect::<Vec<_>>(), [("A", 16), ("B", 7)]);
 }

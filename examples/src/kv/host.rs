@@ -163,7 +163,8 @@ impl KvHost {
             let group = NewGroup::new(name, nodes.keys().copied());
             group.numbered(id).bootstrapped_by(bootstrap_node)
         });
-        ClusterSpec::new(self.config.node, records).with_groups(groups)
+        let spec = ClusterSpec::new(self.config.node, records).with_groups(groups);
+        spec.in_zone(self.config.zone.clone())
     }
 
     /// Returns the node's configuration.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quicraft_transport::AlreadyRegistered;
 
 use crate::meta::{InvalidNode, NodeStanding};
+use crate::zones::ZONES_SINCE;
 use crate::{GroupName, InvalidGroupName, MetaRefusal, OperationError, RequestError};
 
 /// An error from starting or changing a cluster.
@@ -163,9 +164,28 @@ pub enum ClusterError {
     /// Another service in this process is registered under the manager's reserved group ID.
     #[error("the manager's control service is already registered on this transport")]
     Registered(#[from] AlreadyRegistered),
+    /// A node runs, or may run, a release that cannot read zones. Nothing was changed.
+    #[error("node {node} {}", too_old(*version))]
+    UpgradeNeeded {
+        /// The node's ID.
+        node: u64,
+        /// The node's protocol version, or `None` if the node has not connected to this process.
+        version: Option<u16>,
+    },
     /// The manager is being shut down.
     #[error("the manager is shutting down")]
     ShuttingDown,
+}
+
+fn too_old(version: Option<u16>) -> String {
+    match version {
+        Some(version) => format!(
+            "uses protocol version {version}, but zones need version {ZONES_SINCE}; upgrade the node"
+        ),
+        None => {
+            "has not connected, so it may be too old for zones; start it or remove it".to_owned()
+        }
+    }
 }
 
 fn list(pending: &BTreeMap<String, String>) -> String {

@@ -23,7 +23,10 @@ impl RaftManager {
     ///
     /// If the node is already in the cluster, it is added to those of `groups` that it is not in
     /// yet, and keeps its role in the others. Use [`RaftManager::promote`] to make a learner a
-    /// voter.
+    /// voter. If the node has not finished joining, the call also corrects its addresses.
+    ///
+    /// In a cluster with [zones](crate::zones), the manager afterwards demotes a voter of any group
+    /// that would otherwise not survive the loss of a zone.
     ///
     /// # Errors
     ///
@@ -70,12 +73,7 @@ impl RaftManager {
         record.validate()?;
         let cluster = self.cluster()?;
         let mut change = Change::new(&cluster, record.node, options);
-        let join = MetaCommand::Join {
-            record,
-            groups,
-            role,
-        };
-        change.note(ChangeStep::NoteJoining, join).await?;
+        change.admit(record, groups, role).await?;
         change.take_in().await?;
         Ok(change.into_report())
     }
@@ -141,7 +139,9 @@ impl RaftManager {
     /// reports the removal as the reason.
     ///
     /// If the node is a voter of the meta group, where [not all nodes
-    /// vote](crate::META_VOTERS_MAX), another responsive node is first promoted to replace it.
+    /// vote](crate::META_VOTERS_MAX), another responsive node is first promoted to replace it. In a
+    /// cluster with [zones](crate::zones), every group in which the node votes first gains a
+    /// substitute, if a suitable node is available.
     ///
     /// A group refuses to remove a voter that it needs for a quorum while other voters are
     /// unresponsive. The error names the unresponsive voters: restart them, or remove them first.
@@ -161,6 +161,7 @@ impl RaftManager {
     ) -> Result<ChangeReport, ClusterError> {
         let cluster = self.cluster()?;
         let mut change = Change::new(&cluster, node, options);
+        change.add_substitutes().await?;
         change.fill_meta().await?;
         let leave = MetaCommand::Leave { node };
         change.take_votes(&GroupSelection::All, &leave).await?;
@@ -291,6 +292,36 @@ fn has_more(state: &MetaState, node: u64, other: u64) -> bool {
 }
 
 impl Change<'_> {
+    /// Admits a node and assigns it to `groups`. A node that is still joining takes the addresses in
+    /// `record`, because a mistyped address is a common reason why a node has not joined.
+    async fn admit(
+        &self,
+        record: NodeRecord,
+        groups: GroupSelection,
+        role: GroupRole,
+    ) -> Result<(), ClusterError> {
+        let (node, addresses) = (record.node, record.addresses.clone());
+        let join = MetaCommand::Join {
+            record,
+            groups,
+            role,
+        };
+        let joined = self.note(ChangeStep::NoteJoining, join.clone()).await;
+        if !matches!(
+            joined,
+            Err(ClusterError::Refused(MetaRefusal::OtherAddress { .. }))
+        ) {
+            return joined;
+        }
+        let state = self.cluster.current(self.options.deadline).await?;
+        if state.standing(node) != Some(NodeStanding::Joining) {
+            return joined;
+        }
+        let moved = MetaCommand::Move { node, addresses };
+        self.note(ChangeStep::NoteMove, moved).await?;
+        self.note(ChangeStep::NoteJoining, join).await
+    }
+
     /// Adds the node `new` to every group of the node `old`, with the same role in each group.
     async fn succeed(&mut self, old: u64, new: &NodeRecord) -> Result<(), ClusterError> {
         // Read the current state, because a group missing from a stale state would lose a voter.
@@ -304,12 +335,8 @@ impl Change<'_> {
                 let roles = state.groups_of(old).filter(|it| it.1 == role);
                 GroupSelection::Some(roles.map(|it| it.0.clone()).collect())
             };
-            let join = MetaCommand::Join {
-                record: new.clone(),
-                groups: of(GroupRole::Learner),
-                role: GroupRole::Learner,
-            };
-            self.note(ChangeStep::NoteJoining, join).await?;
+            let learner = GroupRole::Learner;
+            self.admit(new.clone(), of(learner), learner).await?;
             // A joining node is already in `meta`, so only `Place` can give it the old node's vote
             // there.
             let votes = MetaCommand::Place {
@@ -318,6 +345,7 @@ impl Change<'_> {
                 role: Some(GroupRole::Voter),
             };
             self.note(ChangeStep::NotePlace, votes).await?;
+            self.note_vacating(old, Some(new.node)).await?;
         }
         self.take_in().await
     }

@@ -25,6 +25,7 @@ mod roster;
 mod second_cluster;
 mod sight;
 mod spec;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -178,6 +179,9 @@ impl Cluster {
         self.phase.send_replace(Phase::Running);
         self.spawn(Arc::clone(&self).follow_roster(Arc::clone(group), floor));
         self.spawn(Arc::clone(&self).tell_address());
+        self.spawn(Arc::clone(&self).tell_zone());
+        self.spawn(Arc::clone(&self).keep_spread(Arc::clone(group)));
+        self.spawn(self.manager.clone().steer_leaders(self.meta.clone()));
         self.spawn(Arc::clone(&self).end_left());
         self.spawn(Arc::clone(&self).watch_for_first_cluster());
         self.spawn(Arc::clone(&self).finish_restore());

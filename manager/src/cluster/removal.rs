@@ -32,6 +32,23 @@ impl Cluster {
         tracing::warn!(target: "quicraft::cluster", node = self.me(), "{gone}");
         self.manager.raise(crate::Event::RemovedFromCluster);
         self.phase.send_replace(Phase::Failed(gone));
+        self.fail_requests().await;
+    }
+
+    /// Makes the requests to every local group fail immediately, including groups that are still
+    /// opening. No peer would respond, so the requests would otherwise wait until their deadlines.
+    async fn fail_requests(&self) {
+        let mut opening = self.opening.subscribe();
+        loop {
+            for name in self.manager.group_names() {
+                if let Ok((_, client)) = self.manager.hosted(&name) {
+                    client.origin.mark_removed();
+                }
+            }
+            if opening.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Returns whether `event` shows a peer reporting that this node was removed. Peers are

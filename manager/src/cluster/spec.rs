@@ -11,9 +11,10 @@ use quicraft_transport::GroupId;
 use super::error::ClusterError;
 use super::identity::is_founder;
 use crate::meta::{MetaCommand, MetaRefusal, MetaState, NUMBERS_END, NewGroup, NodeRecord};
+use crate::zones::Zone;
 use crate::{GroupName, RaftManager};
 
-/// The cluster configuration of a node. It is the same on all nodes, except for the `me` field.
+/// The cluster configuration of a node. It is the same on all nodes, except for `me` and `zone`.
 ///
 /// The full configuration is used only to bootstrap the cluster. Afterwards, the `meta` group
 /// defines the cluster's nodes and groups.
@@ -37,6 +38,8 @@ pub struct ClusterSpec {
     /// By setting this, the operator asserts that no member belongs to a cluster yet, including the
     /// members that do not respond.
     pub force_found: bool,
+    /// This node's zone. Defaults to `None`. See [`ClusterSpec::in_zone`].
+    pub zone: Option<Zone>,
 }
 
 impl ClusterSpec {
@@ -48,7 +51,19 @@ impl ClusterSpec {
             groups: Vec::new(),
             taken_over: BTreeSet::new(),
             force_found: false,
+            zone: None,
         }
+    }
+
+    /// Sets this node's [zone](crate::zones), or leaves the recorded zone unchanged if `zone` is
+    /// `None`.
+    ///
+    /// The node records the zone in the cluster when it first starts with this value. During a
+    /// rolling upgrade, it waits until every node supports zones. A zone that is set later with
+    /// [`RaftManager::set_zone`] stays in effect until the value here changes.
+    pub fn in_zone(mut self, zone: impl Into<Option<Zone>>) -> Self {
+        self.zone = zone.into();
+        self
     }
 
     /// Adds initial groups.

@@ -39,6 +39,10 @@ impl Service for ControlService {
                 || Refusal::new(RefusalCode::Stopped, "this node's manager has shut down");
             let cluster = cluster.ok_or_else(stopped)?;
             let from = context.from.node().get();
+            if matches!(context.method, method::IDENTITY | method::SEAT) {
+                let checked = cluster.check_newcomer(from, context.version);
+                checked.map_err(not_now)?;
+            }
             match context.method {
                 method::IDENTITY => encoded(&cluster.identify(from, context.deadline).await),
                 method::SEAT => {
@@ -62,6 +66,10 @@ impl Service for ControlService {
                     encoded(&cluster.neighbours().ok_or_else(starting)?)
                 }
                 method::STATUS => encoded(&cluster.manager().report()),
+                method::LINKS => {
+                    let (manager, doubted) = (cluster.manager(), decoded(&body)?);
+                    encoded(&manager.checked_links(&doubted, context.deadline).await)
+                }
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,
                     format!("the control service has no method {other}"),

@@ -1,6 +1,7 @@
 //! The methods, requests and responses of the control service.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quicraft_transport::GroupId;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,9 @@ pub(crate) mod method {
     /// Protocol rule M6: asks for the cluster's nodes and their addresses. Returns a
     /// [`Neighbours`](super::Neighbours).
     pub(crate) const NEIGHBOURS: u16 = 6;
+    /// Asks for the state of the node's links. The request is the set of peers that the node must
+    /// hear from before it reports their links as up. Returns [`Links`](super::Links).
+    pub(crate) const LINKS: u16 = 8;
 }
 
 /// The response to an identity request: which cluster the responding node belongs to, and what it
@@ -73,6 +77,10 @@ pub(crate) struct Neighbours {
     pub(crate) floor: u64,
     pub(crate) nodes: Vec<NodeRecord>,
 }
+
+/// A node's links to the other nodes of the cluster. Each entry gives the time for which the link
+/// has been up, or `None` if it is down. A peer that the node has no need to dial is omitted.
+pub(crate) type Links = BTreeMap<u64, Option<Duration>>;
 
 /// A request to delete a node's replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

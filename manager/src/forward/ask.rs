@@ -87,9 +87,9 @@ impl GroupClient {
         let started = Instant::now();
         let mut route = Route::new(origin.backoff());
         let (mut last, mut lost) = (None, None);
-        // A removed node still drives the rest of its own removal, so removal stops only proposals.
-        let is_stopped =
-            || origin.is_closed() || question.method == method::PROPOSE && guide.is_removed();
+        // A removed node still drives the rest of its own removal, so changes continue.
+        let is_removed = || origin.is_removed() || guide.is_removed();
+        let is_stopped = || origin.is_closed() || question.method != method::CHANGE && is_removed();
         while Instant::now() < question.deadline && !is_stopped() {
             let leader = guide.leader();
             let node = match route.next(leader, || guide.others(), chance::random()) {

@@ -32,6 +32,8 @@ pub(crate) struct Origin {
     /// Whether the application's proposals and reads are refused. Membership changes and leadership
     /// transfers are still allowed.
     refusing: AtomicBool,
+    /// Whether this node was removed from its cluster, so that no peer responds to it.
+    removed: AtomicBool,
 }
 
 impl Origin {
@@ -45,6 +47,7 @@ impl Origin {
             requests: Semaphore::new(config.requests_max),
             meter: CommandMeter::new(&name),
             refusing: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
             name,
             id,
             handle,
@@ -70,6 +73,18 @@ impl Origin {
     /// Refuses all further proposals and reads from the application.
     pub(crate) fn refuse(&self) {
         self.refusing.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that this node was removed from its cluster. New requests are refused, and requests
+    /// that are looking for a leader give up.
+    pub(crate) fn mark_removed(&self) {
+        self.refuse();
+        self.removed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`Origin::mark_removed`] was called.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Relaxed)
     }
 
     /// Checks that the application may start a proposal or a read.

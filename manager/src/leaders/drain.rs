@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::LeaderMove;
 use super::plan::{self, LedGroup};
+use super::rank::Connectivity;
 use crate::cluster::at_most;
 use crate::forward::GroupClient;
 use crate::many::each_group;
@@ -26,14 +27,15 @@ impl RaftManager {
     /// Transfers the leadership of every group that `node` leads to other voters. Returns a result
     /// for every known group, sorted by name. Groups that other nodes lead are not changed.
     ///
-    /// The groups are spread evenly over the other nodes, and are transferred
+    /// The groups are spread evenly over the other nodes, within their preferred zones where
+    /// possible, and are transferred
     /// [`RaftManagerConfig::drain_parallelism`](crate::RaftManagerConfig::drain_parallelism) at a
     /// time. A group with no eligible successor, or whose transfer did not complete, is retried
     /// until the deadline. When this node drains itself, it does not retry groups in which it
     /// cannot reach a majority of the voters, because they cannot elect a leader.
     ///
-    /// Any node can drain any other. A drained node may be elected again, so stop it soon
-    /// afterwards.
+    /// Any node can drain any other. A drained node may be elected again, and groups that prefer
+    /// its [zone](crate::zones) return to it after ten seconds, so stop it soon afterwards.
     ///
     /// # Errors
     ///
@@ -93,7 +95,8 @@ impl RaftManager {
         for looked in self.look(asked, deadline).await {
             match looked.result {
                 Ok(seen) if seen.1.leader == drain.node => {
-                    drain.known.insert(looked.group.clone(), self.led(&seen));
+                    let group = self.led(&seen, &Connectivity::default());
+                    drain.known.insert(looked.group.clone(), group);
                     led.push((looked.group, seen));
                 }
                 Ok((_, progress)) => drain.keep(&looked.group, Some(progress.leader)),
@@ -131,6 +134,7 @@ impl Drain {
                 name: group.clone(),
                 leader,
                 candidates: [leader].into(),
+                ranks: BTreeMap::new(),
             };
             self.known.insert(group.clone(), pinned);
         }

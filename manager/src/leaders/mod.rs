@@ -1,12 +1,16 @@
 //! Moves leaders between nodes: transfers leadership of one group, balances the leaders of all
-//! groups, or moves all leaders off one node.
+//! groups, or moves all leaders off one node. The `steer` module moves leaders without being asked.
 
 mod drain;
+mod links;
 mod plan;
+mod rank;
+mod steer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::join;
 use tokio::time::Instant;
 
 use crate::cluster::at_most;
@@ -17,6 +21,7 @@ use crate::{
     OperationError, RaftManager, Transferred,
 };
 use plan::{Handover, LedGroup};
+use rank::{Connectivity, Rank};
 
 /// The number of leadership transfers that run concurrently while leaders are balanced. A transfer
 /// leaves a group without a leader for about one round trip, so a value of one ensures that only
@@ -110,7 +115,10 @@ impl RaftManager {
     /// Transfers leaderships until every node leads its share of all known groups. Returns a result
     /// for each group, sorted by name.
     ///
-    /// The result is as even as the groups' voter sets allow, with as few transfers as possible.
+    /// A group goes to a voter that reaches as many nodes as possible and, among those, to a voter
+    /// in its most [preferred zone](crate::zones::ZonePolicy::leader_zones). The result is as even
+    /// as these rules and the groups' voter sets allow, with as few transfers as possible.
+    ///
     /// Groups are transferred one at a time, each after the previous one has a leader again. A
     /// group whose leader changes in the meantime is skipped. Unresponsive or lagging nodes receive
     /// no groups, so call this again after they recover.
@@ -127,9 +135,11 @@ impl RaftManager {
     /// If the future is dropped, the transfer in progress may or may not complete, and no more are
     /// started.
     pub async fn balance(&self, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
-        let looked = self.look(self.seen_groups(), deadline).await;
+        let peers = self.links().into_keys();
+        let looking = self.look(self.seen_groups(), deadline);
+        let (looked, links) = join(looking, self.connectivity(peers, deadline)).await;
         let seen = looked.iter().filter_map(|one| one.result.as_ref().ok());
-        let led: Vec<_> = seen.map(|seen| self.led(seen)).collect();
+        let led: Vec<_> = seen.map(|seen| self.led(seen, &links)).collect();
         let plan = plan::balance(&led, &self.unfit_nodes());
         let plan = plan.into_iter().map(|step| (step.group.clone(), step));
         let plan: BTreeMap<GroupName, Handover> = plan.collect();
@@ -171,8 +181,9 @@ impl RaftManager {
         };
         let state = cluster.meta().state();
         let leaves = |standing| matches!(standing, NodeStanding::Leaving | NodeStanding::Removed);
-        let leaving = state.nodes.values().filter(|entry| leaves(entry.standing));
-        leaving.map(|entry| entry.record.node).collect()
+        let nodes = state.nodes.iter();
+        let leaving = nodes.filter(|(node, it)| leaves(it.standing) || state.is_vacating(**node));
+        leaving.map(|(&node, _)| node).collect()
     }
 
     /// Fetches each group's progress from its leader.
@@ -187,11 +198,15 @@ impl RaftManager {
     }
 
     /// Converts a group's replication progress into the input for planning leadership transfers.
-    fn led(&self, (group, progress): &Seen) -> LedGroup {
+    fn led(&self, (group, progress): &Seen, links: &Connectivity) -> LedGroup {
+        let state = self.cluster().map(|cluster| cluster.meta().state());
+        let state = state.unwrap_or_default();
         let voters = progress.voters.iter().copied();
+        let rank = |node| (node, Rank::of(&state, links, group.name(), node));
         LedGroup {
             name: group.name().clone(),
             leader: progress.leader,
+            ranks: voters.clone().map(rank).collect(),
             candidates: voters
                 .filter(|&node| self.could_lead(progress, node))
                 .collect(),

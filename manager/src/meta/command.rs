@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::node_record::{NodeRecord, NodeStanding};
 use crate::GroupName;
+use crate::zones::ZoneCommand;
 
 /// The role of a node in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -177,6 +178,10 @@ pub enum MetaCommand {
         /// The group ID, so that a later group with the same name is not affected.
         id: u64,
     },
+    /// Changes the cluster's zones. Nodes that use a protocol version below 5 cannot decode this
+    /// command, so propose it only through [`RaftManager::set_zone`](crate::RaftManager::set_zone)
+    /// and the related calls, which check the versions.
+    Zones(ZoneCommand),
 }
 
 /// Formats a short summary of the command. openraft requires `Display` for the command type of a
@@ -198,6 +203,7 @@ impl fmt::Display for MetaCommand {
                 write!(f, "bootstrap group {group} by node {founder}")
             }
             Self::RemoveGroup { group, .. } => write!(f, "remove group {group}"),
+            Self::Zones(_) => f.write_str("change zones"),
         }
     }
 }

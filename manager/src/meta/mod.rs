@@ -4,6 +4,7 @@
 mod command;
 mod node_record;
 mod state;
+mod stored;
 #[cfg(test)]
 mod tests;
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum size of the application's data about a node: 4 KiB.
 ///
-/// That is enough for an address, a zone and a few labels. The limit is small because a node's
+/// That is enough for an address and a few labels. The limit is small because a node's
 /// record appears in every membership of every group.
 pub const DATA_BYTES_MAX: usize = 4 << 10;
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::command::{GroupRole, GroupSelection, MetaCommand, MetaRefusal, NewGroup};
 use super::node_record::{NodeRecord, NodeStanding};
 use crate::GroupName;
+use crate::zones::Zones;
 
 /// The number of voters at which the `meta` group is full. Any further node joins that group as a
 /// learner.
@@ -64,7 +65,7 @@ impl GroupRecord {
         }
     }
 
-    fn place(&mut self, node: u64, role: Option<GroupRole>) {
+    pub(crate) fn place(&mut self, node: u64, role: Option<GroupRole>) {
         self.voters.remove(&node);
         self.learners.remove(&node);
         match role {
@@ -89,11 +90,13 @@ fn numbered<'a>(
 }
 
 /// The state of the cluster, as applied by its `meta` group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+///
+/// Every release can deserialize the state that an earlier release serialized. Earlier releases can
+/// deserialize this state as long as the cluster has never used zones.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MetaState {
     /// The cluster ID, or 0 before the cluster is bootstrapped.
-    #[serde(with = "crate::wide_id")]
     pub uid: u128,
     /// Every node that was ever in the cluster, including removed ones.
     pub nodes: BTreeMap<u64, NodeEntry>,
@@ -103,6 +106,9 @@ pub struct MetaState {
     pub meta: Option<GroupName>,
     /// The IDs of deleted groups.
     pub retired: BTreeSet<u64>,
+    /// The zones of the nodes and the zone settings of the groups, or `None` if the cluster has
+    /// never used zones.
+    pub zones: Option<Zones>,
 }
 
 impl MetaState {
@@ -132,7 +138,7 @@ impl MetaState {
     /// Applies a command. A refused command may be partly applied, so the caller must discard the
     /// state.
     pub(super) fn apply(&mut self, command: &MetaCommand) -> Result<(), MetaRefusal> {
-        match command {
+        let applied = match command {
             MetaCommand::Found {
                 uid,
                 founder,
@@ -166,7 +172,10 @@ impl MetaState {
                 self.new_founder(group, *id, *founder)
             }
             MetaCommand::RemoveGroup { group, id } => self.remove_group(group, *id),
-        }
+            MetaCommand::Zones(command) => self.apply_zones(command),
+        };
+        self.update_zones();
+        applied
     }
 
     fn found(
@@ -238,20 +247,35 @@ impl MetaState {
             return Err(MetaRefusal::OtherAddress { node, known });
         }
         let meta = self.meta.clone();
-        if let Some(meta) = meta.as_ref().and_then(|name| self.groups.get_mut(name))
-            && meta.role(node).is_none()
+        if let Some(name) = &meta
+            && let Some(group) = self.groups.get(name).filter(|it| it.role(node).is_none())
         {
-            let votes = role == GroupRole::Voter && meta.voters.len() < META_VOTERS_MAX;
+            let votes = role == GroupRole::Voter && group.voters.len() < META_VOTERS_MAX;
             let role = if votes { role } else { GroupRole::Learner };
-            meta.place(node, Some(role));
+            self.set_role(name, node, Some(role))?;
         }
         // Keep existing roles, so that repeating the command changes nothing.
         let others = self.selected(groups)?;
         for name in others.iter().filter(|&name| Some(name) != meta.as_ref()) {
-            let group = self.group_mut(name)?;
-            if group.role(node).is_none() {
-                group.place(node, Some(role));
+            if self.group_mut(name)?.role(node).is_none() {
+                self.set_role(name, node, Some(role))?;
             }
+        }
+        Ok(())
+    }
+
+    /// Gives `node` the role that the application has chosen for it in a group.
+    fn set_role(
+        &mut self,
+        name: &GroupName,
+        node: u64,
+        role: Option<GroupRole>,
+    ) -> Result<(), MetaRefusal> {
+        let group = self.group_mut(name)?;
+        let voted = group.voters.contains(&node);
+        group.place(node, role);
+        if let (Some(zones), Some(group)) = (&mut self.zones, self.groups.get(name)) {
+            zones.placed(name, group, node, voted);
         }
         Ok(())
     }
@@ -310,7 +334,7 @@ impl MetaState {
             self.check_not_needed(node, &names)?;
         }
         for name in names {
-            self.group_mut(&name)?.place(node, role);
+            self.set_role(&name, node, role)?;
         }
         Ok(())
     }
@@ -398,7 +422,7 @@ impl MetaState {
         free.next().unwrap_or(next)
     }
 
-    fn selected(&self, groups: &GroupSelection) -> Result<Vec<GroupName>, MetaRefusal> {
+    pub(crate) fn selected(&self, groups: &GroupSelection) -> Result<Vec<GroupName>, MetaRefusal> {
         if let GroupSelection::Some(names) = groups
             && let Some(unknown) = names.iter().find(|&name| !self.groups.contains_key(name))
         {
@@ -431,7 +455,7 @@ impl MetaState {
     }
 
     /// Returns the entry of `node`, or an error if the node is unknown, leaving or removed.
-    fn staying(&mut self, node: u64) -> Result<&mut NodeEntry, MetaRefusal> {
+    pub(crate) fn staying(&mut self, node: u64) -> Result<&mut NodeEntry, MetaRefusal> {
         let entry = self.entry_mut(node)?;
         match entry.standing {
             NodeStanding::Joining | NodeStanding::Member => Ok(entry),
@@ -439,7 +463,7 @@ impl MetaState {
         }
     }
 
-    fn entry_mut(&mut self, node: u64) -> Result<&mut NodeEntry, MetaRefusal> {
+    pub(crate) fn entry_mut(&mut self, node: u64) -> Result<&mut NodeEntry, MetaRefusal> {
         let entry = self.nodes.get_mut(&node);
         entry.ok_or(MetaRefusal::UnknownNode { node })
     }

@@ -1,11 +1,12 @@
 //! The status of a whole cluster, built from the reports of all its nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::report::{Liveness, NodeReport};
+use crate::zones::{Zone, ZonePolicy};
 use crate::{GroupName, GroupRole, NodeStanding};
 
 /// The status of the cluster, as reported by its nodes.
@@ -24,6 +25,10 @@ pub struct ClusterStatus {
     /// See [`RaftManager::lowest_release`](crate::RaftManager::lowest_release).
     #[serde(default)]
     pub lowest_release: Option<u64>,
+    /// The groups that would not survive the loss of a zone, each with the zones that it depends on.
+    /// A voter that is dead now counts as lost too. Empty if no node has a zone.
+    #[serde(default)]
+    pub at_risk: BTreeMap<GroupName, BTreeSet<Zone>>,
 }
 
 /// The status of one node.
@@ -43,6 +48,9 @@ pub struct NodeView {
     pub leads: usize,
     /// The node's own report, or the reason why it did not respond.
     pub reach: Reach,
+    /// The node's zone, if it has one.
+    #[serde(default)]
+    pub zone: Option<Zone>,
 }
 
 /// The result of requesting a node's report.
@@ -89,6 +97,9 @@ pub struct GroupView {
     pub settled: bool,
     /// The group's overall health.
     pub health: GroupHealth,
+    /// The group's zone policy, or `None` if the cluster does not use zones.
+    #[serde(default)]
+    pub zone_policy: Option<ZonePolicy>,
 }
 
 /// The status of one member of a group.

@@ -165,6 +165,7 @@ impl ManagedCluster {
         });
         let records = members.iter().map(|&member| self.record(member));
         let spec = ClusterSpec::new(node, records).with_groups(groups.collect::<Vec<_>>());
+        let spec = spec.in_zone(self.spec.zones.get(&node).cloned());
         if self.spec.forced.contains(&node) {
             spec.force_bootstrap()
         } else {

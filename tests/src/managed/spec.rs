@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::Config;
+use quicraft_manager::zones::Zone;
 use quicraft_manager::{GroupName, RaftManagerConfig};
 use quicraft_transport::TransportConfig;
 use quicraft_transport::frame::Versions;
@@ -36,6 +37,8 @@ pub struct ManagedSpec {
     pub versions: BTreeMap<u64, Versions>,
     /// The application release of each node that reports one.
     pub releases: BTreeMap<u64, u64>,
+    /// The configured zone of each node that has one.
+    pub zones: BTreeMap<u64, Zone>,
     /// The mapping to openraft's node IDs in application groups.
     pub ids: NodeIds<u64>,
     /// Whether the transports have a data directory.
@@ -60,6 +63,7 @@ impl ManagedSpec {
             manager: RaftManagerConfig::default(),
             versions: BTreeMap::new(),
             releases: BTreeMap::new(),
+            zones: BTreeMap::new(),
             ids: NodeIds::same(),
             persisted: true,
         }

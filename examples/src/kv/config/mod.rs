@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quicraft_manager::raft_config::datacenter;
+use quicraft_manager::zones::Zone;
 
 use super::store::limits::SHARDS;
 use super::types::KvNode;
@@ -89,6 +90,8 @@ pub struct Config {
     pub http: SocketAddr,
     /// The advertised addresses of all nodes, including this one, by node ID.
     pub nodes: BTreeMap<u64, KvNode>,
+    /// This node's zone, if it has one.
+    pub zone: Option<Zone>,
     /// The number of shard groups to create when the cluster is bootstrapped. Their group IDs start
     /// at 0.
     pub groups: u64,
@@ -166,6 +169,7 @@ impl Config {
             nodes: nodes(node, own, &settings.peers)?,
             groups: ranged("groups", settings.groups, 16, 1..=SHARDS as u64)?,
             raft: raft_times(&settings)?,
+            zone: settings.zone.clone(),
             data: data_folder(settings.data)?,
             certificates: CertificateFiles {
                 ca: required("ca", settings.ca)?,

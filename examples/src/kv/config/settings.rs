@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use quicraft_manager::zones::Zone;
 use serde::Deserialize;
 
 use super::ConfigError;
@@ -41,6 +42,9 @@ pub struct Settings {
     #[arg(long = "peer", value_name = "ID=RAFT_HOST:PORT@HTTP_HOST:PORT")]
     #[serde(default)]
     pub peers: Vec<String>,
+    /// This node's zone, such as a rack or a data centre. Voters are spread across zones
+    #[arg(long, value_name = "NAME")]
+    pub zone: Option<Zone>,
     /// Number of Raft groups that the keys are divided among when a new cluster is created
     /// [default: 16]
     #[arg(long, value_name = "NUMBER")]
@@ -158,6 +162,7 @@ impl Settings {
             allow_insecure_key_permissions: self
                 .allow_insecure_key_permissions
                 .or(other.allow_insecure_key_permissions),
+            zone: self.zone.or(other.zone),
             heartbeat_ms: self.heartbeat_ms.or(other.heartbeat_ms),
             failure_timeout_ms: self.failure_timeout_ms.or(other.failure_timeout_ms),
             election_min_ms: self.election_min_ms.or(other.election_min_ms),

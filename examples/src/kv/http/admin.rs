@@ -1,4 +1,5 @@
-//! The admin API, for adding and removing nodes and moving leaders. Any node can serve it.
+//! The admin API, for adding and removing nodes, setting zones and moving leaders. Any node can
+//! serve it.
 //!
 //! Every change can be retried on any node, and resumes where it stopped. The `x-deadline-ms`
 //! header sets how long to wait for a change, and the default is two minutes. A node started with
@@ -13,6 +14,7 @@
 //! | 421 | The `Host` header is not a name of this node. |
 //! | 503 with `Retry-After` | The change did not finish in time. Retry on any node. |
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,9 +23,10 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
+use quicraft_manager::zones::{Zone, ZonePolicy};
 use quicraft_manager::{
     ChangeOptions, ChangeReport, ClusterError, GroupName, GroupResult, GroupRole, GroupSelection,
-    GroupView, LeaderMove, NodeView, OperationError, Problem,
+    GroupView, LeaderMove, MetaRefusal, NodeView, OperationError, Problem,
 };
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +43,8 @@ use crate::kv::types::{KvNode, RELEASE};
 /// busy machine.
 const CHANGE: Duration = Duration::from_secs(120);
 
-/// The default timeout of a leadership transfer. It is long enough for two elections.
+/// The default timeout of a leadership transfer or a change of zones. It is long enough for two
+/// elections.
 const TRANSFER: Duration = Duration::from_secs(10);
 
 /// The default timeout for collecting the status of the other nodes.
@@ -55,6 +59,9 @@ pub(super) fn routes() -> Router<Arc<Front>> {
     Router::new()
         .route("/admin/nodes", post(add).fallback(wrong_method))
         .route("/admin/nodes/{node}", delete(remove).fallback(wrong_method))
+        .route("/admin/address", post(address).fallback(wrong_method))
+        .route("/admin/zone", post(zone).fallback(wrong_method))
+        .route("/admin/zone-policy", post(policy).fallback(wrong_method))
         .route("/admin/place", post(place).fallback(wrong_method))
         .route("/admin/transfer", post(transfer).fallback(wrong_method))
         .route("/admin/balance", post(balance).fallback(wrong_method))
@@ -118,6 +125,72 @@ async fn remove(
     let options = change_options(&front, &headers)?;
     let removed = front.host.manager().remove_node(node, &options).await;
     Ok(Changed::of(&removed.map_err(|error| changing(&error))?))
+}
+
+/// A request to change the address at which the other nodes reach a node.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewAddress {
+    node: u64,
+    raft: String,
+}
+
+async fn address(
+    State(front): Shared,
+    headers: HeaderMap,
+    body: Result<Json<NewAddress>, JsonRejection>,
+) -> Result<Json<Changed>, Refusal> {
+    let Json(NewAddress { node, raft }) = body.map_err(unreadable)?;
+    let options = change_options(&front, &headers)?;
+    let manager = front.host.manager();
+    let moved = manager.change_address(node, vec![raft], &options).await;
+    Ok(Changed::of(&moved.map_err(|error| changing(&error))?))
+}
+
+/// A request to set a node's zone, which is also the response.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NodeZone {
+    node: u64,
+    /// The zone, or `null` to clear it. The field is required, so that no zone is cleared by mistake.
+    #[serde(deserialize_with = "Option::deserialize")]
+    zone: Option<Zone>,
+}
+
+async fn zone(
+    State(front): Shared,
+    headers: HeaderMap,
+    body: Result<Json<NodeZone>, JsonRejection>,
+) -> Result<Json<NodeZone>, Refusal> {
+    let Json(new) = body.map_err(unreadable)?;
+    let (manager, deadline) = (front.host.manager(), deadline_of(&headers, TRANSFER)?);
+    let set = manager.set_zone(new.node, new.zone.clone(), deadline).await;
+    set.map_err(|error| changing(&error))?;
+    Ok(Json(new))
+}
+
+/// A request to replace the zone policy of some groups, or of all groups if `groups` is absent.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewPolicy {
+    groups: Option<BTreeSet<GroupName>>,
+    leader_zones: Vec<Zone>,
+    spread: Option<bool>,
+}
+
+async fn policy(
+    State(front): Shared,
+    headers: HeaderMap,
+    body: Result<Json<NewPolicy>, JsonRejection>,
+) -> Result<Json<ZonePolicy>, Refusal> {
+    let Json(new) = body.map_err(unreadable)?;
+    let groups = new.groups.map_or(GroupSelection::All, GroupSelection::Some);
+    let mut policy = ZonePolicy::leaders_in(new.leader_zones);
+    policy.spread = new.spread.unwrap_or(policy.spread);
+    let (manager, deadline) = (front.host.manager(), deadline_of(&headers, TRANSFER)?);
+    let set = manager.set_zone_policy(groups, policy.clone(), deadline);
+    set.await.map_err(|error| changing(&error))?;
+    Ok(Json(policy))
 }
 
 /// Builds the options for a membership change from the request headers. The headers can set a
@@ -313,6 +386,8 @@ struct ClusterSeen {
     nodes: Vec<NodeView>,
     groups: Vec<GroupView>,
     problems: Vec<Problem>,
+    /// The groups that would not survive the loss of a zone, each with the zones that it depends on.
+    at_risk: BTreeMap<GroupName, BTreeSet<Zone>>,
     /// The oldest `kv` release that any node runs, as far as this node knows.
     lowest_release: Option<u64>,
 }
@@ -328,6 +403,7 @@ async fn status(State(front): Shared, headers: HeaderMap) -> Result<Json<Cluster
         nodes: status.nodes,
         groups: status.groups,
         problems: status.problems,
+        at_risk: status.at_risk,
         lowest_release: status.lowest_release,
     }))
 }
@@ -351,7 +427,15 @@ fn unreadable(error: JsonRejection) -> Refusal {
 pub(super) fn changing(error: &ClusterError) -> Refusal {
     let status = match error {
         ClusterError::Node(_) | ClusterError::Name(_) => StatusCode::BAD_REQUEST,
-        ClusterError::Refused(_) => StatusCode::CONFLICT,
+        // The library's message names a method, where an operator needs the route.
+        ClusterError::Refused(MetaRefusal::OtherAddress { node, known }) => {
+            let error = format!(
+                "node {node} is already a member at {known}; to change its address, POST its \
+                 \"node\" and \"raft\" to /admin/address"
+            );
+            return Refusal::new(StatusCode::CONFLICT, error);
+        }
+        ClusterError::Refused(_) | ClusterError::UpgradeNeeded { .. } => StatusCode::CONFLICT,
         ClusterError::NotStarted | ClusterError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
         error if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,

@@ -137,13 +137,14 @@ impl<'a> Change<'a> {
         self.settle(|name, _| *name == cluster.meta_name).await?;
         let again = cluster.meta.state().standing(node) == Some(NodeStanding::Removed);
         tokio::select! {
-            noted = self.note(ChangeStep::NoteRemoved, MetaCommand::Left { node }) => noted?,
+            biased;
             // This node no longer receives the log, so learning that it is excluded is its
             // confirmation.
             told = cluster.excluded(), if node == cluster.me() => match told {
                 ClusterError::Gone { .. } => {}
                 other => return Err(other),
             },
+            noted = self.note(ChangeStep::NoteRemoved, MetaCommand::Left { node }) => noted?,
         }
         if !again {
             let took = self.started.elapsed();

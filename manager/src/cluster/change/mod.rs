@@ -9,6 +9,7 @@
 //! concurrently.
 
 mod drive;
+mod spread;
 mod step;
 mod votes;
 

@@ -16,6 +16,7 @@ use crate::control::wire::{Identity, method};
 use crate::meta::{
     GroupRecord, GroupRole, GroupSelection, META_VOTERS_MAX, MetaCommand, MetaRefusal, MetaState,
 };
+use crate::zones::spread::is_spread;
 
 /// How long to wait for a leaving node to bootstrap the groups that it is responsible for. The wait
 /// is limited because the node may be dead.
@@ -52,6 +53,10 @@ impl Change<'_> {
         let cluster = self.cluster;
         // Do not promote any node for a removal that would be refused.
         let leave = MetaCommand::Leave { node: self.node };
+        if is_spread(&cluster.meta.state(), &cluster.meta_name) {
+            // The substitute was chosen by its zone instead.
+            return Ok(());
+        }
         let mut silent = BTreeSet::new();
         while let Some(node) = next_voter(&*self.allowed(&leave).await?, self.node, &silent) {
             if !self.gives_vote(node).await {
@@ -76,7 +81,10 @@ impl Change<'_> {
 
     /// Returns the current cluster state, or an error if the meta group would refuse the command
     /// `leaving`. In a new cluster, this first waits for the leaving node to bootstrap its groups.
-    async fn allowed(&self, leaving: &MetaCommand) -> Result<Arc<MetaState>, ClusterError> {
+    pub(super) async fn allowed(
+        &self,
+        leaving: &MetaCommand,
+    ) -> Result<Arc<MetaState>, ClusterError> {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
         cluster.current(deadline).await?;
         let founds_none = |state: &MetaState| {

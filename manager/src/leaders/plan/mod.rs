@@ -1,9 +1,9 @@
 //! Plans which node should lead each group. This module does no I/O.
 //!
-//! The best assignment spreads leaders as evenly as the groups allow, and among such assignments
-//! needs the fewest transfers. This is a minimum-cost flow problem. An assignment is optimal if no
-//! exchange of groups around a cycle of nodes lowers its cost, so the planner cancels such cycles
-//! until none is left.
+//! Each group goes to one of its best-ranked candidates (see the `rank` module). The best assignment
+//! spreads leaders as evenly as that allows, and among such assignments needs the fewest transfers.
+//! This is a minimum-cost flow problem. An assignment is optimal if no exchange of groups around a
+//! cycle of nodes lowers its cost, so the planner cancels such cycles until none is left.
 //!
 //! An extra hub vertex lets a cycle change how many groups a node leads. One edge runs from the hub
 //! to the node that gives up a group, and another runs from the node that gains a group back to the
@@ -13,8 +13,9 @@ mod cycle;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::rank::Rank;
 use crate::GroupName;
 use cycle::{Edge, negative_cycle};
 
@@ -27,6 +28,9 @@ pub(super) struct LedGroup {
     pub(super) leader: u64,
     /// The voters that are currently able to lead.
     pub(super) candidates: BTreeSet<u64>,
+    /// The rank of each candidate. Only the candidates with the lowest rank are chosen. A missing
+    /// entry counts as the lowest possible rank.
+    pub(super) ranks: BTreeMap<u64, Rank>,
 }
 
 /// A planned leadership transfer.
@@ -78,7 +82,9 @@ struct Assignment<'a> {
 impl<'a> Assignment<'a> {
     fn new(group: &'a LedGroup, unfit: &BTreeSet<u64>) -> Self {
         let fit = group.candidates.iter().filter(|node| !unfit.contains(node));
-        let open: Vec<_> = fit.copied().collect();
+        let rank = |node: &u64| group.ranks.get(node).copied().unwrap_or_default();
+        let best = fit.clone().map(rank).min();
+        let open: Vec<_> = fit.copied().filter(|it| Some(rank(it)) == best).collect();
         let Some(&first) = open.first() else {
             return Self::pinned(group);
         };

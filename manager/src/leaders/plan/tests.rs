@@ -11,6 +11,7 @@ fn group(number: usize, leader: u64, candidates: impl IntoIterator<Item = u64>) 
         name: GroupName::parse(&format!("orders/{number}")).unwrap(),
         leader,
         candidates: candidates.into_iter().collect(),
+        ranks: BTreeMap::new(),
     }
 }
 

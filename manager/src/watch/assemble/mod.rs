@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod tests;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,9 +30,12 @@ pub fn assemble(
             .filter(|group| group.leader == Some(node.node));
         node.leads = led.count();
     }
+    let mut problems = problems(&nodes, &groups);
+    problems.extend(zones::problems(meta));
     ClusterStatus {
         uid: meta.uid,
-        problems: problems(&nodes, &groups),
+        problems,
+        at_risk: zones::at_risk(&groups, meta),
         nodes,
         groups,
         // Only a running node knows the lowest release.
@@ -61,6 +65,7 @@ fn nodes(
             data: record.map_or_else(String::new, |record| record.data.clone()),
             leads: 0,
             reach,
+            zone: meta.zone(node).cloned(),
         }
     };
     ids.into_iter().map(view).collect()
@@ -100,6 +105,7 @@ fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView
     let health = health(leader.is_some(), founded, &members);
     let id = newest.map(|group| group.status.id.get());
     let in_place = |member: &MemberView| member.role == member.goal;
+    let zones = meta.zones.as_ref().and_then(|it| it.groups.get(name));
     GroupView {
         name: name.clone(),
         id: goal.map(|goal| goal.id).or(id).unwrap_or(0),
@@ -111,6 +117,7 @@ fn group(name: &GroupName, by_node: &Reports<'_>, meta: &MetaState) -> GroupView
         settled: goal.is_none() || members.iter().all(in_place),
         members,
         health,
+        zone_policy: zones.map(|group| group.policy.clone()),
     }
 }
 

@@ -1,0 +1,148 @@
+//! Moves the leadership of this node's groups to better voters, without being asked. A voter is
+//! better if it reaches nodes that this node cannot reach, or if it is in a preferred zone.
+//!
+//! Each node decides only about the groups that it leads, so no coordinator has to be reachable.
+//! While all links are up and every leader is in its preferred zone, no message is sent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::plan::{self, LedGroup};
+use super::rank::{Connectivity, Rank};
+use super::{Seen, lag};
+use crate::many::each_group;
+use crate::{GroupName, GroupStatus, Meta, MetaState, RaftManager};
+
+/// How long a group is left alone after a failed transfer. A failed transfer may pause the group
+/// for an election timeout, so it must not be repeated often.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// This node's current term as the leader of a group that may have a better leader.
+#[derive(Debug)]
+struct Tenure {
+    term: String,
+    since: Instant,
+    /// The index of the last log entry in the previous round.
+    previous_index: Option<u64>,
+    /// The index of the last log entry in this round.
+    index: Option<u64>,
+}
+
+/// The state that is kept from one round to the next.
+#[derive(Debug, Default)]
+struct Steering {
+    tenures: BTreeMap<GroupName, Tenure>,
+    /// The time of each recently failed transfer.
+    failed: BTreeMap<GroupName, Instant>,
+}
+
+impl Steering {
+    /// Records the groups that this node leads in this round, and forgets all other groups.
+    fn observe(&mut self, led: &[GroupStatus]) {
+        let mut before = std::mem::take(&mut self.tenures);
+        for status in led {
+            let before = before
+                .remove(&status.name)
+                .filter(|it| it.term == status.term);
+            let tenure = Tenure {
+                term: status.term.clone(),
+                since: before.as_ref().map_or_else(Instant::now, |it| it.since),
+                previous_index: before.and_then(|it| it.index),
+                index: status.last_log_index,
+            };
+            self.tenures.insert(status.name.clone(), tenure);
+        }
+    }
+}
+
+impl RaftManager {
+    /// Looks for better leaders once per watch interval. Runs until the cluster stops.
+    pub(crate) async fn steer_leaders(self, meta: Meta) {
+        let mut rounds = interval(self.config().watch_interval);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut steering = Steering::default();
+        while self.cluster().is_ok() {
+            rounds.tick().await;
+            steering.failed.retain(|_, at| at.elapsed() < RETRY_AFTER);
+            let mut led = self.improvable(&meta.state());
+            led.retain(|status| !steering.failed.contains_key(&status.name));
+            steering.observe(&led);
+            if !led.is_empty() {
+                self.steer(&led, &mut steering).await;
+            }
+        }
+    }
+
+    /// Returns the groups that this node leads and that another voter might lead better.
+    fn improvable(&self, state: &MetaState) -> Vec<GroupStatus> {
+        let me = self.transport().node_id().get();
+        let is_cut = self.links().values().any(Option::is_none);
+        let zone = |name: &GroupName, node| Rank::of(state, &Connectivity::default(), name, node);
+        let groups = state.groups.iter().filter(|(name, group)| {
+            let is_preferred = |&node: &u64| zone(name, node) < zone(name, me);
+            is_cut || group.voters.iter().any(is_preferred)
+        });
+        let hosted = groups.filter_map(|(name, _)| self.operations(name).ok());
+        let statuses = hosted.map(|group| group.status());
+        statuses
+            .filter(|it| it.leader == Some(me) && it.failure.is_none())
+            .collect()
+    }
+
+    /// Transfers the leadership of those groups in `led` that have a better leader.
+    async fn steer(&self, led: &[GroupStatus], steering: &mut Steering) {
+        let deadline = Instant::now() + self.config().transfer_timeout;
+        let voters: BTreeSet<u64> = led.iter().flat_map(|it| it.voters.clone()).collect();
+        let links = self.connectivity(voters, deadline).await;
+        let groups = led.iter().filter_map(|it| self.seen_group(&it.name).ok());
+        let looked = self.look(groups.collect(), deadline).await;
+        let seen = looked.iter().filter_map(|one| one.result.as_ref().ok());
+        let movable = seen
+            .filter_map(|seen| self.movable(seen, &links, steering.tenures.get(seen.0.name())?));
+        let plan = plan::balance(&movable.collect::<Vec<_>>(), &self.unfit_nodes());
+        let plan = plan.into_iter().map(|step| (step.group.clone(), step));
+        let parallelism = self.config().drain_parallelism;
+        let moved = each_group(plan.collect(), parallelism, |step| async move {
+            if self.leader_here(&step.group) != Some(step.from) {
+                return Ok(());
+            }
+            tracing::info!(
+                target: "quicraft::cluster",
+                node = step.from, peer = step.to, group = %step.group,
+                "moving leadership to a node that reaches more nodes or is in a preferred zone"
+            );
+            let deadline = Instant::now() + self.config().transfer_timeout;
+            self.transfer(&step.group, step.to, deadline)
+                .await
+                .map(drop)
+        });
+        for moved in moved.await {
+            if let Err(error) = moved.result {
+                tracing::warn!(target: "quicraft::cluster", %error, "cannot move a leader");
+                steering.failed.insert(moved.group, Instant::now());
+            }
+        }
+    }
+
+    /// Returns the planner's view of a group that this node leads, with only the better voters as
+    /// candidates. Returns `None` if there is no better voter.
+    fn movable(&self, seen: &Seen, links: &Connectivity, tenure: &Tenure) -> Option<LedGroup> {
+        let (progress, mut group) = (&seen.1, self.led(seen, links));
+        let me = self.transport().node_id().get();
+        if group.leader != me || progress.joint {
+            return None;
+        }
+        // A voter with a stalled disk still acknowledges heartbeats, but not entries.
+        let written = progress.last_log_index.zip(tenure.previous_index);
+        let written = written.map_or(0, |(now, before)| now.saturating_sub(before));
+        let ranked = |node| (node, group.ranks.get(&node).copied().unwrap_or_default());
+        group.candidates.retain(|&node| {
+            node != me
+                && lag(progress, node).is_some_and(|lag| lag <= written)
+                && links.should_move(ranked(me), ranked(node), tenure.since.elapsed())
+        });
+        (!group.candidates.is_empty()).then_some(group)
+    }
+}
