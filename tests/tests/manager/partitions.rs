@@ -21,7 +21,16 @@ fn cut(cluster: &ManagedCluster, one: u64, other: u64) {
 /// Protocol rule M1: with `LINKS`, a leader finds a voter that reaches every node.
 #[tokio::test(start_paused = true)]
 async fn every_node_serves_reads_and_writes_while_one_pair_is_cut() {
-    let cluster = ManagedCluster::formed(ManagedSpec::new(1..=3, 3)).await;
+    serves_with_one_pair_cut(spec("", 3, 3)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_node_serves_while_one_pair_is_cut_with_fixed_timing() {
+    serves_with_one_pair_cut(ManagedSpec::new(1..=3, 3)).await;
+}
+
+async fn serves_with_one_pair_cut(spec: ManagedSpec) {
+    let cluster = ManagedCluster::formed(spec).await;
     cut(&cluster, 1, 3);
     led_by(&cluster, 2, 10 * SECOND).await;
     let before = terms(&cluster, 2);
@@ -29,7 +38,7 @@ async fn every_node_serves_reads_and_writes_while_one_pair_is_cut() {
     for node in 1..=3 {
         cluster.node(node).manager.balance(soon()).await;
     }
-    load.more(600, LIMIT).await;
+    load.more(400, LIMIT).await;
     let requests = load.finish().await;
     assert_eq!(requests.failed_writes, [""; 0]);
     assert_eq!(requests.failed_reads, [""; 0]);

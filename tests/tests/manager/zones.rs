@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use quicraft_manager::zones::{Zone, ZonePolicy};
 use quicraft_manager::{
-    ChangeOptions, ClusterError, ClusterStatus, GroupName, GroupSelection, NewGroup, RequestOptions,
+    ChangeOptions, ClusterError, ClusterStatus, GroupName, GroupSelection, NewGroup,
+    RaftManagerConfig, RequestOptions,
 };
 use quicraft_tests::managed::{ManagedCluster, ManagedSpec, meta_name, orders};
 use quicraft_tests::raft::Command;
@@ -24,9 +25,11 @@ pub(crate) fn soon() -> Instant {
     Instant::now() + LIMIT
 }
 
-/// Describes a cluster with `founders` nodes. Each letter of `zones` is the zone of one node.
+/// Describes a cluster with adaptive timing and `founders` nodes. Each letter of `zones` is the zone
+/// of one node.
 pub(crate) fn spec(zones: &str, founders: u64, groups: u32) -> ManagedSpec {
     let mut spec = ManagedSpec::new(1..=founders, groups);
+    spec.manager = RaftManagerConfig::adaptive();
     spec.zones = (1..).zip(zones.chars().map(zone)).collect();
     spec
 }
@@ -108,7 +111,7 @@ pub(crate) async fn write(cluster: &ManagedCluster, node: u64, group: &GroupName
 
 #[tokio::test(start_paused = true)]
 async fn nine_nodes_in_three_zones_survive_the_loss_of_any_zone() {
-    let mut cluster = ManagedCluster::formed(ManagedSpec::new(1..=9, 0)).await;
+    let mut cluster = ManagedCluster::formed(spec("", 9, 0)).await;
     let manager = cluster.node(1).manager.clone();
     let zones = [[1, 2, 3], [4, 5, 6], [7, 8, 9]];
     // Each group starts with all of its voters in one zone.
