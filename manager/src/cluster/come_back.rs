@@ -54,14 +54,21 @@ impl Cluster {
         self.spawn(async move {
             let restrictions = &group.inner.raft.restrictions;
             // The futures are boxed, because the task waits for as long as the group runs.
-            if let Some(returned) = &restrictions.rejoin {
-                Box::pin(cluster.come_back(&group, returned)).await;
-            }
-            if let Some(returned) = &restrictions.restore
-                && cluster.is_restored_while_running(&group).await
-            {
-                Box::pin(cluster.repair(&group, returned)).await;
-            }
+            let rejoining = async {
+                if let Some(returned) = &restrictions.rejoin {
+                    Box::pin(cluster.come_back(&group, returned)).await;
+                }
+            };
+            let repairing = async {
+                if let Some(returned) = &restrictions.restore
+                    && cluster.is_restored_while_running(&group).await
+                {
+                    Box::pin(cluster.repair(&group, returned)).await;
+                }
+            };
+            // The node follows no leader until both have learned their floor, so neither can catch
+            // up before the other has started.
+            tokio::join!(rejoining, repairing);
         });
     }
 

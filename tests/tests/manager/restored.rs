@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quicraft_manager::{GroupOperations as _, NewGroup};
+use quicraft_manager::{ChangeOptions, GroupOperations as _, GroupRole, GroupSelection, NewGroup};
 use quicraft_tests::managed::{Backup, ManagedCluster, ManagedSpec, orders};
 use quicraft_tests::sim::LIMIT;
 use quicraft_transport::{NodeId, RestoreState};
@@ -142,6 +142,32 @@ async fn restored_node_catches_up_with_the_same_leaders() {
     let last = |node: u64| newer[&node].group.status().last_log_index;
     assert_eq!(last(2), last(1));
     cluster.all_formed(LIMIT).await;
+}
+
+/// The node returns to a group that it left before the backup, so it has two floors to reach.
+#[tokio::test(start_paused = true)]
+async fn restored_node_catches_up_in_a_group_that_it_rejoins() {
+    let place = async |cluster: &ManagedCluster, role| {
+        let groups = GroupSelection::Some([orders(0)].into());
+        let options = ChangeOptions::until(Instant::now() + LIMIT);
+        let placed = cluster.node(1).manager.place(2, groups, role, &options);
+        placed.await.expect("the role changes");
+    };
+    let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
+    place(&cluster, None).await;
+    let backup = cluster.back_up(2).await;
+    sleep(ELECTIONS).await;
+    place(&cluster, Some(GroupRole::Voter)).await;
+    assert!(write(&cluster, 1, "new").await);
+    cluster.crash(2);
+    cluster.restore(2, &backup);
+    cluster.begin(2).await;
+    reaches(&cluster, 2, RestoreState::Behind).await;
+    for on in [1, 3] {
+        forget(&cluster, on, 2);
+    }
+    reaches(&cluster, 2, RestoreState::Finished).await;
+    has(&cluster, 2, "new").await;
 }
 
 /// In a cluster of two, no leader can be confirmed without the restored node.
