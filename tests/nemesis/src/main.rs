@@ -7,6 +7,9 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+/// The exit code for errors other than a failing seed.
+const CANNOT_RUN: u8 = 2;
+
 fn main() -> ExitCode {
     // A run covers many seeds, so logging is off unless `RUST_LOG` is set.
     let chosen = std::env::var("RUST_LOG").ok();
@@ -22,7 +25,7 @@ fn main() -> ExitCode {
         Ok(options) => options,
         Err(usage) => {
             eprintln!("{usage}");
-            return ExitCode::FAILURE;
+            return ExitCode::from(CANNOT_RUN);
         }
     };
     let line = |line: String| println!("{line}");
@@ -46,7 +49,7 @@ fn main() -> ExitCode {
         }
         Err(error) => {
             eprintln!("{error}");
-            ExitCode::FAILURE
+            ExitCode::from(CANNOT_RUN)
         }
     }
 }

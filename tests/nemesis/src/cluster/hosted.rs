@@ -4,20 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
 use openraft::{Config, ReadPolicy};
-use quicraft_manager::{
-    Group, GroupName, GroupSpec, RaftManager, RequestError, RequestOptions, StartGroupError,
-};
+use quicraft_manager::{FactoryError, Group, GroupName, GroupSpec, RaftManager, RequestError};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds};
 use tokio::time::Instant;
 
 use super::plan::node_ids;
-use crate::disk::Disk;
-use crate::kv::{
-    Command as _, Encoding, KvCommand, KvMachine, KvResponse, KvTypes, PricedTypes, Registers,
-    Release, Request,
-};
+use crate::disk::{GroupDisk, ObservedLog, Storage};
+use crate::kv::{KvMachine, KvTypes, PricedTypes, Registers, Release, payload_hash};
 
 /// A register group on a node that runs the release `C`.
 #[derive(Debug, Clone)]
@@ -50,17 +46,19 @@ macro_rules! in_either {
 }
 
 impl<C: Release> HostedIn<C> {
-    /// Starts a group from the data on its disk.
+    /// Starts a group from the data in `storage`.
     pub(super) async fn start(
         manager: &RaftManager,
         name: GroupName,
         id: GroupId,
         raft: &Arc<Config>,
-        disk: Disk<C>,
-    ) -> Result<Self, StartGroupError> {
-        let machine = KvMachine::new(disk.clone());
+        storage: &Storage,
+    ) -> Result<Self, FactoryError> {
+        let disk = storage.disk(id);
+        let log = ObservedLog::open(storage.log(id)?, disk.clone(), payload_hash::<C>).await?;
+        let machine = KvMachine::new(disk);
         let (raft, snapshots) = (Arc::clone(raft), MemorySnapshots::new());
-        let spec = GroupSpec::new(name, id, raft, disk, machine.clone(), snapshots);
+        let spec = GroupSpec::new(name, id, raft, log, machine.clone(), snapshots);
         let ids = node_ids(id);
         let group = manager.start_group_with_ids(spec, ids.clone()).await?;
         Ok(Self {
@@ -68,17 +66,6 @@ impl<C: Release> HostedIn<C> {
             machine,
             ids,
         })
-    }
-
-    async fn propose(
-        &self,
-        request: Request,
-        encoding: Encoding,
-        options: RequestOptions,
-    ) -> Result<KvResponse, RequestError> {
-        let command = C::D::of(KvCommand::new(request, encoding));
-        let proposed = self.group.propose(command, options).await?;
-        Ok(proposed.response)
     }
 }
 
@@ -88,18 +75,19 @@ impl Hosted {
         in_either!(self, it => it.machine.registers())
     }
 
-    /// Proposes a command through the leader.
-    ///
-    /// # Errors
-    ///
-    /// See [`Group::propose`].
-    pub async fn propose(
-        &self,
-        request: Request,
-        encoding: Encoding,
-        options: RequestOptions,
-    ) -> Result<KvResponse, RequestError> {
-        in_either!(self, it => it.propose(request, encoding, options).await)
+    /// Returns the group ID.
+    pub fn id(&self) -> u64 {
+        in_either!(self, it => it.group.id().get())
+    }
+
+    /// Returns the group's disk.
+    pub const fn disk(&self) -> &GroupDisk {
+        in_either!(self, it => it.machine.disk())
+    }
+
+    /// Converts openraft's ID of a node to the ID in its certificate.
+    pub fn node(&self, raft_id: u64) -> u64 {
+        in_either!(self, it => it.ids.number(&raft_id))
     }
 
     /// Waits until the local registers reflect all previously acknowledged writes.
@@ -118,6 +106,14 @@ impl Hosted {
             let metrics = metrics.borrow_watched();
             let voters = metrics.membership_config.voter_ids();
             voters.map(|node| it.ids.number(&node)).collect()
+        })
+    }
+
+    /// Returns the error with which the Raft has failed, unless it was simply stopped.
+    pub fn failure(&self) -> Option<String> {
+        in_either!(self, it => match &it.group.raft().metrics().borrow_watched().running_state {
+            Ok(()) | Err(Fatal::Stopped) => None,
+            Err(error) => Some(error.to_string()),
         })
     }
 

@@ -1,36 +1,33 @@
-//! Starts and stops the nodes of a simulated cluster, and injects faults into them.
+//! Stops the nodes of a simulated cluster, and injects faults into them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quicraft_manager::{ClusterSpec, NewGroup, NodeRecord, RaftManager};
+use quicraft_manager::NodeRecord;
 use quicraft_tests::switch::{Switch, address};
-use quicraft_transport::{GroupId, Incarnation, Roster, RosterEntry, Transport};
+use quicraft_transport::{Incarnation, Transport};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::clocks::Clocks;
-use super::credentials::{Issuer, store};
-use super::disks::{Disks, Tail};
+use super::credentials::Issuer;
 use super::names::Names;
-use super::node::{Node, Opened, Opener};
-use super::plan::{Plan, begins_alone};
-use super::serving::{ClientAccess, ServingNodes};
-use super::state::{Directory, Next, NodeState, new_directory, node_id, supersede};
-use crate::disk::{Power, SyncTime};
+use super::node::Node;
+use super::plan::Plan;
+use super::serving::ServingNodes;
+use super::state::{Directory, Next, NodeState, supersede};
+use crate::disk::Tail;
 use crate::kv::Version;
 
 /// How long the manager of a crashed node keeps running. By then everything it had started has
 /// failed, and any side effects would be visible.
 const LEFTOVER_LIFETIME: Duration = Duration::from_secs(1);
-/// The ID of the first group in runs that start without a managed cluster.
-const FIRST_GROUP: u64 = 2;
 /// The capacity of the queue of power failures. Each incarnation fails at most once.
 const FAILURES_MAX: usize = 64;
 
@@ -42,19 +39,23 @@ type Failed = (u64, u64);
 pub struct Cluster {
     /// The simulated network.
     pub switch: Switch,
-    plan: Plan,
-    issuer: Issuer,
-    clocks: Clocks,
-    names: Names,
-    states: BTreeMap<u64, NodeState>,
-    nodes: BTreeMap<u64, Node>,
-    serving: ServingNodes,
-    rng: SmallRng,
-    failed: (mpsc::Sender<Failed>, mpsc::Receiver<Failed>),
+    pub(super) plan: Plan,
+    pub(super) issuer: Issuer,
+    pub(super) clocks: Clocks,
+    pub(super) names: Names,
+    pub(super) states: BTreeMap<u64, NodeState>,
+    pub(super) nodes: BTreeMap<u64, Node>,
+    pub(super) serving: ServingNodes,
+    pub(super) rng: SmallRng,
+    pub(super) failed: (mpsc::Sender<Failed>, mpsc::Receiver<Failed>),
+    /// The ID of the node that replaced each lost node.
+    pub(super) successors: BTreeMap<u64, u64>,
+    /// The disk number of each incarnation, by boot ID.
+    pub(super) boots: BTreeMap<u128, u64>,
     /// Each node's second process, its directory, and whether that is a copy of the node's own.
     duplicates: BTreeMap<u64, (Transport, TempDir, bool)>,
     /// Descriptions of failures in background tasks.
-    problems: Arc<Mutex<Vec<String>>>,
+    pub(super) problems: Arc<Mutex<Vec<String>>>,
     /// Tasks that shut down the managers of crashed nodes.
     leftovers: JoinSet<()>,
 }
@@ -76,6 +77,8 @@ impl Cluster {
             nodes: BTreeMap::new(),
             serving: ServingNodes::default(),
             failed: mpsc::channel(FAILURES_MAX),
+            successors: BTreeMap::new(),
+            boots: BTreeMap::new(),
             duplicates: BTreeMap::new(),
             problems: Arc::default(),
             leftovers: JoinSet::new(),
@@ -155,171 +158,18 @@ impl Cluster {
         NodeRecord::new(node, [address])
     }
 
-    /// Returns the cluster configuration of `node`.
-    fn cluster_spec(&self, node: u64) -> ClusterSpec {
-        let members: BTreeSet<u64> = (1..=self.plan.nodes).chain([node]).collect();
-        let groups = self.plan.groups.iter().zip(members.iter().cycle());
-        let groups = (0..).zip(groups).map(|(number, (name, &founder))| {
-            let voters = members.iter().copied();
-            let voters = voters.filter(|&node| node == founder || !begins_alone(number));
-            NewGroup::new(name.clone(), voters).bootstrapped_by(founder)
-        });
-        let records = members.iter().map(|&member| self.record(member));
-        let spec = ClusterSpec::new(node, records);
-        if self.plan.managed {
-            return spec.with_groups(groups.collect::<Vec<_>>());
-        }
-        let groups = (FIRST_GROUP..).zip(&self.plan.groups);
-        groups.fold(spec, |spec, (id, name)| {
-            let group = NewGroup::new(name.clone(), 1..=self.plan.nodes);
-            spec.taking_over(group, GroupId::new(id))
-        })
-    }
-
-    /// Returns a roster of the configured members, which `node` may contact before it knows the
-    /// cluster.
-    fn roster(&self, node: u64) -> Roster {
-        let roster = Roster::closed();
-        for record in self.cluster_spec(node).members {
-            let entry = RosterEntry::new(node_id(record.node), record.peer_addresses());
-            if let Err(error) = roster.insert(entry) {
-                panic!("node {} does not fit the roster: {error}", record.node);
-            }
-        }
-        roster
-    }
-
-    fn ensure_state(&mut self, id: u64) {
-        if self.states.contains_key(&id) {
-            return;
-        }
-        let issued = self.issuer.issue(id, None);
-        let clock = self.clocks.of(id);
-        let Some(credentials) = self.issuer.credentials(&issued, &clock) else {
-            panic!("node {id}: the new credentials are invalid");
-        };
-        let bound = address_of(id);
-        let state = NodeState {
-            directory: new_directory(),
-            backup: None,
-            issued,
-            credentials: store(credentials),
-            disks: None,
-            bound,
-            seen: Arc::new(Mutex::new(bound)),
-            tail: Tail::Kept,
-            version: Version::default(),
-            protocol: self.plan.protocol,
-            managed: self.plan.managed,
-            runs: 0,
-        };
-        self.states.insert(id, state);
-    }
-
-    /// Starts a new or stopped node with the data on its disks, and initializes its cluster
-    /// membership. Does nothing if the node is running.
-    ///
-    /// # Panics
-    ///
-    /// If the node fails to start.
-    pub fn start(&mut self, id: u64) {
-        if self.nodes.contains_key(&id) {
-            return;
-        }
-        self.ensure_state(id);
-        let spec = self.cluster_spec(id);
-        let roster = self.roster(id);
-        let seed = self.rng.random();
-        let failed = self.failed.0.clone();
-        let Some(state) = self.states.get_mut(&id) else {
-            return;
-        };
-        state.runs += 1;
-        state.set_seen(state.bound);
-        self.names.set(id, state.bound);
-        let (down, _) = watch::channel(false);
-        let run = state.runs;
-        let power = Power::new(seed, SyncTime::HEALTHY, {
-            let (switch, seen, down) = (self.switch.clone(), Arc::clone(&state.seen), down.clone());
-            move || {
-                let seen = *seen.lock().unwrap_or_else(PoisonError::into_inner);
-                switch.crash(seen);
-                down.send_replace(true);
-                // If the receiver is gone, the simulation run is over.
-                let (Ok(()) | Err(_)) = failed.try_send((id, run));
-            }
-        });
-        let disks = match &state.disks {
-            Some(disks) => disks.powered(&power, state.version, state.tail, &mut self.rng),
-            None => Disks::new(power.clone(), state.version),
-        };
-        state.disks = Some(disks.clone());
-        let incarnation = Incarnation::persisted(state.directory.path());
-        let incarnation = incarnation.unwrap_or_else(|error| panic!("node {id}: {error}"));
-        let socket = self.switch.bind(state.bound, self.plan.socket(id, run));
-        let socket = socket.unwrap_or_else(|error| panic!("node {id} cannot bind: {error}"));
-        let started = Transport::builder(Arc::clone(&state.credentials))
-            .incarnation(incarnation)
-            .config(self.plan.transport.clone())
-            .roster(roster)
-            .resolver(Arc::new(self.names.clone()))
-            .abstract_socket(socket, self.switch.runtime())
-            .speaking(state.protocol.versions())
-            .start();
-        let transport =
-            started.unwrap_or_else(|error| panic!("node {id} failed to start: {error}"));
-        let manager = RaftManager::new(transport.handle(), self.plan.manager.clone());
-        let manager = manager.unwrap_or_else(|error| panic!("node {id}: {error}"));
-        let opener = Opener {
-            raft: Arc::new(self.plan.raft.clone()),
-            disks: disks.clone(),
-            opened: Opened::default(),
-        };
-        let mut node = Node {
-            id,
-            run,
-            begun: Instant::now(),
-            transport,
-            manager: manager.clone(),
-            meta: disks.meta_machine.clone(),
-            opened: opener.opened.clone(),
-            power,
-            meta_disk: disks.meta.clone(),
-            down,
-            tasks: JoinSet::new(),
-        };
-        self.serving.open(ClientAccess {
-            node: id,
-            opened: node.opened.clone(),
-            down: node.down.subscribe(),
-        });
-        let problems = Arc::clone(&self.problems);
-        let managed = state.managed;
-        node.run(|_| async move {
-            let begun = if managed {
-                let begun = opener.begin(&manager, spec).await;
-                begun.map_err(|error| error.to_string())
-            } else {
-                opener.begin_alone(&manager, spec).await
-            };
-            if let Err(error) = begun
-                && opener.disks.power.is_on()
-            {
-                let problem = format!("node {id} failed to initialize: {error}");
-                problems
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .push(problem);
-            }
-        });
-        self.nodes.insert(id, node);
-    }
-
     /// Changes a node's configuration for its next start.
     pub fn prepare(&mut self, id: u64, next: Next) {
         if let Some(state) = self.states.get_mut(&id) {
             state.prepare(next);
         }
+    }
+
+    /// Returns the application release with which a node runs or will start next.
+    pub fn version(&self, id: u64) -> Version {
+        self.states
+            .get(&id)
+            .map_or_else(Version::default, |state| state.version)
     }
 
     /// Makes an unmanaged node join the cluster at its next start, and crashes it if it is running.
@@ -363,7 +213,7 @@ impl Cluster {
                 return std::future::pending().await;
             };
             if self.nodes.get(&id).is_some_and(|node| node.run == run) {
-                self.remove_crashed(id, tail);
+                self.crash(id, tail);
                 return id;
             }
         }
@@ -372,20 +222,12 @@ impl Cluster {
     /// Crashes a running node like `kill -9` or a power loss: it sends and stores nothing more, and
     /// peers are not notified.
     pub fn crash(&mut self, id: u64, tail: Tail) {
-        if let Some(node) = self.nodes.get(&id) {
-            node.power.fail();
-            self.remove_crashed(id, tail);
-        }
-    }
-
-    /// Removes a node whose power has failed, and ends its tasks.
-    fn remove_crashed(&mut self, id: u64, tail: Tail) {
         let (Some(node), Some(state)) = (self.nodes.remove(&id), self.states.get_mut(&id)) else {
             return;
         };
         self.serving.close(id);
+        state.image = node.storage.crash(tail, self.rng.random());
         state.cut_off();
-        state.tail = tail;
         let Node {
             transport,
             manager,
@@ -407,10 +249,10 @@ impl Cluster {
             return;
         };
         self.serving.close(id);
-        let stopping = timeout(limit, node.manager.shutdown()).await;
-        node.power.fail();
-        let _late = stopping.is_err();
-        self.remove_crashed(id, Tail::Kept);
+        if timeout(limit, node.manager.shutdown()).await.is_ok() {
+            node.storage.close();
+        }
+        self.crash(id, Tail::Kept);
     }
 
     /// Pauses a node like SIGSTOP. Returns `false` if it is not running.
@@ -502,7 +344,7 @@ impl Cluster {
         let incarnation = incarnation.unwrap_or_else(|error| panic!("a clone of {id}: {error}"));
         let started = Transport::builder(Arc::clone(&state.credentials))
             .incarnation(incarnation)
-            .config(self.plan.transport.clone())
+            .config(state.preset().transport())
             .roster(self.roster(id))
             .resolver(Arc::new(self.names.clone()))
             .abstract_socket(self.switch.socket(address(number)), self.switch.runtime())
@@ -546,7 +388,7 @@ impl Cluster {
 }
 
 /// Returns the initial address of `node`.
-fn address_of(node: u64) -> SocketAddr {
+pub(super) fn address_of(node: u64) -> SocketAddr {
     match u8::try_from(node) {
         Ok(number) if number < 255 => address(number),
         _ => panic!("node {node} has no address on the switch"),

@@ -7,23 +7,28 @@
 //! - [`Plan`]: the bootstrap nodes, the groups and their settings.
 //! - [`Cluster`]: the nodes and the operations on them.
 //! - [`Node`]: a running node. [`Hosted`] is one of its register groups.
-//! - [`ServingNodes`]: the nodes that clients can reach.
+//! - [`ServingNodes`]: the nodes that clients can reach. A [`Proposer`] sends their commands.
+//! - [`Damage`]: a loss of stored data that a crash cannot cause.
 
 mod clocks;
 mod credentials;
-mod disks;
+mod damage;
 mod hosted;
 mod lifecycle;
 mod names;
 mod node;
 mod plan;
+mod proposer;
 mod serving;
+mod start;
 mod state;
 
-pub use self::disks::Tail;
+pub use self::damage::Damage;
 pub use self::hosted::{Hosted, HostedIn};
 pub use self::lifecycle::Cluster;
 pub use self::node::{Node, Opened};
-pub use self::plan::{Plan, begins_alone};
+pub use self::plan::{Plan, Preset, begins_alone, scratch_group, zone_of};
+pub use self::proposer::Proposer;
 pub use self::serving::{ClientAccess, ServingNodes};
 pub use self::state::{Directory, Next, Protocol, node_id};
+pub use crate::disk::Tail;

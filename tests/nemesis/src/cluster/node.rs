@@ -8,22 +8,21 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::Config;
 use quicraft_manager::{
-    ClusterError, ClusterSpec, FactoryError, GroupFactory, GroupName, GroupSpec, RaftManager,
-    StartGroupError,
+    ClusterSpec, FactoryError, GroupFactory, GroupName, GroupSpec, RaftManager,
 };
-use quicraft_tests::managed::{MetaMachine, MetaTypes, meta_name};
+use quicraft_tests::managed::{MetaTypes, meta_name};
 use quicraft_transport::openraft_010::MemorySnapshots;
 use quicraft_transport::{GroupId, Transport};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::disks::{DataDisk, Disks};
 use super::hosted::{Hosted, HostedIn};
-use crate::disk::{Disk, Power};
+use crate::disk::{GroupDisk, ObservedLog, Storage};
+use crate::kv::{Version, hashed};
 
 /// The ID of the meta group.
-const META: GroupId = GroupId::new(1);
+pub(super) const META: GroupId = GroupId::new(1);
 
 /// The groups that are open on a node. Clones share the same set.
 #[derive(Debug, Clone, Default)]
@@ -63,14 +62,16 @@ pub struct Node {
     pub transport: Transport,
     /// The node's manager.
     pub manager: RaftManager,
-    /// The meta group's state machine.
-    pub meta: MetaMachine,
+    /// How often the node's data has been wiped or replaced.
+    pub disk: u64,
+    /// Whether the node has bootstrapped a cluster of its own after losing its disk.
+    pub is_alone: bool,
     /// The node's register groups.
     pub opened: Opened,
-    /// The node's power supply.
-    pub power: Power,
+    /// The node's storage and its power supply.
+    pub storage: Storage,
     /// The meta group's disk.
-    pub meta_disk: Disk<MetaTypes>,
+    pub meta_disk: GroupDisk,
     pub(super) down: watch::Sender<bool>,
     pub(super) tasks: JoinSet<()>,
 }
@@ -96,34 +97,35 @@ impl Node {
 #[derive(Debug, Clone)]
 pub(super) struct Opener {
     pub(super) raft: Arc<Config>,
-    pub(super) disks: Disks,
+    pub(super) storage: Storage,
+    pub(super) version: Version,
     pub(super) opened: Opened,
 }
 
 impl Opener {
-    /// Initializes this node's cluster membership from the data on its disks.
-    ///
-    /// # Errors
-    ///
-    /// See [`RaftManager::initialize_cluster`].
+    /// Initializes this node's cluster membership from the data on its disk.
     pub(super) async fn begin(
         &self,
         manager: &RaftManager,
         cluster: ClusterSpec,
-    ) -> Result<(), ClusterError> {
-        let meta = self.disks.meta_machine.meta().clone();
+        disk: GroupDisk,
+    ) -> Result<(), FactoryError> {
+        let log = self.storage.log::<MetaTypes>(META)?;
+        let log = ObservedLog::open(log, disk, |entry| hashed(&format!("{entry:?}"))).await?;
+        let (raft, machine) = (Arc::clone(&self.raft), self.storage.meta.clone());
+        let meta = machine.meta().clone();
         let group = GroupSpec::new(
             meta_name(),
             META,
-            Arc::clone(&self.raft),
-            self.disks.meta.clone(),
-            self.disks.meta_machine.clone(),
+            raft,
+            log,
+            machine,
             MemorySnapshots::new(),
         );
         let factory = Arc::new(self.clone());
-        manager
+        Ok(manager
             .initialize_cluster(cluster, meta, group, factory)
-            .await
+            .await?)
     }
 
     /// Runs the groups without a managed cluster. Each group is bootstrapped by its first voter.
@@ -131,18 +133,15 @@ impl Opener {
         &self,
         manager: &RaftManager,
         spec: ClusterSpec,
-    ) -> Result<(), String> {
+    ) -> Result<(), FactoryError> {
         for group in spec.groups {
             let id = GroupId::new(group.id.unwrap_or_default());
-            let opened = self.open(manager, group.name.clone(), id).await;
-            opened.map_err(|error| error.to_string())?;
+            self.open(manager, group.name.clone(), id).await?;
             if group.founder == spec.me {
                 let voters = spec.members.iter();
                 let voters = voters.filter(|member| group.voters.contains(&member.node));
-                let opened = manager.operations(&group.name);
-                let opened = opened.map_err(|error| error.to_string())?;
-                let bootstrapped = opened.bootstrap(voters.cloned().collect()).await;
-                bootstrapped.map_err(|error| error.to_string())?;
+                let opened = manager.operations(&group.name)?;
+                opened.bootstrap(voters.cloned().collect()).await?;
             }
         }
         Ok(())
@@ -153,17 +152,11 @@ impl Opener {
         manager: &RaftManager,
         name: GroupName,
         id: GroupId,
-    ) -> Result<(), StartGroupError> {
-        let (raft, of) = (&self.raft, name.clone());
-        let hosted = match self.disks.of(id) {
-            DataDisk::One(disk) => {
-                let started = HostedIn::start(manager, of, id, raft, disk);
-                Hosted::One(started.await?)
-            }
-            DataDisk::Two(disk) => {
-                let started = HostedIn::start(manager, of, id, raft, disk);
-                Hosted::Two(started.await?)
-            }
+    ) -> Result<(), FactoryError> {
+        let (raft, of, storage) = (&self.raft, name.clone(), &self.storage);
+        let hosted = match self.version {
+            Version::One => Hosted::One(HostedIn::start(manager, of, id, raft, storage).await?),
+            Version::Two => Hosted::Two(HostedIn::start(manager, of, id, raft, storage).await?),
         };
         self.opened.groups().insert(name, hosted);
         Ok(())
@@ -178,13 +171,7 @@ impl GroupFactory for Opener {
         id: GroupId,
     ) -> BoxFuture<'static, Result<(), FactoryError>> {
         let opener = self.clone();
-        async move {
-            match Self::open(&opener, &manager, name, id).await {
-                Ok(()) | Err(StartGroupError::NameTaken { .. }) => Ok(()),
-                Err(error) => Err(error.into()),
-            }
-        }
-        .boxed()
+        async move { Self::open(&opener, &manager, name, id).await }.boxed()
     }
 
     fn destroy(
@@ -192,8 +179,10 @@ impl GroupFactory for Opener {
         name: GroupName,
         id: GroupId,
     ) -> BoxFuture<'static, Result<(), FactoryError>> {
-        self.opened.groups().remove(&name);
-        self.disks.delete(id);
-        async { Ok(()) }.boxed()
+        // The name may already belong to a later group.
+        let is_other = |it: &GroupName, hosted: &mut Hosted| *it != name || hosted.id() != id.get();
+        self.opened.groups().retain(is_other);
+        let storage = self.storage.clone();
+        async move { Ok(storage.delete(id).await?) }.boxed()
     }
 }

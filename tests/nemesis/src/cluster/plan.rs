@@ -4,7 +4,10 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
-use quicraft_manager::{GroupName, RaftManagerConfig};
+use quicraft_manager::log_store::LogStoreOptions;
+use quicraft_manager::log_store::limits::SEGMENT_BYTES_MIN;
+use quicraft_manager::zones::Zone;
+use quicraft_manager::{GroupName, RaftManagerConfig, raft_config};
 use quicraft_tests::managed::orders;
 use quicraft_tests::switch::{Conditions, SocketOptions};
 use quicraft_transport::openraft_010::{NodeIds, RaftTiming};
@@ -16,6 +19,63 @@ use super::state::Protocol;
 /// entries until they are purged.
 pub const fn begins_alone(group: u32) -> bool {
     group.is_multiple_of(2)
+}
+
+/// Returns the name of the register group that operators create and delete during a run.
+pub fn scratch_group() -> GroupName {
+    orders(99)
+}
+
+/// Returns the zone of a node. There are three zones, which nodes join in turn.
+pub fn zone_of(node: u64) -> Zone {
+    let zone = format!("zone-{}", node % 3).parse();
+    zone.unwrap_or_else(|error| panic!("node {node}: {error}"))
+}
+
+/// The timeouts of a node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Preset {
+    /// A heartbeat of 200 ms and an election timeout of 1,000 to 2,000 ms.
+    #[default]
+    Slow,
+    /// The timeouts of [`raft_config::datacenter`].
+    Fast,
+    /// Adaptive timing, with the timeouts of `Fast` towards nodes that have fixed timing.
+    Adaptive,
+}
+
+impl Preset {
+    /// Returns the settings of every group. A snapshot is taken every 100 entries, so that every
+    /// run has some.
+    pub fn raft(self) -> Config {
+        let timeouts = match self {
+            Self::Slow => quicraft_tests::raft::config(),
+            Self::Fast | Self::Adaptive => raft_config::datacenter(),
+        };
+        Config {
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(100),
+            max_in_snapshot_log_to_keep: 20,
+            enable_leader_restore: Some(false),
+            ..timeouts
+        }
+    }
+
+    /// Returns the settings of the manager.
+    pub(super) fn manager(self) -> RaftManagerConfig {
+        match self {
+            Self::Slow | Self::Fast => RaftManagerConfig::default(),
+            Self::Adaptive => RaftManagerConfig::adaptive(),
+        }
+    }
+
+    /// Returns the settings of the transport.
+    pub(super) fn transport(self) -> TransportConfig {
+        let timing = RaftTiming::derive(&self.raft());
+        let mut transport = TransportConfig::default().with_timing(timing);
+        // A snapshot then takes half a second, so that faults can hit it in flight.
+        transport.snapshot_bytes_per_second = 128 << 10;
+        transport
+    }
 }
 
 /// Returns the mapping to openraft's node IDs. In half of the groups they start at 0.
@@ -38,12 +98,10 @@ pub struct Plan {
     pub groups: Vec<GroupName>,
     /// The network conditions on every path that has no fault.
     pub conditions: Conditions,
-    /// Settings of every group.
-    pub raft: Config,
-    /// Settings of every transport.
-    pub transport: TransportConfig,
-    /// Settings of every manager.
-    pub manager: RaftManagerConfig,
+    /// The timeouts that nodes first start with.
+    pub preset: Preset,
+    /// Settings of every log store.
+    pub log: LogStoreOptions,
     /// The protocol versions that nodes first start with.
     pub protocol: Protocol,
     /// Whether the nodes start as a managed cluster. Otherwise their groups run unmanaged until a
@@ -52,22 +110,22 @@ pub struct Plan {
     /// Whether nodes are configured with host names, which follow them when they move, instead of
     /// addresses.
     pub has_names: bool,
+    /// Whether some groups [start with one voter](begins_alone).
+    pub grows: bool,
+    /// Whether nodes are configured with [zones](zone_of).
+    pub has_zones: bool,
 }
 
 impl Plan {
-    /// Describes a cluster whose nodes are 2 ms apart or in one rack, with the example
-    /// applications' timing: heartbeat 200 ms, election timeout 1,000 to 2,000 ms. A snapshot is
-    /// taken every 100 entries, so that every run has some.
+    /// Describes a cluster whose nodes are 2 ms apart or in one rack.
     pub fn new(seed: u64, nodes: u64, groups: u32) -> Self {
-        let raft = Config {
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(100),
-            max_in_snapshot_log_to_keep: 20,
-            enable_leader_restore: Some(false),
-            ..quicraft_tests::raft::config()
-        };
-        let mut transport = TransportConfig::default().with_timing(RaftTiming::derive(&raft));
-        // A snapshot then takes half a second, so that faults can hit it in flight.
-        transport.snapshot_bytes_per_second = 128 << 10;
+        let mut log = LogStoreOptions::default();
+        // Every run then starts new segments and compacts old ones.
+        log.segment_bytes = SEGMENT_BYTES_MIN;
+        if seed.is_multiple_of(7) {
+            // Replication to a follower that lags then reads from the disk.
+            log.cache_bytes = 8 << 10;
+        }
         // Test both distances: proposals and commits are batched for longer when all voters are
         // close.
         let delay_ms = if seed.is_multiple_of(3) { 0 } else { 2 };
@@ -76,14 +134,20 @@ impl Plan {
             nodes,
             groups: (0..groups).map(orders).collect(),
             conditions: Conditions::delayed(Duration::from_millis(delay_ms)),
-            transport,
-            raft,
-            manager: RaftManagerConfig::default(),
+            preset: Preset::default(),
+            log,
+            grows: true,
+            has_zones: false,
             protocol: Protocol::default(),
             managed: true,
             // Switch every 20 seeds, so that each kind of run occurs with and without host names.
             has_names: (seed / 20).is_multiple_of(2),
         }
+    }
+
+    /// Returns the IDs of the meta group and of the groups that exist for the whole run.
+    pub fn permanent_ids(&self) -> Vec<u64> {
+        (1..=self.groups.len() as u64 + 1).collect()
     }
 
     /// Returns the socket behaviour of an incarnation. One in four rejects the segmented sends that

@@ -4,19 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quicraft_manager::GroupName;
+use quicraft_manager::{GroupName, RaftManager};
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
+use rand::seq::IteratorRandom as _;
 use tokio::sync::watch;
 
 use super::hosted::Hosted;
 use super::node::Opened;
+use crate::kv::Version;
 
 /// A client's access to a node: its groups, and a signal that fires when the node crashes.
 #[derive(Debug, Clone)]
 pub struct ClientAccess {
     /// The node ID.
     pub node: u64,
+    /// The node's manager.
+    pub manager: RaftManager,
+    /// The node's application release.
+    pub version: Version,
     /// The node's open groups.
     pub opened: Opened,
     /// Becomes `true` when the node crashes.
@@ -48,6 +54,11 @@ impl ServingNodes {
     /// Returns whether clients currently send only reads.
     pub fn is_read_only(&self) -> bool {
         self.read_only.load(Ordering::Relaxed)
+    }
+
+    /// Picks a random node.
+    pub fn any(&self, rng: &mut SmallRng) -> Option<ClientAccess> {
+        self.serving().values().choose(rng).cloned()
     }
 
     /// Picks a random node that hosts `group`.

@@ -11,7 +11,9 @@ use quicraft_transport::frame::Versions;
 use tempfile::TempDir;
 
 use super::credentials::Issued;
-use super::disks::{Disks, Tail};
+use super::damage::Backup;
+use super::plan::Preset;
+use crate::disk::Image;
 use crate::kv::Version;
 
 /// The directory that a node's second process starts with.
@@ -52,6 +54,8 @@ pub enum Next {
     Version(Version),
     /// Sets the protocol versions.
     Protocol(Protocol),
+    /// Sets the timeouts.
+    Preset(Preset),
     /// Sets the bound address, given by its number on the switch.
     Address(u8),
     /// Makes the node join the managed cluster.
@@ -66,13 +70,22 @@ pub(super) struct NodeState {
     pub(super) backup: Option<TempDir>,
     pub(super) issued: Issued,
     pub(super) credentials: Arc<CredentialStore>,
-    /// The disks of the current or most recent incarnation.
-    pub(super) disks: Option<Disks>,
+    /// The stored data as the most recent incarnation left it.
+    pub(super) image: Image,
+    /// The operator's copy of all the node's data.
+    pub(super) full_backup: Option<Backup>,
+    /// How often the node's data has been wiped or replaced.
+    pub(super) disk: u64,
+    /// The error with which the log store refused the last start.
+    pub(super) refusal: Option<String>,
+    /// Whether the node's member list contains only the node itself.
+    pub(super) is_alone: bool,
     /// The address that the node binds to.
     pub(super) bound: SocketAddr,
     /// The address at which the network sees the node. A power failure disconnects this address.
     pub(super) seen: Arc<Mutex<SocketAddr>>,
-    pub(super) tail: Tail,
+    /// The timeouts for the next start.
+    pub(super) preset: Preset,
     /// The application release for the next start.
     pub(super) version: Version,
     /// The protocol versions for the next start.
@@ -87,8 +100,18 @@ impl NodeState {
         match next {
             Next::Version(version) => self.version = version,
             Next::Protocol(protocol) => self.protocol = protocol,
+            Next::Preset(preset) => self.preset = preset,
             Next::Address(number) => self.bound = address(number),
             Next::Managed => self.managed = true,
+        }
+    }
+
+    /// Returns the timeouts for the next start. Releases with the oldest protocol version have no
+    /// adaptive timing.
+    pub(super) fn preset(&self) -> Preset {
+        match (self.preset, self.protocol) {
+            (Preset::Adaptive, Protocol::Oldest) => Preset::Fast,
+            (preset, _) => preset,
         }
     }
 

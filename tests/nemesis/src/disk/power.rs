@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The duration of a disk sync, uniformly distributed between two bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,11 +138,18 @@ impl Power {
         Ok(())
     }
 
-    /// Returns a random duration for the next sync.
-    pub(super) fn sync_time(&self) -> Duration {
-        let mut state = self.state();
-        let SyncTime { min, max } = state.sync;
-        state.rng.random_range(min..=max)
+    /// Waits for as long as a sync takes, and then passes a crash point.
+    pub(super) async fn sync(&self) -> io::Result<()> {
+        let took = {
+            let mut state = self.state();
+            let SyncTime { min, max } = state.sync;
+            state.rng.random_range(min..=max)
+        };
+        // Even a sleep of zero would wait for the end of the current millisecond.
+        if !took.is_zero() {
+            sleep(took).await;
+        }
+        self.point().await
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -151,6 +158,6 @@ impl Power {
 }
 
 /// Returns the error that leftover tasks get after the power has failed.
-pub(super) fn off() -> io::Error {
+fn off() -> io::Error {
     io::Error::other("the power is off")
 }

@@ -5,6 +5,7 @@ use std::fmt::{self, Debug};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use bytes::Bytes;
+use quicraft_manager::CommandId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -44,17 +45,71 @@ pub enum Encoding {
     Sparse,
     /// Uses all the other serde features that need field names.
     Full,
+    /// Has an untagged value that MessagePack decodes as another variant, but JSON does not.
+    Ambiguous,
+    /// Has an untagged value that no encoding preserves, so the command must be refused.
+    Lossy,
+    /// Has a response that cannot be encoded.
+    Unanswerable,
+    /// Uses a command that release 1 cannot decode. Release 1 uses [`Encoding::Plain`] instead.
+    Newer,
 }
 
 /// A command. `O` is the type that an application release uses for [`Encoding::Full`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum KvCommand<O> {
+#[serde(bound = "")]
+pub enum KvCommand<O: Full> {
     /// A command in [`Encoding::Plain`].
     Plain(Request),
     /// A command in [`Encoding::Sparse`].
     Sparse(Transfer),
     /// A command in [`Encoding::Full`].
     Full(Box<O>),
+    /// A command in [`Encoding::Ambiguous`] or [`Encoding::Lossy`].
+    Untagged(Request, Cell),
+    /// A command in [`Encoding::Unanswerable`].
+    Unanswerable(Request),
+    /// A command of a client session.
+    Session(InSession),
+    /// A command in [`Encoding::Newer`].
+    Newer(O::Newer),
+}
+
+/// A value whose variants can be mistaken for each other.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Cell {
+    /// A string.
+    Text(String),
+    /// Bytes. MessagePack decodes them as `Text` if they are valid UTF-8.
+    Blob(Bytes),
+    /// A small number.
+    Small(u8),
+    /// A number. Every encoding decodes it as `Small` if it fits.
+    Large(u64),
+}
+
+/// A command that is applied at most once. The internal tag makes serde buffer the ID.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type")]
+pub enum InSession {
+    /// Changes a register.
+    Change {
+        /// The ID that the session assigned.
+        id: CommandId,
+        /// The request.
+        request: Request,
+    },
+}
+
+/// Stands in for a command that a release does not have. Decoding it always fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unknown {}
+
+impl From<Unknown> for Request {
+    fn from(unknown: Unknown) -> Self {
+        match unknown {}
+    }
 }
 
 /// A command with a field that may be omitted.
@@ -107,7 +162,7 @@ pub(super) struct Labels {
 /// Defines the full command type of a release. Fields added by a later release are not part of a
 /// command's meaning, because nodes on the earlier release cannot see them.
 macro_rules! full_command {
-    ($(#[$about:meta])* $name:ident { $($(#[$attribute:meta])* $added:ident: $type:ty = $filled:expr,)* }) => {
+    ($(#[$about:meta])* $name:ident { $($(#[$attribute:meta])* $added:ident: $type:ty = $filled:expr,)* } newer: $newer:ty = $make:expr) => {
         $(#[$about])*
         #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
         pub struct $name {
@@ -131,6 +186,9 @@ macro_rules! full_command {
         }
 
         impl Full for $name {
+            type Newer = $newer;
+            const NEWER: fn(Request) -> Option<$newer> = $make;
+
             fn new(request: Request) -> Self {
                 let Request { operation, register, change } = request;
                 Self {
@@ -172,6 +230,18 @@ macro_rules! full_command {
 pub trait Full:
     Debug + Clone + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {
+    /// The command that release 2 added.
+    type Newer: Debug
+        + Copy
+        + PartialEq
+        + Serialize
+        + DeserializeOwned
+        + Send
+        + Sync
+        + Into<Request>;
+    /// Creates the command that release 2 added, if this release has it.
+    const NEWER: fn(Request) -> Option<Self::Newer>;
+
     /// Creates a command that uses every field, leaving some of them empty.
     fn new(request: Request) -> Self;
     /// Returns the request in this command.
@@ -183,6 +253,7 @@ pub trait Full:
 full_command! {
     /// The full command of release 1.
     Order {}
+    newer: Unknown = |_| None
 }
 
 full_command! {
@@ -191,6 +262,7 @@ full_command! {
         #[serde(default = "no_price")]
         price: Option<i64> = price,
     }
+    newer: Request = Some
 }
 
 const fn no_price() -> Option<i64> {
@@ -253,21 +325,41 @@ impl<O: Full> KvCommand<O> {
                 moves: vec![(operation, 0)],
             }),
             Encoding::Full => Self::Full(Box::new(O::new(request))),
+            Encoding::Ambiguous => Self::Untagged(request, Cell::Blob(Bytes::from("abc"))),
+            Encoding::Lossy => Self::Untagged(request, Cell::Large(1)),
+            Encoding::Unanswerable => Self::Unanswerable(request),
+            Encoding::Newer => O::NEWER(request).map_or(Self::Plain(request), Self::Newer),
         }
     }
 
     /// Returns the request in this command.
     pub fn request(&self) -> Request {
         match self {
-            Self::Plain(request) | Self::Sparse(Transfer { request, .. }) => *request,
+            Self::Plain(request)
+            | Self::Sparse(Transfer { request, .. })
+            | Self::Untagged(request, _)
+            | Self::Unanswerable(request)
+            | Self::Session(InSession::Change { request, .. }) => *request,
+            Self::Newer(newer) => (*newer).into(),
             Self::Full(full) => full.request(),
+        }
+    }
+
+    /// Returns the command's ID if a client session proposed it.
+    pub const fn id(&self) -> Option<CommandId> {
+        match self {
+            Self::Session(InSession::Change { id, .. }) => Some(*id),
+            _ => None,
         }
     }
 
     /// Returns a text form of the fields that all application releases know.
     pub fn meaning(&self) -> String {
         match self {
-            Self::Plain(request) => format!("{request:?}"),
+            Self::Plain(_) | Self::Unanswerable(_) | Self::Session(_) | Self::Newer(_) => {
+                format!("{:?}", self.request())
+            }
+            Self::Untagged(request, cell) => format!("{request:?} {cell:?}"),
             Self::Sparse(transfer) => format!("{transfer:?}"),
             Self::Full(full) => full.meaning(),
         }
@@ -288,6 +380,19 @@ mod tests {
     fn reread<A: Full, B: Full>(command: &KvCommand<A>) -> KvCommand<B> {
         let bytes = serde_json::to_vec(command).unwrap();
         serde_json::from_slice(&bytes).unwrap()
+    }
+
+    #[test]
+    fn release_1_cannot_decode_the_newer_command() {
+        let request = Request {
+            operation: 1,
+            register: 1,
+            change: Change::Write(1),
+        };
+        let newer = KvCommand::<PricedOrder>::new(request, Encoding::Newer);
+        assert_eq!(reread::<_, PricedOrder>(&newer), newer);
+        let bytes = serde_json::to_vec(&newer).unwrap();
+        assert!(serde_json::from_slice::<KvCommand<Order>>(&bytes).is_err());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! disk.
 
 use std::io::{self, Cursor};
+use std::marker::PhantomData;
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
@@ -9,16 +10,17 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
 
-use super::registers::{Content, Registers, State};
+use super::registers::{Content, Decoded, Registers, State};
 use super::release::{Command as _, EntryId, PayloadOf, Release};
 use super::response::{Applied, KvResponse, hashed};
-use crate::disk::Disk;
+use crate::disk::GroupDisk;
 
 /// The state machine of one group on one node. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct KvMachine<C: Release> {
     registers: Registers,
-    disk: Disk<C>,
+    disk: GroupDisk,
+    release: PhantomData<C>,
 }
 
 impl<C: Release> KvMachine<C> {
@@ -27,13 +29,14 @@ impl<C: Release> KvMachine<C> {
     /// # Panics
     ///
     /// If the snapshot is invalid.
-    pub fn new(disk: Disk<C>) -> Self {
+    pub fn new(disk: GroupDisk) -> Self {
         let state = disk
             .snapshot()
             .map(|(meta, bytes)| state::<C>(&meta, &bytes));
         Self {
             registers: Registers::new(state.unwrap_or_default()),
             disk,
+            release: PhantomData,
         }
     }
 
@@ -43,7 +46,7 @@ impl<C: Release> KvMachine<C> {
     }
 
     /// Returns the underlying disk.
-    pub const fn disk(&self) -> &Disk<C> {
+    pub const fn disk(&self) -> &GroupDisk {
         &self.disk
     }
 
@@ -51,14 +54,18 @@ impl<C: Release> KvMachine<C> {
         match payload {
             EntryPayload::Normal(command) => {
                 let command = command.command();
-                let asked = (command.request(), hashed(&command.meaning()));
-                let took = self.registers.apply(id, Some(asked));
-                return KvResponse::to(command, took);
+                let decoded = Decoded {
+                    request: command.request(),
+                    meaning: hashed(&command.meaning()),
+                    id: command.id(),
+                };
+                let took = self.registers.apply(id, Some(decoded));
+                return took.map_or(KvResponse::Stale, |took| KvResponse::to(command, took));
             }
             EntryPayload::Blank => {}
             EntryPayload::Membership(members) => {
                 let members = StoredMembershipOf::<C>::new(Some(id), members);
-                self.registers.state().membership = members;
+                self.registers.set_membership(id.index, members);
             }
         }
         self.registers.apply(id, None);
@@ -72,7 +79,7 @@ fn state<C: Release>(meta: &SnapshotMetaOf<C>, bytes: &[u8]) -> State {
         last: meta.last_log_id,
         membership: meta.last_membership.clone(),
         content: Content::decode(bytes),
-        unseen: Vec::new(),
+        ..State::default()
     }
 }
 
@@ -114,7 +121,7 @@ impl<C: Release> RaftStateMachine<C> for KvMachine<C> {
     ) -> Result<(), io::Error> {
         let bytes = Bytes::from(snapshot.into_inner());
         let state = state::<C>(meta, &bytes);
-        self.disk.save_snapshot(meta.clone(), bytes).await?;
+        self.disk.save_snapshot((meta.clone(), bytes)).await?;
         self.registers.install(state);
         Ok(())
     }
@@ -145,7 +152,9 @@ impl<C: Release> RaftSnapshotBuilder<C> for KvMachine<C> {
             (meta, state.content.clone())
         };
         let bytes = content.encode()?;
-        self.disk.save_snapshot(meta.clone(), bytes.clone()).await?;
+        self.disk
+            .save_snapshot((meta.clone(), bytes.clone()))
+            .await?;
         Ok(Snapshot {
             meta,
             snapshot: Cursor::new(bytes.to_vec()),

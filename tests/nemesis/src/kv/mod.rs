@@ -14,8 +14,10 @@ mod registers;
 mod release;
 mod response;
 
-pub use self::command::{Change, Encoding, Full, KvCommand, Order, PricedOrder, Request};
+pub use self::command::{
+    Change, Encoding, Full, InSession, KvCommand, Order, PricedOrder, Request,
+};
 pub use self::machine::KvMachine;
-pub use self::registers::{Registers, Step};
-pub use self::release::{Command, EntryId, KvTypes, PricedTypes, Release, Version, reread};
+pub use self::registers::{Promotion, Registers, SESSION_LIMITS, Step};
+pub use self::release::{Command, EntryId, KvTypes, PricedTypes, Release, Version, payload_hash};
 pub use self::response::{Applied, KvResponse, hashed};

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use openraft::type_config::alias::StoredMembershipOf;
+use quicraft_manager::{CommandId, SessionLimits, SessionTable};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,28 @@ use super::release::{EntryId, KvTypes};
 /// The padding before a snapshot's content. It fills about fifty datagrams, so that faults can hit
 /// a transfer in flight.
 const PADDING: usize = 64 << 10;
+
+/// The limits of the session table. They are low, so that sessions are evicted in every run.
+pub const SESSION_LIMITS: SessionLimits = SessionLimits::new(3, 64);
+
+/// A learner that has become a voter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Promotion {
+    /// openraft's ID of the node.
+    pub node: u64,
+    /// The index of the entry that made the node a learner.
+    pub added: u64,
+}
+
+/// A command as the registers see it.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(super) struct Decoded {
+    pub(super) request: Request,
+    /// The hash of the command's meaning.
+    pub(super) meaning: u64,
+    /// The command's ID, if a client session proposed it.
+    pub(super) id: Option<CommandId>,
+}
 
 /// The state after applying one entry. State machines that applied the same entries have the same
 /// digest.
@@ -41,27 +64,52 @@ pub(super) struct State {
     pub(super) content: Content,
     /// The entries applied since the last observation.
     pub(super) unseen: Vec<Step>,
+    /// The index at which each learner was added, unless that was before the last snapshot.
+    pub(super) learners: BTreeMap<u64, u64>,
+    /// The promotions since the last observation.
+    pub(super) promotions: Vec<Promotion>,
 }
 
 /// The content of a snapshot.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Content {
     registers: BTreeMap<u64, u64>,
+    /// How often each operation has been executed.
+    executions: BTreeMap<u64, u32>,
+    sessions: SessionTable<bool>,
     digest: u64,
 }
 
+impl Default for Content {
+    fn default() -> Self {
+        Self {
+            registers: BTreeMap::new(),
+            executions: BTreeMap::new(),
+            sessions: SessionTable::new(SESSION_LIMITS),
+            digest: 0,
+        }
+    }
+}
+
 impl Content {
-    /// Applies an entry, given its request and the hash of its meaning if it is a command.
-    fn apply(&mut self, index: u64, command: Option<(Request, u64)>) -> bool {
-        let took = command.is_some_and(|(request, _)| {
-            let value = self.registers.get(&request.register).copied();
-            let new = match request.change {
-                Change::Write(new) => new,
-                Change::Swap { from, to } if value == from => to,
-                Change::Swap { .. } => return false,
+    /// Applies an entry. See [`Registers::apply`].
+    fn apply(&mut self, index: u64, command: Option<Decoded>) -> Option<bool> {
+        let took = command.and_then(|Decoded { request, id, .. }| {
+            let mut execute = || {
+                *self.executions.entry(request.operation).or_default() += 1;
+                let value = self.registers.get(&request.register).copied();
+                let new = match request.change {
+                    Change::Write(new) => new,
+                    Change::Swap { from, to } if value == from => to,
+                    Change::Swap { .. } => return false,
+                };
+                self.registers.insert(request.register, new);
+                true
             };
-            self.registers.insert(request.register, new);
-            true
+            match id {
+                Some(id) => self.sessions.apply(id, index, execute).ok(),
+                None => Some(execute()),
+            }
         });
         let mut hasher = DefaultHasher::new();
         (self.digest, index, command, took).hash(&mut hasher);
@@ -114,8 +162,36 @@ impl Registers {
         std::mem::take(&mut self.state().unseen)
     }
 
-    /// Applies an entry and returns whether it set a register.
-    pub(super) fn apply(&self, id: EntryId, command: Option<(Request, u64)>) -> bool {
+    /// Returns the promotions applied since the last call.
+    pub fn promotions(&self) -> Vec<Promotion> {
+        std::mem::take(&mut self.state().promotions)
+    }
+
+    /// Returns how often an operation has been executed.
+    pub fn executions(&self, operation: u64) -> u32 {
+        let executions = self.state().content.executions.get(&operation).copied();
+        executions.unwrap_or(0)
+    }
+
+    /// Replaces the membership with the one in the entry at `index`.
+    pub(super) fn set_membership(&self, index: u64, new: StoredMembershipOf<KvTypes>) {
+        let state = &mut *self.state();
+        for node in new.voter_ids() {
+            if let Some(added) = state.learners.remove(&node) {
+                state.promotions.push(Promotion { node, added });
+            }
+        }
+        for node in new.membership().learner_ids() {
+            if state.membership.membership().get_node(&node).is_none() {
+                state.learners.insert(node, index);
+            }
+        }
+        state.membership = new;
+    }
+
+    /// Applies an entry and returns whether it set a register. Returns `None` if the entry has no
+    /// command or a stale one.
+    pub(super) fn apply(&self, id: EntryId, command: Option<Decoded>) -> Option<bool> {
         let mut state = self.state();
         state.last = Some(id);
         let took = state.content.apply(id.index, command);

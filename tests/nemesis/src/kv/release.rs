@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::command::{Full, KvCommand, Order, PricedOrder};
-use super::response::KvResponse;
+use super::response::{KvResponse, hashed};
 
 openraft::declare_raft_types!(
     /// Raft types for the register groups in release 1.
@@ -39,6 +39,16 @@ pub enum Version {
     One,
     /// Release 2, which uses [`PricedTypes`].
     Two,
+}
+
+impl Version {
+    /// Returns the release number that a node reports to its peers.
+    pub const fn number(self) -> u64 {
+        match self {
+            Self::One => 1,
+            Self::Two => 2,
+        }
+    }
 }
 
 /// A log ID, which has the same type in both releases.
@@ -88,22 +98,10 @@ impl<O: Full> Command for KvCommand<O> {
     }
 }
 
-/// Converts an entry stored by release `A` into the entry that release `B` reads from disk.
-///
-/// # Panics
-///
-/// If `B` cannot decode the entry.
-pub fn reread<A: Release, B: Release>(entry: &EntryOf<A>) -> EntryOf<B> {
-    let payload = match &entry.payload {
-        EntryPayload::Blank => EntryPayload::Blank,
-        EntryPayload::Membership(members) => EntryPayload::Membership(members.clone()),
-        EntryPayload::Normal(command) => {
-            let read = serde_json::to_vec(command).and_then(|bytes| serde_json::from_slice(&bytes));
-            EntryPayload::Normal(read.unwrap_or_else(|error| panic!("{command}: {error}")))
-        }
-    };
-    Entry {
-        log_id: entry.log_id,
-        payload,
+/// Hashes an entry's payload. A command has the same hash in both application releases.
+pub fn payload_hash<C: Release>(entry: &EntryOf<C>) -> u64 {
+    match &entry.payload {
+        EntryPayload::Normal(command) => hashed(&command.command().meaning()),
+        other => hashed(&format!("{other:?}")),
     }
 }

@@ -11,8 +11,13 @@ use super::command::{Full, KvCommand};
 pub enum KvResponse {
     /// The response to a command that any codec can encode, or to one of openraft's own entries.
     Plain(Applied),
-    /// The response to any other command.
+    /// The response to most other commands.
     Noted(NotedResponse),
+    /// The session table cannot tell whether the command was applied before.
+    Stale,
+    /// A response that cannot be encoded.
+    #[serde(skip)]
+    Unencodable(Applied),
 }
 
 /// A response that can only be decoded with field names.
@@ -45,17 +50,21 @@ impl KvResponse {
         };
         match command {
             KvCommand::Plain(_) => Self::Plain(applied),
-            KvCommand::Sparse(_) | KvCommand::Full(_) => Self::Noted(NotedResponse {
+            KvCommand::Unanswerable(_) => Self::Unencodable(applied),
+            _ => Self::Noted(NotedResponse {
                 note: (!took).then(|| "kept".to_owned()),
                 applied,
             }),
         }
     }
 
-    /// Returns the applied operation and its result.
-    pub const fn applied(&self) -> Applied {
+    /// Returns the applied operation and its result, unless the command was stale.
+    pub const fn applied(&self) -> Option<Applied> {
         match self {
-            Self::Plain(applied) | Self::Noted(NotedResponse { applied, .. }) => *applied,
+            Self::Plain(applied)
+            | Self::Noted(NotedResponse { applied, .. })
+            | Self::Unencodable(applied) => Some(*applied),
+            Self::Stale => None,
         }
     }
 }

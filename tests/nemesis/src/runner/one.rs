@@ -9,7 +9,7 @@ use quicraft_tests::raft::SeededRuntime;
 use quicraft_transport::chance;
 use tokio::runtime::Builder;
 
-use crate::cluster::{Plan, Protocol};
+use crate::cluster::{Plan, Preset, Protocol};
 use crate::simulation::{Kind, Report, Simulation, SimulationSpec};
 
 /// Overrides that apply to all runs. The seed determines anything that is not set.
@@ -29,8 +29,10 @@ impl Settings {
     /// Returns the size and focus of the run for `seed`.
     pub fn spec(&self, seed: u64) -> SimulationSpec {
         let default = SimulationSpec::of(self.kind.unwrap_or_else(|| Kind::of(seed)));
+        // A fourth node can leave groups while another node is damaged.
+        let spare = u64::from(default.kind.damages_disks() && (seed / 20) % 4 == 3);
         SimulationSpec {
-            nodes: self.nodes.unwrap_or(default.nodes),
+            nodes: self.nodes.unwrap_or(default.nodes + spare),
             groups: self.groups.unwrap_or(default.groups),
             seconds: self.seconds.unwrap_or(default.seconds),
             ..default
@@ -47,7 +49,17 @@ pub fn play(seed: u64, settings: Settings, faults: Option<&BTreeSet<usize>>) -> 
     if spec.kind.starts_on_oldest_protocol() {
         plan.protocol = Protocol::Oldest;
     }
-    plan.managed = spec.kind != Kind::Takeovers;
+    plan.managed = !spec.kind.starts_unmanaged(seed);
+    if spec.kind == Kind::Losses {
+        // A running node finds a damaged entry only if it reads that entry from the disk.
+        plan.log.cache_bytes = 2 << 10;
+    }
+    // Two in five runs of every other kind use adaptive timing.
+    if spec.kind != Kind::Presets && (seed + seed / 20) % 5 < 2 {
+        plan.preset = Preset::Adaptive;
+    }
+    plan.has_zones = spec.has_zones(seed);
+    plan.grows = !spec.kind.damages_disks();
     let simulation = Simulation {
         plan,
         spec,

@@ -5,29 +5,36 @@ use std::path::PathBuf;
 
 use super::one::Settings;
 use super::seeds::parse;
+use crate::simulation::Kind;
 
 /// The usage text.
-const USAGE: &str = "usage: quicraft-nemesis --seeds 1-50 [--fresh COUNT] [--kind KIND]
+const USAGE: &str =
+    "usage: quicraft-nemesis --seeds 1-50 [--fresh COUNT] [--kind KIND] [--only KIND]
        [--nodes 5] [--groups 8] [--seconds 60] [--jobs 2] [--state FILE] [--faults 3,7]
        [--shrink 40] [--first] [--twice] [--trace FILE]
 
   --seeds    the seeds to run, such as 17, 1-50 or 1-50,99
   --fresh    also run this many random seeds
-  --kind     the focus of every run: whole, moves, restarts, upgrades, protocols, rollbacks or
-             takeovers; by default the seed decides
+  --kind     the focus of every run: whole, moves, restarts, upgrades, protocols, rollbacks,
+             takeovers, losses, restores, presets or commands; by default the seed decides
+  --only     skip the seeds that select another kind of run
   --jobs     the number of seeds to run concurrently
   --state    a file that records the seeds that passed; they are skipped next time
   --faults   inject only the faults with these numbers
   --shrink   the number of attempts to find fewer faults that still fail; 0 disables shrinking
   --first    stop at the first seed that fails
   --twice    run each seed twice and report whether the traces match
-  --trace    write the trace of events to this file";
+  --trace    write the trace of events to this file
+
+The exit code is 1 if a seed fails, and 2 if the seeds cannot be run.";
 
 /// The command-line options.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The seeds to run.
     pub seeds: Vec<u64>,
+    /// The kind of run that `seeds` was narrowed down to, if any.
+    pub only: Option<Kind>,
     /// Overrides for the size and focus of the runs.
     pub settings: Settings,
     /// The number of seeds to run concurrently.
@@ -50,6 +57,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             seeds: Vec::new(),
+            only: None,
             settings: Settings::default(),
             jobs: 1,
             state: None,
@@ -81,6 +89,9 @@ impl Options {
         if options.seeds.is_empty() {
             return Err(USAGE.to_owned());
         }
+        if let Some(kind) = options.only {
+            options.seeds.retain(|&seed| Kind::of(seed) == kind);
+        }
         let nodes = options.settings.nodes.unwrap_or(3);
         if !(3..=20).contains(&nodes)
             || options
@@ -105,6 +116,7 @@ impl Options {
             "--seeds" => self.seeds.extend(parse(&value)?),
             "--fresh" => self.seeds.extend((0..number()?).map(|_| fresh())),
             "--kind" => self.settings.kind = Some(value.parse()?),
+            "--only" => self.only = Some(value.parse()?),
             "--nodes" => self.settings.nodes = Some(number()?),
             "--groups" => {
                 let groups = u32::try_from(number()?).unwrap_or(u32::MAX);
@@ -149,6 +161,12 @@ mod tests {
         assert_eq!(settings.spec(4).groups, 8);
         assert_eq!(options.faults, Some(BTreeSet::from([2, 4])));
         assert_eq!((options.jobs, options.attempts), (2, 40));
+    }
+
+    #[test]
+    fn only_keeps_the_seeds_of_one_kind() {
+        let options = options("--only losses --seeds 1-30").unwrap();
+        assert_eq!(options.seeds, [2, 12, 22]);
     }
 
     #[test]

@@ -116,11 +116,16 @@ fn summary(seed: u64, report: &Report) -> String {
         unknown,
         elections,
         hash,
+        repairs,
         ..
     } = report;
+    let repairs = repairs
+        .iter()
+        .map(|(what, count)| format!("{count} {what}; "));
+    let repairs: String = repairs.collect();
     format!(
         "seed {seed:>10}  {requests:>5} requests: {answered} answered, {refused} refused, {unknown} unknown; \
-         {elections} elections; trace {hash:016x}"
+         {elections} elections; {repairs}trace {hash:016x}"
     )
 }
 

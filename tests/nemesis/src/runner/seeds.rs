@@ -25,6 +25,10 @@ pub fn parse(text: &str) -> Result<Vec<u64>, String> {
     Ok(seeds)
 }
 
+/// The text before and after the seed in a complete line of the state file.
+const PREFIX: &str = "seed ";
+const SUFFIX: &str = " passed";
+
 /// The seeds that passed, stored one per line in a file so that a long run can resume.
 #[derive(Debug)]
 pub struct Passed {
@@ -44,8 +48,11 @@ impl Passed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(error) => return Err(error),
         };
-        // Skip any line that an interrupted run left unparsable. That seed runs again.
-        let seeds = text.lines().filter_map(|line| line.trim().parse().ok());
+        // An interrupted write can leave the start of a number, which would name another seed.
+        let seeds = text
+            .lines()
+            .filter_map(|line| line.strip_prefix(PREFIX)?.strip_suffix(SUFFIX));
+        let seeds = seeds.filter_map(|seed| seed.parse().ok());
         Ok(Self {
             path: path.to_owned(),
             seeds: seeds.collect(),
@@ -68,7 +75,8 @@ impl Passed {
             .create(true)
             .append(true)
             .open(&self.path)?;
-        writeln!(file, "{seed}")
+        // The line break comes first, so that it also ends a truncated line.
+        file.write_all(format!("\n{PREFIX}{seed}{SUFFIX}").as_bytes())
     }
 }
 
@@ -82,6 +90,19 @@ mod tests {
         assert_eq!(parse("1-3,9").unwrap(), [1, 2, 3, 9]);
         assert!(parse("1-x").unwrap_err().contains("\"x\""));
         assert!(parse("").is_err());
+    }
+
+    #[test]
+    fn truncated_line_marks_no_other_seed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state");
+        Passed::read(&path).unwrap().record(123).unwrap();
+        let line = fs::read(&path).unwrap();
+        for length in 0..line.len() {
+            fs::write(&path, &line[..length]).unwrap();
+            Passed::read(&path).unwrap().record(4).unwrap();
+            assert_eq!(Passed::read(&path).unwrap().seeds, BTreeSet::from([4]));
+        }
     }
 
     #[test]

@@ -7,13 +7,13 @@ use quicraft_checker::cluster::{
     ClusterChecker, Count, CountBound, EndView, GroupView, Limits, NodeView, Observation,
 };
 use quicraft_manager::GroupName;
-use quicraft_tests::managed::{MetaTypes, meta_name};
+use quicraft_tests::managed::meta_name;
 use quicraft_transport::LinkState;
 use tokio::time::Instant;
 
 use super::view::{self, hash};
 use crate::cluster::{Cluster, Hosted, Node};
-use crate::kv::EntryId;
+use crate::kv::{EntryId, Promotion};
 use crate::trace::Trace;
 
 /// The ID of the meta group.
@@ -42,7 +42,9 @@ pub(super) struct Observer {
     begin: Instant,
     checker: ClusterChecker,
     /// For each group and index, the result on the first state machine that applied the entry.
-    applied: BTreeMap<(GroupName, u64), Applied>,
+    applied: BTreeMap<(u64, u64), Applied>,
+    /// The groups that must have a leader.
+    permanent: Vec<u64>,
     /// The latest observed term and leader of each group.
     led: BTreeMap<u64, (u64, u64)>,
     /// Each node's last applied meta index, and the digest of its meta state at that index.
@@ -60,8 +62,9 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    pub(super) fn new(trace: &Trace) -> Self {
+    pub(super) fn new(trace: &Trace, permanent: Vec<u64>) -> Self {
         let limits = Limits {
+            groups: Some(permanent.clone()),
             leader_within: LEADER_TIMEOUT,
             link_grace: LINK_GRACE,
             counts: vec![CountBound {
@@ -76,6 +79,7 @@ impl Observer {
             begin: Instant::now(),
             checker: ClusterChecker::new(limits),
             applied: BTreeMap::new(),
+            permanent,
             led: BTreeMap::new(),
             meta: BTreeMap::new(),
             trace: trace.clone(),
@@ -101,6 +105,32 @@ impl Observer {
         if !self.explained && !self.violations.is_empty() {
             self.explained = true;
             self.explain(cluster);
+        }
+    }
+
+    /// Checks the safeguards for nodes that cannot decode a new command. Call this only if no node
+    /// is downgraded or leaves a group.
+    pub(super) fn check_old_releases(&mut self, cluster: &Cluster) {
+        let first = (1..=cluster.plan().nodes).map(|id| cluster.version(id).number());
+        let lowest = first.min();
+        for node in cluster.nodes() {
+            if node.manager.lowest_release() > lowest {
+                let id = node.id;
+                self.violate(format_args!(
+                    "node {id} overlooks a node with an old release"
+                ));
+            }
+            for (name, hosted) in node.opened.all() {
+                for Promotion { node, added } in hosted.registers().promotions() {
+                    let id = hosted.node(node);
+                    let replica = cluster.node(id).and_then(|node| node.opened.get(&name));
+                    if replica.is_some_and(|it| it.disk().last_index() < Some(added)) {
+                        self.violate(format_args!(
+                            "{name}: node {id} was promoted without entry {added}, which added it"
+                        ));
+                    }
+                }
+            }
         }
     }
 
@@ -157,8 +187,10 @@ impl Observer {
     }
 
     fn observe(&mut self, cluster: &Cluster) -> Observation {
-        let running = cluster.nodes().filter(|node| node.power.is_on());
-        let nodes = running.map(|node| self.node(node)).collect();
+        let running = cluster
+            .nodes()
+            .filter(|node| node.storage.power.is_on() && !node.is_alone);
+        let nodes = running.map(|node| self.node(cluster, node)).collect();
         Observation {
             at: self.begin.elapsed(),
             healed_since: self.healed.map(|healed| healed - self.begin),
@@ -166,7 +198,7 @@ impl Observer {
         }
     }
 
-    fn node(&mut self, node: &Node) -> NodeView {
+    fn node(&mut self, cluster: &Cluster, node: &Node) -> NodeView {
         let in_cluster = node.manager.formation().is_ok();
         let mut groups: Vec<_> = in_cluster
             .then(|| self.meta_group(node))
@@ -174,6 +206,15 @@ impl Observer {
             .collect();
         for (name, hosted) in node.opened.all() {
             self.compare(node.id, &name, &hosted);
+            if let Some(error) = hosted
+                .failure()
+                .filter(|_| node.storage.failure().is_none())
+            {
+                self.violate(format_args!(
+                    "{name} has failed on node {}: {error}",
+                    node.id
+                ));
+            }
             groups.push(match &hosted {
                 Hosted::One(hosted) => view::group(hosted),
                 Hosted::Two(hosted) => view::group(hosted),
@@ -187,7 +228,7 @@ impl Observer {
         NodeView {
             node: node.id,
             boot: node.transport.boot(),
-            disk: 0,
+            disk: node.disk,
             groups,
             counts: vec![Count {
                 what: "streams, calls and frames",
@@ -201,7 +242,11 @@ impl Observer {
                     draining: u32::try_from(link.draining).unwrap_or(u32::MAX),
                     link: link.link_id,
                     peer_boot: link.boot,
-                    peer_epoch: link.epoch,
+                    // The epoch starts lower again when a node's data is wiped or restored.
+                    peer_epoch: link
+                        .epoch
+                        .zip(link.boot)
+                        .map(|(epoch, boot)| (cluster.disk_of(boot) << 32) + epoch),
                     boots: Vec::new(),
                 })
                 .collect(),
@@ -211,7 +256,7 @@ impl Observer {
     /// Checks that every node applies the same entry at each index and reaches the same digest.
     fn compare(&mut self, node: u64, name: &GroupName, hosted: &Hosted) {
         for step in hosted.registers().unseen() {
-            let key = (name.clone(), step.id.index);
+            let key = (hosted.id(), step.id.index);
             let now = (step.id, step.digest);
             let first = *self.applied.entry(key).or_insert(now);
             if first != now {
@@ -224,12 +269,12 @@ impl Observer {
     }
 
     fn meta_group(&mut self, node: &Node) -> GroupView {
-        let applied = node.meta.applied_id();
+        let applied = node.storage.meta.applied_id();
         let disk = node.meta_disk.view();
         let index = applied.as_ref().map(|id| id.index);
         let digest = match self.meta.get(&node.id) {
             Some((at, digest)) if *at == index => *digest,
-            _ => hash(&node.meta.content().unwrap_or_default()),
+            _ => hash(&node.storage.meta.content().unwrap_or_default()),
         };
         self.meta.insert(node.id, (index, digest));
         let status = node.manager.operations(&meta_name()).ok();
@@ -245,7 +290,7 @@ impl Observer {
             digest: Some(digest),
             ..GroupView::default()
         };
-        view::disk::<MetaTypes>(&mut view, disk, |entry| hash(&format!("{entry:?}")));
+        view::disk(&mut view, disk);
         let established = view
             .vote
             .is_some_and(|vote| vote.committed && vote.node == node.id);
@@ -254,7 +299,10 @@ impl Observer {
     }
 
     fn record_leaders(&mut self, observation: &Observation) {
-        self.all_led = observation.all_led();
+        let groups = observation.nodes.iter().flat_map(|node| &node.groups);
+        let groups: BTreeSet<_> = groups.map(|view| view.group).collect();
+        let mut needed = self.permanent.iter().filter(|id| groups.contains(id));
+        self.all_led = needed.all(|&id| observation.is_led(id));
         for node in &observation.nodes {
             for group in node.groups.iter().filter(|group| group.leads) {
                 let now = (group.term, node.node);

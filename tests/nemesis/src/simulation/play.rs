@@ -13,7 +13,7 @@ use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
 use super::schedule::Schedule;
 use super::spec::{Kind, SimulationSpec};
-use crate::clients::{Clients, Pace, Workload};
+use crate::clients::{Clients, Pace, Proposals, Workload};
 use crate::cluster::{Cluster, Node, Plan, Tail};
 use crate::trace::Trace;
 
@@ -52,7 +52,7 @@ impl Simulation {
         for node in 1..=self.plan.nodes {
             cluster.start(node);
         }
-        let mut observer = Observer::new(&trace);
+        let mut observer = Observer::new(&trace, self.plan.permanent_ids());
         let begun = if self.plan.managed {
             cluster.formed(FORMATION_TIMEOUT).await
         } else {
@@ -71,11 +71,18 @@ impl Simulation {
         let workload = Workload {
             pace,
             encodings: self.spec.kind.encodings(),
+            // A node that is rolled back could not read a session's commands.
+            has_sessions: self.spec.kind != Kind::Rollbacks,
+            // An application that does not wait stalls its old nodes, but must not lose writes.
+            waits_for_upgrade: (self.plan.seed / 40).is_multiple_of(2),
         };
         let (groups, seed) = (&self.plan.groups, self.plan.seed);
         let clients = Clients::start(cluster.serving(), groups, workload, seed, &trace);
         let mut injector = Injector::new(cluster);
         self.faults(&mut injector, &mut observer, &trace).await;
+        if self.spec.kind == Kind::Commands {
+            injector.finish_upgrade();
+        }
         injector.heal();
         trace.record("healed");
         let healed = Instant::now();
@@ -105,7 +112,7 @@ impl Simulation {
             )
             .await;
         }
-        let (history, mismatched) = clients.finish().await;
+        let (history, proposals) = clients.finish().await;
         trace.record("clients have ended");
         let requests = history.operations().len();
         if requests < self.requests_min() {
@@ -113,14 +120,19 @@ impl Simulation {
                 "only {requests} requests, too few for a meaningful run"
             ));
         }
-        for mismatched in mismatched {
+        for mismatched in &proposals.mismatched {
             observer.violate(mismatched);
         }
         self.equal(&mut injector, &mut observer).await;
+        check_proposals(&injector.cluster, &proposals, &mut observer);
+        let repairs = std::mem::take(&mut injector.repairs.counts);
         injector.cluster.close().await;
         drop(injector);
         check_no_tasks_remain(&mut observer).await;
-        report(&trace, observer, Some(history))
+        Report {
+            repairs,
+            ..report(&trace, observer, Some(history))
+        }
     }
 
     /// Waits until all groups, which are not yet managed, have leaders. Returns `false` on timeout.
@@ -174,8 +186,10 @@ impl Simulation {
             if now >= next_check {
                 next_check = now + CHECK_INTERVAL;
             }
-            injector.cluster.tick();
-            observer.check(&injector.cluster);
+            tick(injector, observer);
+            if self.spec.kind == Kind::Commands {
+                observer.check_old_releases(&injector.cluster);
+            }
             if Instant::now() >= end {
                 return;
             }
@@ -218,8 +232,18 @@ impl Simulation {
         observer.converged(&injector.cluster);
     }
 
-    /// Describes the first group that differs between nodes, if any.
+    /// Describes the first group that differs between nodes or should be gone, if any.
     fn unequal(&self, cluster: &Cluster) -> Option<String> {
+        let permanent = self.plan.permanent_ids();
+        for node in cluster.nodes() {
+            let mut stored = node.storage.groups().into_iter();
+            if let Some(group) = stored.find(|id| !permanent.contains(&id.get())) {
+                return Some(format!(
+                    "node {} keeps the log of deleted group {group}",
+                    node.id
+                ));
+            }
+        }
         for group in &self.plan.groups {
             let mut first = None;
             for node in cluster.nodes() {
@@ -253,8 +277,26 @@ async fn watch(injector: &mut Injector, observer: &mut Observer, until: Instant)
             failed = injector.failure(Tail::Kept) => injector.cluster.start(failed),
             () = sleep(CHECK_INTERVAL) => {}
         }
-        injector.cluster.tick();
-        observer.check(&injector.cluster);
+        tick(injector, observer);
+    }
+}
+
+/// Advances the clocks, lets the operator repair damage, and observes the cluster.
+fn tick(injector: &mut Injector, observer: &mut Observer) {
+    injector.cluster.tick();
+    for problem in injector.repair() {
+        observer.violate(problem);
+    }
+    observer.check(&injector.cluster);
+}
+
+/// Checks that each acknowledged command was executed, and that no refused command was.
+fn check_proposals(cluster: &Cluster, proposals: &Proposals, observer: &mut Observer) {
+    // All nodes have the same state by now, or a violation has been reported.
+    for (_, hosted) in cluster.nodes().take(1).flat_map(|node| node.opened.all()) {
+        for contradiction in proposals.contradictions(hosted.id(), hosted.registers()) {
+            observer.violate(contradiction);
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The result of a simulation run: request outcomes, events and violations.
 
+use std::collections::BTreeMap;
+
 use quicraft_checker::history::Outcome;
 
 /// The result of a simulation run.
@@ -15,6 +17,8 @@ pub struct Report {
     pub unknown: usize,
     /// The number of elections observed.
     pub elections: usize,
+    /// How often each kind of damage and repair occurred.
+    pub repairs: BTreeMap<&'static str, usize>,
     /// A hash of all events.
     pub hash: u64,
     /// The trace of events.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quicraft_manager::GroupRole;
 
 use super::impairment::Impairment;
-use crate::cluster::{Protocol, Tail};
+use crate::cluster::{Damage, Preset, Protocol, Tail};
 use crate::kv::Version;
 
 /// One step of a schedule, which injects or clears a fault. Nodes are numbered from 1 and groups
@@ -65,7 +65,7 @@ pub enum Step {
     /// set.
     Duplicate(u64, bool),
     /// Crashes a node and starts a process from an old backup of its directory.
-    Restore(u64),
+    StartOldCopy(u64),
     /// Stops a node's second process.
     EndDuplicate(u64),
     /// Transfers a group's leadership to a node.
@@ -104,6 +104,37 @@ pub enum Step {
     ReadWrite,
     /// Notifies the cluster of a node's current address.
     AnnounceAddress(u64),
+    /// Shuts a node down gracefully and sets the timeouts for its next start.
+    SetPreset(u64, Preset),
+    /// Shuts a node down gracefully and copies its data.
+    BackUp(u64),
+    /// Damages the data of a running node, unless another node is still damaged.
+    Damage(u64, Damage),
+    /// Creates the scratch group, with this node and the next two members as its voters.
+    CreateGroup(u64),
+    /// Deletes the scratch group through this node's manager.
+    DeleteGroup(u64),
+    /// Prefers the zone of this node for the leaders of all groups.
+    PreferZone(u64),
+}
+
+impl Step {
+    /// Returns this step for the node that `current` maps its node to. This keeps process and disk
+    /// faults effective after a node has been replaced.
+    pub(super) fn redirected(mut self, current: impl Fn(u64) -> u64) -> Self {
+        if let Self::Crash(node, _)
+        | Self::CrashAfter(node, _)
+        | Self::Stop(node)
+        | Self::Start(node)
+        | Self::Restart(node, _)
+        | Self::Drain(node)
+        | Self::BackUp(node)
+        | Self::Damage(node, _) = &mut self
+        {
+            *node = current(*node);
+        }
+        self
+    }
 }
 
 /// The desired role of a node in some groups.

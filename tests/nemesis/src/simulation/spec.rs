@@ -9,8 +9,8 @@ use crate::kv::Encoding;
 
 /// The focus of a run.
 ///
-/// A `Whole` run mixes all faults, so it rarely produces a specific sequence of them. Every second
-/// seed therefore gets a short run that repeats a few kinds of fault.
+/// A `Whole` run mixes all faults, so it rarely produces a specific sequence of them. Most
+/// seeds therefore get a short run that repeats a few kinds of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// All kinds of fault.
@@ -27,18 +27,30 @@ pub enum Kind {
     Rollbacks,
     /// Groups run unmanaged until a cluster takes them over, node by node.
     Takeovers,
+    /// One node at a time loses or damages its data, and is replaced if it refuses to run.
+    Losses,
+    /// One node at a time is restored from a backup.
+    Restores,
+    /// Nodes switch between slow and fast timeouts.
+    Presets,
+    /// Nodes are upgraded to a release with a new command, and nodes with the old release join.
+    Commands,
 }
 
 impl Kind {
     /// Returns the kind of run for `seed`.
     pub const fn of(seed: u64) -> Self {
-        match seed % 10 {
-            1 | 7 => Self::Moves,
-            3 => Self::Restarts,
-            5 if seed % 20 == 5 => Self::Upgrades,
-            5 => Self::Takeovers,
-            9 if seed % 20 == 9 => Self::Protocols,
-            9 => Self::Rollbacks,
+        match seed % 20 {
+            1 | 7 | 11 => Self::Moves,
+            2 | 12 => Self::Losses,
+            3 | 13 => Self::Restarts,
+            5 => Self::Upgrades,
+            6 | 14 => Self::Restores,
+            9 => Self::Protocols,
+            10 => Self::Presets,
+            15 => Self::Takeovers,
+            17 => Self::Commands,
+            19 => Self::Rollbacks,
             _ => Self::Whole,
         }
     }
@@ -51,8 +63,25 @@ impl Kind {
     pub(super) const fn encodings(self) -> &'static [Encoding] {
         match self {
             Self::Rollbacks => &[Encoding::Plain],
-            _ => &[Encoding::Plain, Encoding::Sparse, Encoding::Full],
+            Self::Commands => &[Encoding::Plain, Encoding::Full, Encoding::Newer],
+            _ => &[
+                Encoding::Plain,
+                Encoding::Sparse,
+                Encoding::Full,
+                Encoding::Ambiguous,
+            ],
         }
+    }
+
+    /// Returns whether nodes lose data. Every group then keeps at least three voters, so that it
+    /// survives the loss of one.
+    pub const fn damages_disks(self) -> bool {
+        matches!(self, Self::Losses | Self::Restores)
+    }
+
+    /// Returns whether the groups of the run for `seed` start without a managed cluster.
+    pub const fn starts_unmanaged(self, seed: u64) -> bool {
+        matches!(self, Self::Takeovers) || (self.damages_disks() && (seed / 20) % 3 == 1)
     }
 
     /// Returns whether all nodes start with only the oldest supported protocol version.
@@ -71,7 +100,7 @@ impl Kind {
 }
 
 /// The command-line name of each kind.
-const NAMES: [(&str, Kind); 7] = [
+const NAMES: [(&str, Kind); 11] = [
     ("whole", Kind::Whole),
     ("moves", Kind::Moves),
     ("restarts", Kind::Restarts),
@@ -79,6 +108,10 @@ const NAMES: [(&str, Kind); 7] = [
     ("protocols", Kind::Protocols),
     ("rollbacks", Kind::Rollbacks),
     ("takeovers", Kind::Takeovers),
+    ("losses", Kind::Losses),
+    ("restores", Kind::Restores),
+    ("presets", Kind::Presets),
+    ("commands", Kind::Commands),
 ];
 
 impl FromStr for Kind {
@@ -132,6 +165,17 @@ impl SimulationSpec {
     /// Returns the duration of the fault phase.
     pub const fn lasts(&self) -> Duration {
         Duration::from_secs(self.seconds)
+    }
+
+    /// Returns whether the nodes of the run for `seed` have zones.
+    pub const fn has_zones(&self, seed: u64) -> bool {
+        let is_possible = match self.kind {
+            Kind::Whole | Kind::Moves => true,
+            // A fourth node would become a standby, and a group could shrink to two voters.
+            Kind::Losses | Kind::Restores => self.nodes == 3,
+            _ => false,
+        };
+        is_possible && (seed / 20) % 7 < 2
     }
 
     /// Generates the fault schedule for `seed`.

@@ -2,16 +2,15 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::entry::RaftEntry as _;
-use openraft::type_config::alias::{EntryOf, LeaderIdOf, VoteOf};
-use openraft::{EntryPayload, RaftTypeConfig, ServerState};
+use openraft::type_config::alias::VoteOf;
 use quicraft_checker::cluster::{EntryView, GroupView, LogId, LogView, Vote};
 use quicraft_transport::openraft_010::NodeIds;
 
 use crate::cluster::HostedIn;
 use crate::disk::DiskView;
-use crate::kv::{Command as _, EntryId, KvTypes, Release};
+use crate::kv::{EntryId, KvTypes, Release};
 
 /// Returns the checker's view of a register group.
 pub(super) fn group<C: Release>(hosted: &HostedIn<C>) -> GroupView {
@@ -26,7 +25,7 @@ pub(super) fn group<C: Release>(hosted: &HostedIn<C>) -> GroupView {
         digest: Some(digest),
         ..GroupView::default()
     };
-    disk::<C>(&mut view, seen, payload::<C>);
+    disk(&mut view, seen);
     view.voters = metrics.membership_config.voter_ids().collect();
     view.term = metrics.current_term;
     view.vote = Some(vote(&metrics.vote));
@@ -58,34 +57,20 @@ fn by_certificate(view: &mut GroupView, ids: &NodeIds<u64>) {
     view.voters = voters.collect();
 }
 
-/// Hashes an entry's payload. A command has the same hash in both application releases.
-fn payload<C: Release>(entry: &EntryOf<C>) -> u64 {
-    match &entry.payload {
-        EntryPayload::Normal(command) => hash(&command.command().meaning()),
-        other => hash(&format!("{other:?}")),
-    }
-}
-
 /// Fills in `view` from the contents of the group's disk.
-pub(super) fn disk<C>(view: &mut GroupView, disk: DiskView<C>, payload: impl Fn(&EntryOf<C>) -> u64)
-where
-    C: RaftTypeConfig<LeaderId = LeaderIdOf<KvTypes>, Vote = VoteOf<KvTypes>>,
-{
+pub(super) fn disk(view: &mut GroupView, disk: DiskView) {
     view.vote = disk.vote.as_ref().map(vote);
     view.saved_vote = disk.synced_vote.as_ref().map(vote);
     view.term = view.vote.map_or(0, |vote| vote.term);
     view.purged = disk.purged.as_ref().map(log_id);
-    let snapshot = disk.snapshot.and_then(|meta| meta.last_log_id);
-    view.snapshot = snapshot.as_ref().map(log_id);
+    view.snapshot = disk.snapshot.as_ref().map(log_id);
+    let entry = |(id, payload)| EntryView {
+        id: log_id(&id),
+        payload,
+    };
     view.log = disk.changed.map(|(from, entries)| LogView {
         from,
-        entries: entries
-            .iter()
-            .map(|entry| EntryView {
-                id: log_id(&entry.log_id()),
-                payload: payload(entry),
-            })
-            .collect(),
+        entries: entries.into_iter().map(entry).collect(),
     });
 }
 

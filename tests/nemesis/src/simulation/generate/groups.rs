@@ -60,10 +60,43 @@ impl Generator {
         if may_go && self.rng.random() {
             self.removed.insert(node);
             self.step(Duration::ZERO, Step::Remove(node));
-        } else if self.added < ADDED_MAX {
+        } else {
+            self.add_node();
+        }
+    }
+
+    pub(super) fn add_node(&mut self) {
+        if self.added < ADDED_MAX {
             self.added += 1;
             self.step(Duration::ZERO, Step::Add(self.nodes + self.added));
         }
+    }
+
+    /// Removes the last node from some groups and later adds it back, if three other voters remain.
+    pub(super) fn spare_voter_leaves(&mut self) {
+        if self.nodes > 3 {
+            let groups = self.rng.random_range(1..1 << self.groups);
+            let lasts = self.milliseconds(300, 5_000);
+            self.place(Duration::ZERO, self.nodes, groups, None);
+            self.place(lasts, self.nodes, groups, Some(GroupRole::Voter));
+        }
+    }
+
+    /// Changes the preferred zone at the start, and once more within `lasts`.
+    pub(super) fn zone_preferences(&mut self, lasts: Duration) {
+        for after in [
+            Duration::ZERO,
+            self.rng.random_range(Duration::ZERO..=lasts),
+        ] {
+            let node = self.node();
+            self.step(after, Step::PreferZone(node));
+        }
+    }
+
+    /// Creates a group and deletes it again. Every such group has the same name.
+    pub(super) fn scratch_group(&mut self) {
+        let (founder, by, lasts) = (self.node(), self.node(), self.milliseconds(0, 8_000));
+        self.both(lasts, Step::CreateGroup(founder), Step::DeleteGroup(by));
     }
 
     pub(super) fn leaders(&mut self) {

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use rand::seq::SliceRandom as _;
+use rand::seq::{IteratorRandom as _, SliceRandom as _};
 
 use super::Generator;
-use crate::cluster::Tail;
+use crate::cluster::{Preset, Tail};
 use crate::simulation::impairment::Impairment;
 use crate::simulation::schedule::Step;
 
@@ -82,20 +82,77 @@ impl Generator {
         }
     }
 
+    /// Slows all disks down, and then cuts the power of all nodes at the same instant. A write
+    /// survives only if a node has really synced it.
+    pub(super) fn power_cut(&mut self) {
+        let (sync, after) = (
+            self.rng.random_range(20..=300),
+            self.milliseconds(300, 1_500),
+        );
+        for node in 1..=self.nodes {
+            if self.take_run(node, after) {
+                let tail = [Tail::Torn, Tail::Lost][self.rng.random_range(0..2)];
+                self.both(after, Step::SlowDisk(node, sync), Step::Restart(node, tail));
+            }
+        }
+    }
+
     /// Restarts a group's leader before any follower notices its absence.
     pub(super) fn restart_of_a_leader(&mut self) {
         let (group, tail) = (self.rng.random_range(0..self.groups), self.tail());
         self.step(Duration::ZERO, Step::RestartLeader(group, tail));
     }
 
-    fn cut_off(&mut self, a: u64, b: u64, from: Duration, to: Duration) {
+    /// Restarts a node with the other timeouts, working towards a cluster in which only one node is
+    /// slow. The node stays down until any lease that it granted has expired, as the documentation
+    /// of the presets requires.
+    pub(super) fn change_preset(&mut self) {
+        let (any, lasts) = (self.node(), self.milliseconds(LEASE, LEASE + 500));
+        let node = if self.slow.len() > 1 {
+            self.slow_node()
+        } else {
+            any
+        };
+        if !self.take_run(node, lasts) {
+            return;
+        }
+        let preset = if self.slow.remove(&node) {
+            [Preset::Fast, Preset::Fast, Preset::Adaptive][self.rng.random_range(0..3)]
+        } else {
+            self.slow.insert(node);
+            Preset::Slow
+        };
+        self.both(lasts, Step::SetPreset(node, preset), Step::Start(node));
+        self.now += lasts;
+    }
+
+    /// Returns a node with slow timeouts, or any node if there is none.
+    fn slow_node(&mut self) -> u64 {
+        let slow = self.slow.iter().copied().choose(&mut self.rng);
+        slow.unwrap_or_else(|| self.node())
+    }
+
+    /// Makes a slow node the leader of all groups, and then cuts it off. Its lease may be longer
+    /// than the time that the other nodes take to elect a new leader.
+    pub(super) fn isolate_new_leader(&mut self) {
+        let (leader, from) = (self.slow_node(), self.milliseconds(300, 1_000));
+        let to = from + self.milliseconds(LEASE / 2, 3 * LEASE / 2);
+        for group in 0..self.groups {
+            self.step(Duration::ZERO, Step::Transfer(group, leader));
+        }
+        for other in (1..=self.nodes).filter(|&other| other != leader) {
+            self.cut_off(leader, other, from, to);
+        }
+    }
+
+    pub(super) fn cut_off(&mut self, a: u64, b: u64, from: Duration, to: Duration) {
         for (a, b) in [(a, b), (b, a)] {
             self.step(from, Step::Cut(a, b));
             self.step(to, Step::Heal(a, b));
         }
     }
 
-    fn tail(&mut self) -> Tail {
+    pub(super) fn tail(&mut self) -> Tail {
         [Tail::Kept, Tail::Torn, Tail::Lost][self.rng.random_range(0..3)]
     }
 }

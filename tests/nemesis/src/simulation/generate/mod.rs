@@ -2,10 +2,12 @@
 //!
 //! - `network`: faults on network paths.
 //! - `nodes`: faults in nodes, their disks and their certificates.
+//! - `damage`: losses of stored data, at the moments when they are most dangerous.
 //! - `groups`: operator requests.
 //! - `leases`: sequences of faults across several nodes that attack leases and read confirmations.
 //! - `upgrades`: changes to the software and the addresses of nodes.
 
+mod damage;
 mod groups;
 mod leases;
 mod network;
@@ -38,6 +40,10 @@ struct Generator {
     added: u64,
     /// The nodes removed so far.
     removed: BTreeSet<u64>,
+    /// The nodes that have slow timeouts.
+    slow: BTreeSet<u64>,
+    /// Whether the groups were taken over.
+    is_taken_over: bool,
 }
 
 impl Schedule {
@@ -55,9 +61,17 @@ impl Schedule {
             certificate_free: BTreeMap::new(),
             added: 0,
             removed: BTreeSet::new(),
+            slow: (1..=spec.nodes).collect(),
+            is_taken_over: spec.kind.starts_unmanaged(seed),
         };
-        if spec.kind != Kind::Takeovers {
-            generator.growth();
+        match spec.kind {
+            Kind::Takeovers => {}
+            _ if generator.is_taken_over => generator.take_over_all(),
+            Kind::Losses | Kind::Restores => {}
+            _ => generator.growth(),
+        }
+        if spec.has_zones(seed) {
+            generator.zone_preferences(spec.lasts());
         }
         generator.close_fault();
         while generator.now < spec.lasts() {
@@ -136,17 +150,19 @@ impl Generator {
     fn fault(&mut self) {
         match self.kind {
             Kind::Whole => self.any(),
-            Kind::Moves => match self.rng.random_range(0..8) {
+            Kind::Moves => match self.rng.random_range(0..9) {
                 0..=4 => self.leave_and_return(),
+                8 => self.scratch_group(),
                 5 => self.impairment(),
                 6 => self.stop_and_start(),
                 _ => self.leaders(),
             },
-            Kind::Restarts => match self.rng.random_range(0..8) {
+            Kind::Restarts => match self.rng.random_range(0..10) {
                 0..=2 => self.restart_voters_under_lease(),
                 3 | 4 => self.late_responses(),
                 5 => self.quick_restarts(),
                 6 => self.restart_of_a_leader(),
+                7 | 8 => self.power_cut(),
                 _ => self.leaders(),
             },
             Kind::Upgrades => match self.rng.random_range(0..8) {
@@ -169,11 +185,34 @@ impl Generator {
                 6 => self.impairment(),
                 _ => self.leave_and_return(),
             },
+            Kind::Losses | Kind::Restores => match self.rng.random_range(0..10) {
+                0..=3 if self.kind == Kind::Losses => self.lose_data(),
+                0..=3 => self.restore(),
+                4 => self.stop_and_start(),
+                5 => self.impairment(),
+                6 => self.scratch_group(),
+                7 | 8 => self.spare_voter_leaves(),
+                _ => self.leaders(),
+            },
+            Kind::Presets => match self.rng.random_range(0..8) {
+                _ if self.slow.len() > 1 => self.change_preset(),
+                0 | 1 => self.change_preset(),
+                2..=5 => self.isolate_new_leader(),
+                6 => self.stop_and_start(),
+                _ => self.impairment(),
+            },
+            Kind::Commands => match self.rng.random_range(0..8) {
+                0..=3 => self.upgrade_for_good(),
+                4 if self.now > Duration::from_secs(8) => self.add_node(),
+                4 | 5 => self.leaders(),
+                6 => self.stop_and_start(),
+                _ => self.partition(),
+            },
         }
     }
 
     fn any(&mut self) {
-        match self.rng.random_range(0..32) {
+        match self.rng.random_range(0..35) {
             0..=2 => self.partition(),
             3..=7 => self.impairment(),
             8..=12 => self.stop_and_start(),
@@ -191,6 +230,8 @@ impl Generator {
             28 => self.restart_of_a_leader(),
             29 => self.upgrade(),
             30 => self.move_away(),
+            31 | 32 => self.scratch_group(),
+            33 => self.power_cut(),
             _ => self.restart_voters_under_lease(),
         }
     }
@@ -203,7 +244,7 @@ mod tests {
     use quicraft_manager::GroupRole;
 
     use super::*;
-    use crate::cluster::Tail;
+    use crate::cluster::{Damage, Preset, Tail};
     use crate::kv::Version;
     use crate::simulation::Impairment;
     use crate::simulation::schedule::Place;
@@ -222,9 +263,9 @@ mod tests {
         by: 1,
     };
 
-    /// Twenty runs cover every kind of fault that the simulator supports.
+    /// Eighty runs cover every kind of fault that the simulator supports.
     #[test]
-    fn twenty_seeds_cover_every_kind_of_fault() {
+    fn eighty_seeds_cover_every_kind_of_fault() {
         let all = [
             Step::Cut(1, 2),
             Step::Split(1),
@@ -241,7 +282,7 @@ mod tests {
             Step::Rebind(1),
             Step::Suspend(1, 2),
             Step::Duplicate(1, true),
-            Step::Restore(1),
+            Step::StartOldCopy(1),
             Step::Transfer(0, 1),
             Step::Drain(1),
             Step::Snapshot(0, 1),
@@ -256,6 +297,12 @@ mod tests {
             Step::FailDns,
             Step::ReadOnly,
             Step::AnnounceAddress(1),
+            Step::SetPreset(1, Preset::Fast),
+            Step::BackUp(1),
+            Step::Damage(1, Damage::Wiped),
+            Step::CreateGroup(1),
+            Step::DeleteGroup(1),
+            Step::PreferZone(1),
         ];
         let impairments = [
             Impairment::Loss(1),
@@ -268,7 +315,7 @@ mod tests {
             Impairment::ShortQueue(1),
             Impairment::Mtu(1),
         ];
-        let schedules = (1..=20).map(|seed| SimulationSpec::of(Kind::Whole).schedule(seed));
+        let schedules = (1..=80).map(|seed| SimulationSpec::of(Kind::of(seed)).schedule(seed));
         let steps: Vec<_> = schedules.flat_map(|schedule| schedule.steps()).collect();
         let generated: Vec<Discriminant<Step>> =
             steps.iter().map(|(_, step)| discriminant(step)).collect();

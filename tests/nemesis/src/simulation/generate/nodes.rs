@@ -81,7 +81,7 @@ impl Generator {
             let (begin, end) = match self.rng.random_range(0..3) {
                 0 => (Step::Duplicate(node, false), None),
                 1 => (Step::Duplicate(node, true), None),
-                _ => (Step::Restore(node), Some(Step::Start(node))),
+                _ => (Step::StartOldCopy(node), Some(Step::Start(node))),
             };
             self.both(lasts, begin, Step::EndDuplicate(node));
             if let Some(end) = end {

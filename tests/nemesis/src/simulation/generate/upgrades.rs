@@ -37,6 +37,28 @@ impl Generator {
         }
     }
 
+    /// Restarts some or all nodes in turn with release 2. There is no way back, because the log may
+    /// then hold commands that release 1 cannot read.
+    pub(super) fn upgrade_for_good(&mut self) {
+        let mut after = Duration::ZERO;
+        for node in self.some_nodes() {
+            if self.take_run(node, after) {
+                self.step(after, Step::Install(node, Version::Two));
+                self.step(after, Step::Start(node));
+                after += self.milliseconds(200, 1_000);
+            }
+        }
+    }
+
+    /// Restarts all nodes as members of the managed cluster, before any other fault.
+    pub(super) fn take_over_all(&mut self) {
+        for node in 1..=self.nodes {
+            self.both(Duration::ZERO, Step::Manage(node), Step::Start(node));
+            self.now += Duration::from_millis(500);
+        }
+        self.now += Duration::from_secs(3);
+    }
+
     /// Restarts a node with the current protocol versions, or rolls it back to only the oldest one.
     pub(super) fn upgrade_protocol(&mut self) {
         let (node, lasts) = (self.node(), self.milliseconds(0, 1_000));

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use quicraft_manager::{ChangeOptions, GroupRole, GroupSelection, NodeStanding};
+use quicraft_manager::zones::ZonePolicy;
+use quicraft_manager::{ChangeOptions, GroupRole, GroupSelection, NewGroup, NodeStanding};
 use tokio::time::Instant;
 
 use super::Injector;
-use crate::cluster::Tail;
+use crate::cluster::{Node, Tail, scratch_group};
 use crate::simulation::schedule::Place;
 
 /// The timeout for one attempt at a membership change.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Injector {
     /// Asks a manager to add or remove node `id`, according to its desired membership.
@@ -43,19 +44,55 @@ impl Injector {
         let groups = (0..).zip(&self.groups);
         let groups = groups.filter(|(number, _)| place.groups & (1 << number) != 0);
         let groups = GroupSelection::Some(groups.map(|(_, name)| name.clone()).collect());
-        let running = self.cluster.nodes().map(|node| node.id);
-        // A removed node no longer knows the cluster.
-        let running = running.filter(|id| self.members.contains(id));
-        let running: Vec<_> = running.collect();
-        let next = running.iter().find(|&&node| node >= place.by);
-        let Some(&by) = next.or(running.first()) else {
-            return;
-        };
-        if let Some(node) = self.cluster.node_mut(by) {
+        if let Some(node) = self.member_from(place.by) {
             node.run(move |manager| async move {
                 drop(
                     manager
                         .place(place.node, groups, place.role, &options)
+                        .await,
+                );
+            });
+        }
+    }
+
+    /// Returns the first running member from `id` on, wrapping around. Other nodes may no longer
+    /// know the cluster.
+    pub(super) fn member_from(&mut self, id: u64) -> Option<&mut Node> {
+        let mut members = self.members.range(id..).chain(&self.members);
+        let runs = |id: &&u64| self.cluster.node(**id).is_some_and(|node| !node.is_alone);
+        let id = *members.find(runs)?;
+        self.cluster.node_mut(id)
+    }
+
+    /// Creates the scratch group on three members, starting with `founder`.
+    pub(super) fn create_group(&mut self, founder: u64) {
+        let voters = self.members.range(founder..).chain(&self.members).take(3);
+        let voters: Vec<_> = voters.copied().collect();
+        let group = NewGroup::new(scratch_group(), voters.clone()).bootstrapped_by(voters[0]);
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        if let Some(node) = self.member_from(founder + 1) {
+            node.run(|manager| async move { drop(manager.create_group(group, deadline).await) });
+        }
+    }
+
+    /// Asks the manager of `by`, or of the next running member, to delete the scratch group.
+    pub(super) fn delete_group(&mut self, by: u64) {
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        if let Some(node) = self.member_from(by) {
+            node.run(|manager| async move {
+                drop(manager.delete_group(&scratch_group(), deadline).await);
+            });
+        }
+    }
+
+    /// Asks the manager of `by`, or of the next running member, to set the policy of all groups.
+    pub(super) fn set_zone_policy(&mut self, by: u64, policy: ZonePolicy) {
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        if let Some(node) = self.member_from(by) {
+            node.run(|manager| async move {
+                drop(
+                    manager
+                        .set_zone_policy(GroupSelection::All, policy, deadline)
                         .await,
                 );
             });
@@ -78,18 +115,38 @@ impl Injector {
 
     /// Retries incomplete membership changes and returns whether the membership has settled.
     ///
-    /// It has settled when exactly the desired nodes are members, their addresses are current, and
-    /// they all vote in every group. Earlier requests must also have finished, because they could
-    /// still remove a node.
+    /// It has settled when exactly the desired nodes are members, their addresses are current, they
+    /// all vote in every group, no node is damaged, and the scratch group is deleted. Earlier
+    /// requests must also have finished, because they could still remove a node.
     pub(in crate::simulation) fn settle(&mut self) -> bool {
         let busy = self.cluster.is_busy();
+        let has_scratch = |node: &&Node| {
+            let state = node.storage.meta.meta().state();
+            self.members.contains(&node.id) && state.groups.contains_key(&scratch_group())
+        };
+        let with_scratch = self.cluster.nodes().filter(has_scratch);
+        let with_scratch: Vec<_> = with_scratch.map(|node| node.id).collect();
+        for &id in &with_scratch {
+            self.delete_group(id);
+        }
+        if self.repairs.pending().is_some() {
+            return false;
+        }
+        let busy = busy || !with_scratch.is_empty();
         let state = self
             .cluster
             .nodes()
             .find(|node| self.members.contains(&node.id));
-        let Some(state) = state.map(|node| node.meta.meta().state()) else {
+        let Some(state) = state.map(|node| node.storage.meta.meta().state()) else {
             return false;
         };
+        if state.zones.as_ref().is_some_and(|it| it.policy.spread) {
+            // Otherwise the manager would demote some of the voters that are requested below.
+            let mut policy = ZonePolicy::default();
+            policy.spread = false;
+            self.set_zone_policy(1, policy);
+            return false;
+        }
         let moved = |id: &u64| {
             let known = state.nodes.get(id).map(|entry| &entry.record.addresses);
             known.is_some_and(|known| *known != self.cluster.record(*id).addresses)
@@ -135,6 +192,7 @@ impl Injector {
                 groups.join(", ")
             )]
         });
+        let views = self.repairs.pending().into_iter().chain(views);
         views.collect::<Vec<_>>().join("; ")
     }
 
@@ -147,7 +205,7 @@ impl Injector {
         let votes = |name| {
             let mut members = members.clone();
             members.all(|it| {
-                let state = it.meta.meta().state();
+                let state = it.storage.meta.meta().state();
                 let noted = state.groups.get(name).and_then(|group| group.role(node));
                 let hosted = it.opened.get(name);
                 noted == Some(GroupRole::Voter)

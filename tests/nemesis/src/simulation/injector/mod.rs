@@ -3,19 +3,23 @@
 mod leaders;
 mod members;
 mod network;
+mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use quicraft_manager::GroupName;
+use quicraft_manager::zones::ZonePolicy;
 use quicraft_tests::switch::Conditions;
 use tokio::time::Instant;
 
+use self::repair::Repairs;
 use super::impairment::Impairment;
 use super::schedule::Step;
-use crate::cluster::{Cluster, Directory, Next, Tail};
+use crate::cluster::{Cluster, Directory, Next, Tail, zone_of};
 use crate::disk::SyncTime;
+use crate::kv::Version;
 
 /// The timeout for a graceful shutdown.
 const STOP: Duration = Duration::from_secs(2);
@@ -38,6 +42,7 @@ pub(super) struct Injector {
     suspended: BTreeSet<(u64, u64)>,
     paused: BTreeSet<u64>,
     moves: u8,
+    pub(super) repairs: Repairs,
 }
 
 impl Injector {
@@ -46,6 +51,7 @@ impl Injector {
             nodes: cluster.plan().nodes,
             members: (1..=cluster.plan().nodes).collect(),
             groups: cluster.plan().groups.clone(),
+            repairs: Repairs::new(cluster.plan().seed),
             cluster,
             cuts: BTreeMap::new(),
             impairment: Vec::new(),
@@ -58,6 +64,7 @@ impl Injector {
 
     /// Applies one step.
     pub(in crate::simulation) async fn play(&mut self, step: Step) {
+        let step = step.redirected(|node| self.cluster.current(node));
         match step {
             Step::Cut(..) | Step::Heal(..) | Step::Split(_) | Step::Rejoin(_) => self.cut(step),
             Step::Begin(a, b, impairment) => self.impairment.push((a, b, impairment)),
@@ -82,7 +89,7 @@ impl Injector {
             Step::Crash(node, tail) => self.cluster.crash(node, tail),
             Step::CrashAfter(node, points) => {
                 if let Some(node) = self.cluster.node(node) {
-                    node.power.fail_after(points);
+                    node.storage.power.fail_after(points);
                 }
             }
             Step::Stop(node) => self.cluster.stop(node, STOP).await,
@@ -117,7 +124,7 @@ impl Injector {
                 };
                 self.cluster.duplicate(node, self.moves, directory);
             }
-            Step::Restore(node) => {
+            Step::StartOldCopy(node) => {
                 self.moves = self.moves.checked_add(1).unwrap_or(MOVES);
                 self.cluster.crash(node, Tail::Kept);
                 self.cluster.duplicate(node, self.moves, Directory::Backup);
@@ -143,6 +150,21 @@ impl Injector {
             Step::SetProtocol(node, protocol) => {
                 self.cluster.stop(node, STOP).await;
                 self.cluster.prepare(node, Next::Protocol(protocol));
+            }
+            Step::SetPreset(node, preset) => {
+                self.cluster.stop(node, STOP).await;
+                self.cluster.prepare(node, Next::Preset(preset));
+            }
+            Step::BackUp(node) if self.may_damage(node) => {
+                self.cluster.stop(node, STOP).await;
+                self.cluster.back_up(node);
+            }
+            Step::BackUp(_) => {}
+            Step::Damage(node, damage) => self.damage(node, damage),
+            Step::CreateGroup(founder) => self.create_group(founder),
+            Step::DeleteGroup(by) => self.delete_group(by),
+            Step::PreferZone(node) => {
+                self.set_zone_policy(node, ZonePolicy::leaders_in([zone_of(node)]));
             }
             Step::Manage(node) => {
                 self.cluster.stop(node, STOP).await;
@@ -202,7 +224,17 @@ impl Injector {
             _ => return,
         };
         if let Some(node) = self.cluster.node(node) {
-            change(&node.power);
+            change(&node.storage.power);
+        }
+    }
+
+    /// Crashes the nodes that run release 1, and gives them release 2 for their next start.
+    pub(super) fn finish_upgrade(&mut self) {
+        for node in 1..=self.nodes {
+            if self.cluster.version(node) == Version::One {
+                self.cluster.crash(node, Tail::Kept);
+                self.cluster.prepare(node, Next::Version(Version::Two));
+            }
         }
     }
 
@@ -210,6 +242,7 @@ impl Injector {
     pub(in crate::simulation) fn heal(&mut self) {
         self.cluster.serving().set_read_only(false);
         self.cluster.set_names_fail(false);
+        self.stop_suspect();
         self.cuts.clear();
         self.impairment.clear();
         for (a, b) in std::mem::take(&mut self.suspended) {
@@ -224,8 +257,8 @@ impl Injector {
             self.cluster.rebind_back(node);
             self.cluster.renew(node, None);
             if let Some(node) = self.cluster.node(node) {
-                node.power.set_sync(SyncTime::HEALTHY);
-                node.power.never_fail();
+                node.storage.power.set_sync(SyncTime::HEALTHY);
+                node.storage.power.never_fail();
             }
         }
         self.paused.clear();

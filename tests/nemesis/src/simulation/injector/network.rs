@@ -38,14 +38,14 @@ impl Injector {
     /// Applies the active cuts and impairments to the nodes' current addresses.
     pub(super) fn network(&mut self) {
         self.cluster.switch.heal();
+        let host = |node| self.cluster.seen(self.cluster.current(node)).ip();
         for (&(a, b), _) in self.cuts.iter().filter(|&(_, &cuts)| cuts > 0) {
-            let (from, to) = (self.cluster.seen(a).ip(), self.cluster.seen(b).ip());
-            self.cluster.switch.block_one_way(from, to);
+            self.cluster.switch.block_one_way(host(a), host(b));
         }
         let base = self.cluster.plan().conditions.clone();
         let mut wanted = BTreeMap::new();
         for &(a, b, impairment) in &self.impairment {
-            let path = (self.cluster.seen(a).ip(), self.cluster.seen(b).ip());
+            let path = (host(a), host(b));
             impairment.change(wanted.entry(path).or_insert_with(|| base.clone()));
         }
         for path in self.shown.keys().copied().collect::<Vec<_>>() {

@@ -1,0 +1,139 @@
+//! Clients that read, write and compare-and-swap the registers of every group through any live
+//! node, and record the outcomes in a history.
+
+mod client;
+mod proposals;
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quicraft_checker::history::History;
+use quicraft_manager::GroupName;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use self::client::Client;
+pub(crate) use self::proposals::Proposals;
+use crate::cluster::{ServingNodes, scratch_group};
+use crate::kv::Encoding;
+use crate::trace::Trace;
+
+/// The number of clients per group. With three, a read and two writes can overlap.
+const CLIENTS: u64 = 3;
+/// The maximum number of registers that clients use in one group.
+const REGISTERS_MAX: u64 = 4;
+
+/// How much load the clients generate.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
+    /// The longest pause between two requests. Requests cost the simulation as much CPU time as
+    /// they cost a real cluster.
+    rest: Duration,
+    /// The number of registers per group. It is small so that clients contend for each one.
+    registers: u64,
+}
+
+impl Pace {
+    /// The pace for a run with eight groups: about 2,000 requests a minute.
+    pub(crate) const CALM: Self = Self {
+        rest: Duration::from_millis(1_100),
+        registers: REGISTERS_MAX,
+    };
+    /// The pace for a short run with few groups. A read follows each write within a second, while a
+    /// deposed leader may not yet know that it was replaced.
+    pub(crate) const BUSY: Self = Self {
+        rest: Duration::from_millis(200),
+        registers: 2,
+    };
+}
+
+/// The rate and the kind of client requests.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Workload {
+    pub(crate) pace: Pace,
+    /// The command encodings, which clients use in turn.
+    pub(crate) encodings: &'static [Encoding],
+    /// Whether one client of each group uses a session.
+    pub(crate) has_sessions: bool,
+    /// Whether clients send [`Encoding::Newer`] only once every node can decode it.
+    pub(crate) waits_for_upgrade: bool,
+}
+
+/// State shared by all clients.
+#[derive(Debug, Clone)]
+struct Shared {
+    serving: ServingNodes,
+    history: Arc<Mutex<History>>,
+    proposals: Arc<Mutex<Proposals>>,
+    operations: Arc<AtomicU64>,
+    trace: Trace,
+}
+
+/// The running clients.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    shared: Shared,
+    stop: watch::Sender<bool>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl Clients {
+    /// Starts the clients of all groups.
+    pub(crate) fn start(
+        serving: &ServingNodes,
+        groups: &[GroupName],
+        workload: Workload,
+        seed: u64,
+        trace: &Trace,
+    ) -> Self {
+        let shared = Shared {
+            serving: serving.clone(),
+            history: Arc::default(),
+            proposals: Arc::default(),
+            operations: Arc::default(),
+            trace: trace.clone(),
+        };
+        let (stop, _) = watch::channel(false);
+        let mut tasks = Vec::new();
+        for (number, group) in (0..).zip(groups.iter().chain([&scratch_group()])) {
+            for id in number * CLIENTS..(number + 1) * CLIENTS {
+                let client = Client::new(id, group.clone(), seed, workload, shared.clone());
+                tasks.push(tokio::spawn(client.run(stop.subscribe())));
+            }
+        }
+        Self {
+            shared,
+            stop,
+            tasks,
+        }
+    }
+
+    /// Returns the number of requests started so far.
+    pub(crate) fn started(&self) -> usize {
+        lock(&self.shared.history).operations().len()
+    }
+
+    /// Stops the clients and waits for requests in flight. Returns the history and the outcomes of
+    /// all proposals.
+    ///
+    /// # Panics
+    ///
+    /// If a client panicked.
+    pub(crate) async fn finish(self) -> (History, Proposals) {
+        self.stop.send_replace(true);
+        for ended in join_all(self.tasks).await {
+            if let Err(error) = ended {
+                panic!("a client panicked: {error}");
+            }
+        }
+        let history = lock(&self.shared.history).clone();
+        let proposals = std::mem::take(&mut *lock(&self.shared.proposals));
+        (history, proposals)
+    }
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}

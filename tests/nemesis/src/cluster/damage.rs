@@ -1,0 +1,122 @@
+//! Damages, backs up and restores the data of a node, and reports why a node refuses to run.
+
+use futures_util::FutureExt as _;
+use quicraft_manager::ClusterError;
+use quicraft_tests::folder::copied;
+use tempfile::TempDir;
+
+use super::lifecycle::Cluster;
+use super::state::new_directory;
+use crate::disk::{FileDamage, Image, Tail};
+
+/// A loss of stored data that a crash cannot cause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Damage {
+    /// The process is killed, and its log files are damaged.
+    Files(FileDamage),
+    /// A bit flips in the log files while the node keeps running.
+    BitFlipInUse,
+    /// The node loses the directory of its incarnation, but keeps its logs and snapshots.
+    IncarnationLost,
+    /// The node loses its whole disk.
+    Wiped,
+    /// The node loses its whole disk, and its member list contains only the node itself.
+    WipedAlone,
+    /// The node's data is replaced with its backup.
+    Restored,
+}
+
+/// A copy of all the data of a stopped node.
+#[derive(Debug)]
+pub(super) struct Backup {
+    directory: TempDir,
+    image: Image,
+    /// The number of the last incarnation that the copy knows.
+    run: u64,
+}
+
+impl Cluster {
+    /// Copies the data of a stopped node.
+    pub fn back_up(&mut self, id: u64) {
+        if let Some(state) = self.states.get_mut(&id) {
+            state.full_backup = Some(Backup {
+                directory: copied(&state.directory),
+                image: state.image.copy(),
+                run: state.runs,
+            });
+        }
+    }
+
+    /// Returns the number of the last incarnation in a node's backup, if it has one.
+    pub fn backed_up_run(&self, id: u64) -> Option<u64> {
+        Some(self.states.get(&id)?.full_backup.as_ref()?.run)
+    }
+
+    /// Damages the data of a running node.
+    pub fn damage(&mut self, id: u64, damage: Damage) {
+        if damage != Damage::BitFlipInUse {
+            // After a power failure, the watermark may lag and cannot reveal a lost end of the log.
+            self.crash(id, Tail::Kept);
+        }
+        let Some(state) = self.states.get_mut(&id) else {
+            return;
+        };
+        match damage {
+            Damage::Files(damage) => state.image.damage(damage, &mut self.rng),
+            Damage::BitFlipInUse => self.nodes[&id].storage.flip_bit(&mut self.rng),
+            Damage::IncarnationLost => {
+                (state.directory, state.full_backup) = (new_directory(), None);
+                state.disk += 1;
+            }
+            Damage::Wiped | Damage::WipedAlone => {
+                (state.directory, state.image) = (new_directory(), Image::default());
+                state.is_alone = damage == Damage::WipedAlone;
+                state.disk += 1;
+            }
+            Damage::Restored => {
+                if let Some(backup) = state.full_backup.take() {
+                    (state.directory, state.image) = (backup.directory, backup.image);
+                    state.disk += 1;
+                }
+            }
+        }
+    }
+
+    /// Returns the error with which a node refused to start or stopped working. The removal of a
+    /// node is not such an error.
+    pub fn refusal(&self, id: u64) -> Option<String> {
+        let Some(node) = self.nodes.get(&id) else {
+            return self.states.get(&id)?.refusal.clone();
+        };
+        if let Some(error) = node.storage.failure() {
+            return Some(error.to_string());
+        }
+        match node.manager.excluded().now_or_never()?.ok()? {
+            ClusterError::Gone { .. } | ClusterError::ShuttingDown => None,
+            error => node.storage.power.is_on().then(|| error.to_string()),
+        }
+    }
+
+    /// Stops the node `old` permanently, and starts the node `new` in its place.
+    pub fn replace(&mut self, old: u64, new: u64) {
+        self.crash(old, Tail::Kept);
+        self.successors.insert(old, new);
+        for state in self.states.values_mut() {
+            // A copy from before its peers joined is one of the restores that are not detected.
+            state.full_backup = None;
+        }
+        self.start(new);
+    }
+
+    /// Returns the node that has taken the place of `id`, which is `id` unless it was replaced.
+    pub fn current(&self, id: u64) -> u64 {
+        self.successors
+            .get(&id)
+            .map_or(id, |&new| self.current(new))
+    }
+
+    /// Returns how often a node's data had been wiped or replaced when it started with this boot ID.
+    pub fn disk_of(&self, boot: u128) -> u64 {
+        self.boots.get(&boot).copied().unwrap_or(0)
+    }
+}

@@ -1,0 +1,145 @@
+//! The ways in which a client can propose commands: through a local replica or a remote group, with
+//! or without a session.
+
+use std::sync::Arc;
+
+use quicraft_manager::{
+    ClientSession, Group, GroupName, RemoteGroup, RequestError, RequestOptions,
+};
+use tokio::time::Instant;
+
+use super::hosted::Hosted;
+use super::serving::ClientAccess;
+use crate::kv::{
+    Command as _, Encoding, InSession, KvCommand, KvMachine, KvResponse, KvTypes, PricedTypes,
+    Release, Request, SESSION_LIMITS, Version,
+};
+
+/// Proposes commands to one group from one node.
+#[derive(Debug, Clone)]
+pub struct Proposer {
+    /// The group ID.
+    pub group: u64,
+    /// The node that the client is connected to.
+    pub access: ClientAccess,
+    route: AnyRoute,
+}
+
+#[derive(Debug, Clone)]
+enum AnyRoute {
+    One(Route<KvTypes>),
+    Two(Route<PricedTypes>),
+}
+
+#[derive(Debug, Clone)]
+enum Route<C: Release> {
+    Local(Group<C, KvMachine<C>>),
+    Remote(RemoteGroup<C>),
+    Session(Arc<ClientSession<C>>),
+}
+
+impl Proposer {
+    /// Returns a proposer that uses the node's own replica.
+    pub fn local(hosted: &Hosted, access: ClientAccess) -> Self {
+        let route = match hosted {
+            Hosted::One(it) => AnyRoute::One(Route::Local(it.group.clone())),
+            Hosted::Two(it) => AnyRoute::Two(Route::Local(it.group.clone())),
+        };
+        let group = hosted.id();
+        Self {
+            group,
+            access,
+            route,
+        }
+    }
+
+    /// Returns a proposer that needs no local replica, or `None` if the node does not know the
+    /// group.
+    pub fn remote(name: &GroupName, access: ClientAccess) -> Option<Self> {
+        let (id, route) = match access.version {
+            Version::One => {
+                let remote = access.manager.placed(name).ok()?;
+                (remote.far().id(), AnyRoute::One(Route::Remote(remote)))
+            }
+            Version::Two => {
+                let remote = access.manager.placed(name).ok()?;
+                (remote.far().id(), AnyRoute::Two(Route::Remote(remote)))
+            }
+        };
+        let group = id.get();
+        Some(Self {
+            group,
+            access,
+            route,
+        })
+    }
+
+    /// Opens a client session on the same route.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientSession::open`].
+    pub async fn into_session(self, deadline: Instant) -> Result<Self, RequestError> {
+        let route = match self.route {
+            AnyRoute::One(route) => AnyRoute::One(route.into_session(deadline).await?),
+            AnyRoute::Two(route) => AnyRoute::Two(route.into_session(deadline).await?),
+        };
+        Ok(Self { route, ..self })
+    }
+
+    /// Returns whether this proposer has a session, whose commands have their own encoding.
+    pub const fn has_session(&self) -> bool {
+        matches!(
+            self.route,
+            AnyRoute::One(Route::Session(_)) | AnyRoute::Two(Route::Session(_))
+        )
+    }
+
+    /// Proposes a command.
+    ///
+    /// # Errors
+    ///
+    /// See [`Group::propose`].
+    pub async fn propose(
+        &self,
+        request: Request,
+        encoding: Encoding,
+        options: RequestOptions,
+    ) -> Result<KvResponse, RequestError> {
+        match &self.route {
+            AnyRoute::One(route) => route.propose(request, encoding, options).await,
+            AnyRoute::Two(route) => route.propose(request, encoding, options).await,
+        }
+    }
+}
+
+impl<C: Release> Route<C> {
+    async fn into_session(self, deadline: Instant) -> Result<Self, RequestError> {
+        let session = match &self {
+            Self::Local(group) => ClientSession::open(group, SESSION_LIMITS, deadline).await?,
+            Self::Remote(group) => {
+                ClientSession::open_remote(group, SESSION_LIMITS, deadline).await?
+            }
+            Self::Session(_) => return Ok(self),
+        };
+        Ok(Self::Session(Arc::new(session)))
+    }
+
+    async fn propose(
+        &self,
+        request: Request,
+        encoding: Encoding,
+        options: RequestOptions,
+    ) -> Result<KvResponse, RequestError> {
+        let command = || C::D::of(KvCommand::new(request, encoding));
+        let proposed = match self {
+            Self::Local(group) => group.propose(command(), options).await,
+            Self::Remote(group) => group.propose(command(), options).await,
+            Self::Session(session) => {
+                let command = |id| C::D::of(KvCommand::Session(InSession::Change { id, request }));
+                session.propose(options.deadline, command).await
+            }
+        };
+        Ok(proposed?.response)
+    }
+}

@@ -1,0 +1,120 @@
+//! The stored data of a node, and the ways in which its log files can be damaged.
+
+use std::io;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use openraft::storage::RaftStateMachine as _;
+use quicraft_tests::managed::MetaMachine;
+use rand::RngExt as _;
+use rand::rngs::SmallRng;
+
+use super::Disk;
+use super::group::Snapshots;
+use super::simulated::{Crash, Simulated};
+
+/// The size of the end of a segment that is lost or damaged. It holds a few seconds of writes.
+const LOST_BYTES_MAX: u64 = 16 << 10;
+
+/// Damage to the files of the log store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileDamage {
+    /// All files are deleted.
+    AllDeleted,
+    /// The newest segment is deleted.
+    NewestDeleted,
+    /// A random file is deleted, which may be the watermark.
+    OneDeleted,
+    /// The end of the newest segment is cut off.
+    Truncated,
+    /// The end of the newest segment is overwritten with zeros.
+    Zeroed,
+    /// One bit of a random file is flipped.
+    BitFlip,
+    /// One bit near the end of the newest segment is flipped.
+    RecentBitFlip,
+}
+
+/// The stored data of a node that is not running. The default is an empty disk.
+#[derive(Debug, Default)]
+pub struct Image {
+    pub(super) files: Arc<Simulated>,
+    pub(super) snapshots: Snapshots,
+    pub(super) meta: MetaMachine,
+    /// Whether the application has created its own files, which shows that there must be a log.
+    pub(super) is_used: bool,
+}
+
+impl Image {
+    /// Returns an independent copy.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        Self {
+            files: Arc::new(self.files.crash(Crash::Process, 0)),
+            snapshots: self.snapshots.clone(),
+            meta: self.meta.copy(),
+            is_used: self.is_used,
+        }
+    }
+
+    /// Resets the state machine of the meta group to its last snapshot, as a restart does to a
+    /// state machine that is kept in memory.
+    pub fn rewind_meta(&mut self) {
+        let mut former = std::mem::take(&mut self.meta);
+        let rewind = async {
+            match former.get_current_snapshot().await? {
+                Some(it) => self.meta.install_snapshot(&it.meta, it.snapshot).await,
+                None => Ok(()),
+            }
+        };
+        let rewound = rewind.now_or_never();
+        assert!(matches!(rewound, Some(Ok(()))), "{rewound:?}");
+    }
+
+    /// Damages the log files.
+    pub fn damage(&self, damage: FileDamage, rng: &mut SmallRng) {
+        damage.apply(&self.files, rng);
+    }
+}
+
+impl FileDamage {
+    pub(super) fn apply(self, files: &Simulated, rng: &mut SmallRng) {
+        if let Err(error) = self.try_apply(files, rng) {
+            panic!("cannot apply {self:?}: {error}");
+        }
+    }
+
+    fn try_apply(self, files: &Simulated, rng: &mut SmallRng) -> io::Result<()> {
+        let names = files.names()?;
+        let newest = names.iter().rfind(|name| name.ends_with(".log"));
+        let newest = newest.ok_or(io::ErrorKind::NotFound)?;
+        let any = &names[rng.random_range(0..names.len())];
+        match self {
+            Self::AllDeleted => names.iter().try_for_each(|name| files.remove(name))?,
+            Self::NewestDeleted => files.remove(newest)?,
+            Self::OneDeleted => files.remove(any)?,
+            Self::Truncated | Self::Zeroed => {
+                let file = files.open(newest)?;
+                let size = file.size()?;
+                file.cut(size.saturating_sub(rng.random_range(1..LOST_BYTES_MAX)))?;
+                if self == Self::Zeroed {
+                    file.cut(size)?;
+                }
+                file.sync()?;
+            }
+            Self::BitFlip | Self::RecentBitFlip => {
+                let (name, within) = match self {
+                    Self::BitFlip => (any, u64::MAX),
+                    _ => (newest, LOST_BYTES_MAX),
+                };
+                let size = files.open(name)?.size()?;
+                if size > 0 {
+                    let offset = rng.random_range(size.saturating_sub(within)..size);
+                    files.damage(name, offset as usize, 1 << rng.random_range(0..8));
+                }
+                return Ok(());
+            }
+        }
+        files.sync()
+    }
+}

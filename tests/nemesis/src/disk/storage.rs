@@ -1,0 +1,181 @@
+//! The open storage of a running node. A task on tokio's clock does the work of the log store's
+//! writer thread.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+
+use futures_util::FutureExt as _;
+use openraft::RaftTypeConfig;
+use quicraft_manager::log_store::simulation::{self, ManualWriter};
+use quicraft_manager::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
+use quicraft_tests::managed::MetaMachine;
+use quicraft_transport::GroupId;
+use rand::rngs::SmallRng;
+use tokio::task::AbortHandle;
+
+use super::group::{GroupDisk, Snapshots};
+use super::image::{FileDamage, Image};
+use super::power::Power;
+use super::simulated::{Crash, Simulated};
+use super::volume::{Powered, Supply};
+use super::{Disk, lock};
+
+/// The treatment of unsynced writes when a node stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tail {
+    /// All of them survive, as when only the process dies.
+    Kept,
+    /// Random parts of them survive, as after a power loss.
+    Torn,
+    /// Like `Torn`, but no part of the batch that was waiting for its sync survives.
+    Lost,
+}
+
+/// The log store's writer, until it fails or the node stops.
+type Writer = Arc<Mutex<Option<ManualWriter>>>;
+
+/// The storage of one incarnation of a node. Clones share the same storage.
+#[derive(Debug, Clone)]
+pub struct Storage {
+    /// The power supply.
+    pub power: Power,
+    /// The state machine of the meta group.
+    pub meta: MetaMachine,
+    store: LogStore,
+    files: Arc<Simulated>,
+    supply: Supply,
+    snapshots: Arc<Mutex<Snapshots>>,
+    writer: Writer,
+    task: Arc<AbortHandle>,
+}
+
+impl Storage {
+    /// Opens a copy of `image`.
+    ///
+    /// # Errors
+    ///
+    /// If the log store refuses the files.
+    pub fn open(
+        image: &Image,
+        power: Power,
+        mut options: LogStoreOptions,
+    ) -> Result<Self, LogStoreError> {
+        let mut image = image.copy();
+        options.must_exist = image.is_used;
+        let supply = Supply::new(power.clone());
+        let files: Arc<dyn Disk> = image.files.clone();
+        let disk: Arc<dyn Disk> = Arc::new(Powered(files, supply.clone()));
+        let (store, writer) = simulation::open(&disk, options)?;
+        image.snapshots.recover(&store.groups());
+        let writer = Arc::new(Mutex::new(Some(writer)));
+        let task = tokio::spawn(write_batches(Arc::clone(&writer), power.clone()));
+        Ok(Self {
+            power,
+            meta: image.meta,
+            store,
+            files: image.files,
+            supply,
+            snapshots: Arc::new(Mutex::new(image.snapshots)),
+            writer,
+            task: Arc::new(task.abort_handle()),
+        })
+    }
+
+    /// Returns the disk of a group, which is empty if the node does not host the group.
+    pub fn disk(&self, group: GroupId) -> GroupDisk {
+        GroupDisk::new(group, Arc::clone(&self.snapshots), self.power.clone())
+    }
+
+    /// Returns the log of a group.
+    ///
+    /// # Errors
+    ///
+    /// See [`LogStore::group`].
+    pub fn log<C: RaftTypeConfig>(&self, group: GroupId) -> Result<GroupLog<C>, LogStoreError> {
+        self.store.group(group)
+    }
+
+    /// Returns the groups that have a log.
+    pub fn groups(&self) -> Vec<GroupId> {
+        self.store.groups()
+    }
+
+    /// Deletes the log and the snapshot of a group.
+    ///
+    /// # Errors
+    ///
+    /// If the power is off or the log is in use.
+    pub async fn delete(&self, group: GroupId) -> io::Result<()> {
+        self.power.point().await?;
+        lock(&self.snapshots).begin_deletion(group);
+        self.store.delete_group(group).await?;
+        self.power.point().await?;
+        lock(&self.snapshots).finish_deletion(group);
+        Ok(())
+    }
+
+    /// Returns the error with which the log store has stopped, unless the power is off.
+    pub fn failure(&self) -> Option<LogStoreError> {
+        let failure = self.store.failed().now_or_never();
+        failure.filter(|_| self.power.is_on())
+    }
+
+    /// Flips a bit in a recent record while the store is running.
+    pub fn flip_bit(&self, rng: &mut SmallRng) {
+        FileDamage::RecentBitFlip.apply(&self.files, rng);
+    }
+
+    /// Closes the log store gracefully. The power may still fail in the meantime.
+    pub fn close(&self) {
+        let writer = lock(&self.writer).take();
+        drop(writer.map(ManualWriter::finish));
+    }
+
+    /// Cuts the power, and returns the data that the next incarnation finds.
+    pub fn crash(&self, tail: Tail, seed: u64) -> Image {
+        self.power.fail();
+        self.task.abort();
+        let writer = lock(&self.writer).take();
+        if let Some(mut writer) = writer.filter(|_| tail != Tail::Lost) {
+            // A real writer has written its batch by the time that it waits for the sync.
+            self.supply.allow_until_sync();
+            drop(writer.write());
+        }
+        let crash = match tail {
+            Tail::Kept => Crash::Process,
+            Tail::Torn | Tail::Lost => Crash::Power,
+        };
+        Image {
+            files: Arc::new(self.files.crash(crash, seed)),
+            snapshots: lock(&self.snapshots).clone(),
+            meta: self.meta.copy(),
+            is_used: true,
+        }
+    }
+}
+
+/// Writes each batch once the time for its sync has passed.
+async fn write_batches(writer: Writer, power: Power) {
+    let next_batch = || {
+        poll_fn(|cx| match lock(&writer).as_mut() {
+            Some(writer) => writer.poll_batch(cx),
+            None => Poll::Ready(None),
+        })
+    };
+    while let Some(needs_sync) = next_batch().await {
+        let powered = if needs_sync {
+            power.sync().await
+        } else {
+            power.point().await
+        };
+        if powered.is_err() {
+            return;
+        }
+        let mut writer = lock(&writer);
+        if writer.as_mut().is_some_and(|it| it.write().is_err()) {
+            *writer = None;
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Generates losses of stored data. Most of them strike while the damaged node holds one of the only
+//! two copies of recent writes, and the node with the other copy is unreachable.
+
+use std::time::Duration;
+
+use rand::RngExt as _;
+
+use super::Generator;
+use crate::cluster::Damage;
+use crate::disk::FileDamage;
+use crate::simulation::schedule::Step;
+
+const LOSSES: [Damage; 11] = [
+    Damage::Files(FileDamage::AllDeleted),
+    Damage::Files(FileDamage::NewestDeleted),
+    Damage::Files(FileDamage::OneDeleted),
+    Damage::Files(FileDamage::Truncated),
+    Damage::Files(FileDamage::Zeroed),
+    Damage::Files(FileDamage::BitFlip),
+    Damage::BitFlipInUse,
+    Damage::BitFlipInUse,
+    Damage::IncarnationLost,
+    Damage::Wiped,
+    Damage::WipedAlone,
+];
+
+impl Generator {
+    pub(super) fn lose_data(&mut self) {
+        let (node, kind) = (self.node(), self.rng.random_range(0..LOSSES.len()));
+        // A node opens a group that was taken over before it knows that it has lost its disk.
+        let is_wiped = self.is_taken_over && self.rng.random();
+        self.damage(
+            node,
+            if is_wiped {
+                Damage::Wiped
+            } else {
+                LOSSES[kind]
+            },
+        );
+    }
+
+    /// Backs a node up, lets it run for a while, and restores it.
+    pub(super) fn restore(&mut self) {
+        let (node, lasts) = (self.node(), self.milliseconds(0, 200));
+        self.both(lasts, Step::BackUp(node), Step::Start(node));
+        let runs = self.milliseconds(1_000, 4_000);
+        self.now += runs;
+        self.damage(node, Damage::Restored);
+    }
+
+    /// Damages a node and restarts it. No other fault begins in the meantime.
+    fn damage(&mut self, node: u64, damage: Damage) {
+        let mut lasts = self.milliseconds(0, 500);
+        let (mut from, mut to) = (Duration::ZERO, Duration::ZERO);
+        if self.rng.random_ratio(3, 4) {
+            from = self.milliseconds(1_000, 3_000);
+            to = from + self.milliseconds(5_000, 7_000);
+            self.leave_with_lagging_node(node, from, to);
+        }
+        self.step(from, Step::Damage(node, damage));
+        if damage == Damage::BitFlipInUse {
+            lasts += self.milliseconds(0, 4_000);
+            let tail = self.tail();
+            self.step(from + lasts, Step::Crash(node, tail));
+        }
+        self.step(from + lasts, Step::Start(node));
+        self.now += to.max(from + lasts);
+    }
+
+    /// Lets another node miss all writes until `from`, and then lets `node` reach only that node
+    /// until `to`. If `node` votes, the two can elect a leader that lacks acknowledged writes.
+    fn leave_with_lagging_node(&mut self, node: u64, from: Duration, to: Duration) {
+        let lagging = (node + self.rng.random_range(0..self.nodes - 1)) % self.nodes + 1;
+        let drained = Duration::from_millis(200);
+        self.step(Duration::ZERO, Step::Drain(lagging));
+        self.cut_off(lagging, node, drained, from);
+        for other in (1..=self.nodes).filter(|other| ![node, lagging].contains(other)) {
+            self.cut_off(lagging, other, drained, to);
+            self.cut_off(node, other, from, to);
+        }
+        if self.rng.random() {
+            // The lagging node then knows only what it has stored about the damaged node.
+            let tail = self.tail();
+            self.step(from, Step::Restart(lagging, tail));
+        }
+    }
+}
