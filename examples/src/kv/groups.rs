@@ -124,7 +124,7 @@ impl Groups {
         name: GroupName,
         id: u64,
     ) -> Result<(), OpenError> {
-        if manager.group_names().contains(&name) {
+        if manager.operations(&name).is_ok() {
             return Ok(());
         }
         let spec = self.spec(name.clone(), id, Arc::clone(&self.raft)).await?;

@@ -55,6 +55,15 @@ impl Meta {
     pub fn apply(&self, command: &MetaCommand) -> MetaReply {
         let mut reply = MetaReply::Done;
         self.state.send_if_modified(|state| {
+            // Every group causes one such command, so copying the state for each of them would make
+            // bootstrap quadratic. The command is never refused for a group that the state lists.
+            if let MetaCommand::GroupFounded { group, id } = command
+                && let Some(record) = state.groups.get(group)
+                && (record.id, record.founded) == (*id, false)
+                && state.uid != 0
+            {
+                return Arc::make_mut(state).apply(command).is_ok();
+            }
             let mut next = MetaState::clone(state);
             if let Err(refusal) = next.apply(command) {
                 // Discard the copy, which the refused command may have partly modified.
