@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(copy.get(0), Role::Absent);
     }
 
-    /// Protocol rule M7.
+    /// Protocol rule M7: the bytes of a probe and of its response.
     #[test]
     fn encoding_is_stable() {
         let mut own = OwnRoles::new(7);
