@@ -292,6 +292,15 @@ fn rows_of_nodes() -> Vec<Row> {
             (encoded(&neighbours), "09 01 04 01 03 613a31 00 00"),
         ),
         (
+            "SNAPSHOT",
+            7,
+            (encoded(&crate::backup::Request::Read { token: 9 }), "01 09"),
+            (
+                encoded(&Ok::<_, String>(bytes::Bytes::from_static(&[7]))),
+                "00 01 07",
+            ),
+        ),
+        (
             "LINKS",
             8,
             (encoded(&BTreeSet::from([3_u64])), "01 03"),
@@ -479,6 +488,7 @@ fn commands_about_a_group() -> Vec<(MetaCommand, &'static str)> {
             }),
             "0c 00 04 00",
         ),
+        (MetaCommand::Reset(Box::default()), "0d 00 00 00 00 00"),
     ]
 }
 
@@ -830,7 +840,7 @@ fn report_enums_have_golden_bytes() {
 #[test]
 fn the_variants_of_an_enum_are_counted() {
     assert_eq!(variants::<GroupRole>(), 2);
-    assert_eq!(variants::<MetaCommand>(), 13);
+    assert_eq!(variants::<MetaCommand>(), 14);
     let source = "    pub(crate) const A: u16 = 0x10;\n    pub(crate) const B: u16 = 7;\n";
     assert_eq!(methods(source).collect::<Vec<_>>(), [("A", 16), ("B", 7)]);
 }

@@ -103,12 +103,8 @@ impl Incarnation {
     /// Returns [`IncarnationError`] on failure. The epoch on disk is unchanged unless one of the
     /// final writes failed.
     pub fn persisted(folder: &Path) -> Result<Self, IncarnationError> {
-        fs::create_dir_all(folder).map_err(io_error("create", folder))?;
-        let taken = FolderLock::take(folder, INCARNATION).map_err(io_error("lock", folder))?;
-        let lock = taken.ok_or_else(|| IncarnationError::Locked(folder.to_path_buf()))?;
-        let epoch_path = folder.join(EPOCH_FILE);
-        let epoch = parse(&epoch_path, "a decimal epoch", |text| text.parse().ok())?;
-        let epoch: u64 = epoch.unwrap_or(0);
+        let stopped = StoppedIncarnation::open(folder)?;
+        let (epoch, epoch_path) = (stopped.epoch, folder.join(EPOCH_FILE));
         let epoch = epoch
             .checked_add(1)
             .ok_or_else(|| IncarnationError::Malformed {
@@ -117,8 +113,6 @@ impl Incarnation {
                 expected: "an epoch below 2^64 - 1",
             })?;
         let secret = read_or_make_secret(&folder.join(SECRET_FILE))?;
-        let uid = |text: &str| u128::from_str_radix(text, 16).ok();
-        let cluster_uid = parse(&folder.join(UID_FILE), "32 hexadecimal digits", uid)?;
         let (boot, lineage_path) = (chance::random(), folder.join(LINEAGE_FILE));
         let lineage = read_lineage(&lineage_path)?.next(epoch, boot);
         // The epoch comes first. After a crash between the writes, an older release could otherwise
@@ -130,9 +124,9 @@ impl Incarnation {
             lineage,
             epoch,
             secret,
-            cluster_uid: cluster_uid.unwrap_or(0),
-            folder: Some(folder.to_path_buf()),
-            lock: Some(lock),
+            cluster_uid: stopped.cluster_uid,
+            folder: Some(stopped.folder),
+            lock: Some(stopped.lock),
         })
     }
 
@@ -196,6 +190,96 @@ impl Incarnation {
     /// Derives a key for `purpose` that is the same for every incarnation using this directory.
     pub(crate) fn key(&self, purpose: &'static str) -> [u8; 32] {
         blake3::derive_key(purpose, &self.secret)
+    }
+}
+
+/// The data directory of a node that is not running, for offline maintenance.
+///
+/// The directory is locked until this value is dropped. Unlike [`Incarnation::persisted`], opening
+/// it does not count as a start of the node. All methods block on disk I/O.
+#[derive(Debug)]
+pub struct StoppedIncarnation {
+    epoch: u64,
+    cluster_uid: u128,
+    folder: PathBuf,
+    lock: FolderLock,
+}
+
+impl StoppedIncarnation {
+    /// Locks the data directory `folder`, which is created if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`IncarnationError::Locked`] if the node is running, and `Io` or `Malformed` if the
+    /// directory cannot be read.
+    pub fn open(folder: &Path) -> Result<Self, IncarnationError> {
+        fs::create_dir_all(folder).map_err(io_error("create", folder))?;
+        let taken = FolderLock::take(folder, INCARNATION).map_err(io_error("lock", folder))?;
+        let lock = taken.ok_or_else(|| IncarnationError::Locked(folder.to_path_buf()))?;
+        let epoch = |text: &str| text.parse().ok();
+        let epoch = parse(&folder.join(EPOCH_FILE), "a decimal epoch", epoch)?;
+        let uid = |text: &str| u128::from_str_radix(text, 16).ok();
+        let cluster_uid = parse(&folder.join(UID_FILE), "32 hexadecimal digits", uid)?;
+        Ok(Self {
+            epoch: epoch.unwrap_or(0),
+            cluster_uid: cluster_uid.unwrap_or(0),
+            folder: folder.to_path_buf(),
+            lock,
+        })
+    }
+
+    /// Returns the epoch of the node's latest incarnation, or 0 if the directory is new.
+    pub const fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Returns the stored cluster ID, or 0 if there is none.
+    pub const fn cluster_uid(&self) -> u128 {
+        self.cluster_uid
+    }
+
+    /// Moves the node to the cluster `uid`. Its former peers then refuse it with `WRONG_CLUSTER`.
+    ///
+    /// The node forgets the incarnations of those peers, because the new cluster may give their IDs
+    /// to nodes with new directories. A new directory gets epoch 1, because it is no longer unused.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`IncarnationError::Io`] if a file cannot be written. It is safe to call again.
+    pub fn change_cluster(&mut self, uid: u128) -> Result<(), IncarnationError> {
+        let epoch = self.epoch.max(1);
+        self.keep(UID_FILE, &format!("{uid:032x}\n"))?;
+        self.keep(EPOCH_FILE, &format!("{epoch}\n"))?;
+        (self.epoch, self.cluster_uid) = (epoch, uid);
+        self.remove(LINEAGE_FILE)
+    }
+
+    /// Reads a file, like [`TransportHandle::kept`](crate::TransportHandle::kept).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`IncarnationError::Io`] if the file cannot be read.
+    pub fn kept(&self, file: &str) -> Result<Option<String>, IncarnationError> {
+        read(&self.folder.join(file))
+    }
+
+    /// Stores a file atomically, like [`TransportHandle::keep`](crate::TransportHandle::keep).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`IncarnationError::Io`] if the file cannot be written.
+    pub fn keep(&self, file: &str, text: &str) -> Result<(), IncarnationError> {
+        replace(&self.folder.join(file), text)
+    }
+
+    /// Removes a file if it exists. The removal is durable once another file has been stored.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`IncarnationError::Io`] if the file cannot be removed.
+    pub fn remove(&self, file: &str) -> Result<(), IncarnationError> {
+        let path = self.folder.join(file);
+        found(fs::remove_file(&path), "remove", &path).map(drop)
     }
 }
 

@@ -166,7 +166,7 @@ pub use error::{CallError, LinkEnd, UnreachableReason};
 pub use event::{Event, SnapshotDirection};
 pub use group::{GroupId, TraceContext};
 pub use handle::{AlreadyRegistered, HandshakeStatus, Registration, TransportHandle};
-pub use incarnation::{Incarnation, IncarnationError};
+pub use incarnation::{Incarnation, IncarnationError, StoppedIncarnation};
 pub use link::{LinkState, LinkStatus, Peer, RestoreState};
 #[cfg(feature = "openraft-010")]
 pub use openraft;

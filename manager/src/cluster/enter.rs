@@ -17,6 +17,7 @@ use super::identity::{Disk, Verdict, judge};
 use super::{Cluster, MetaGroup, Phase};
 use crate::StartGroupError;
 use crate::control::wire::{Seated, method};
+use crate::recovery::Journal;
 
 /// The local state of the meta group at startup.
 pub(crate) struct Entrance {
@@ -36,6 +37,12 @@ impl Cluster {
         &self,
         entrance: Entrance,
     ) -> Result<(Arc<dyn MetaGroup>, u64), ClusterError> {
+        if self
+            .last_recovery()?
+            .is_some_and(|it| it.finished.is_none())
+        {
+            return Err(ClusterError::RecoveryUnfinished { node: self.me() });
+        }
         self.check_first_cluster()?;
         let mut disk = Disk {
             me: self.me(),
@@ -99,6 +106,15 @@ impl Cluster {
         }
         self.phase.send_replace(Phase::Asking(why));
         Ok(None)
+    }
+
+    /// Returns the record of this node's latest restore or recovery, if there was one.
+    pub(super) fn last_recovery(&self) -> Result<Option<Journal>, ClusterError> {
+        let text = self.handle().kept(Journal::FILE);
+        let text = text.map_err(|error| ClusterError::Uid(error.to_string()))?;
+        let damaged = || ClusterError::Uid(format!("the file {} is damaged", Journal::FILE));
+        let journal = text.map(|text| Journal::parse(&text).ok_or_else(damaged));
+        journal.transpose()
     }
 
     fn store_uid(&self, uid: u128) -> Result<(), ClusterError> {

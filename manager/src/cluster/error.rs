@@ -175,6 +175,12 @@ pub enum ClusterError {
     /// The manager is being shut down.
     #[error("the manager is shutting down")]
     ShuttingDown,
+    /// A [restore or recovery](crate::recovery) of this node was interrupted.
+    #[error("the restore or recovery of node {node} was interrupted; run the same command again")]
+    RecoveryUnfinished {
+        /// This node's ID.
+        node: u64,
+    },
 }
 
 fn too_old(version: Option<u16>) -> String {

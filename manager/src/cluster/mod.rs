@@ -58,7 +58,7 @@ use crate::{GroupName, RaftManager, RaftManagerConfig, RequestError, control};
 use enter::Entrance;
 use meta_group::MetaGroup;
 use notes::GroupNotes;
-pub(crate) use notes::needs_cluster;
+pub(crate) use notes::{needs_cluster, reset_notes, stored_groups};
 
 /// This node's progress in joining the cluster.
 #[derive(Clone, Debug)]
@@ -78,6 +78,7 @@ pub(crate) struct Cluster {
     spec: ClusterSpec,
     meta: Meta,
     meta_name: GroupName,
+    former: own_address::FormerAddresses,
     factory: Arc<dyn GroupFactory>,
     group: OnceLock<Arc<dyn MetaGroup>>,
     phase: watch::Sender<Phase>,
@@ -132,11 +133,13 @@ impl Cluster {
         manager.follow_meta(&meta);
         let (phase, _) = watch::channel(Phase::Asking(BTreeMap::new()));
         let opening_turns = Semaphore::new(manager.config().parallelism);
+        let former = own_address::FormerAddresses::open(manager.transport());
         let cluster = Arc::new(Self {
             manager,
             spec,
             meta,
             meta_name,
+            former,
             factory,
             group: OnceLock::new(),
             phase,
@@ -347,7 +350,7 @@ impl Cluster {
     }
 
     /// Returns an up-to-date meta state, which includes every change recorded before this call.
-    async fn current(&self, deadline: Instant) -> Result<Arc<MetaState>, ClusterError> {
+    pub(crate) async fn current(&self, deadline: Instant) -> Result<Arc<MetaState>, ClusterError> {
         let group = self.running(deadline).await?;
         group.read(deadline).await.map_err(ClusterError::Meta)?;
         Ok(self.meta.state())

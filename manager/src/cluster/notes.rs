@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::sync::{Mutex, MutexGuard};
 
-use quicraft_transport::{RestoreState, TransportHandle};
+use quicraft_transport::{RestoreState, StoppedIncarnation, TransportHandle};
 
+use super::{own_address, second_cluster};
 use crate::GroupName;
 use crate::group::Left;
 use crate::lock::lock;
+use crate::recovery::RecoveryError;
 
 /// The name of the file that holds the record. The file is in the transport's incarnation
 /// directory.
@@ -160,6 +162,35 @@ pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
     notes.is_some_and(|it| {
         it.left.contains_key(&group) || (behind && it.stored.contains_key(&group))
     })
+}
+
+/// Returns the groups for which a stopped node may have data, by ID.
+pub(crate) fn stored_groups(
+    directory: &StoppedIncarnation,
+) -> Result<BTreeMap<u64, GroupName>, RecoveryError> {
+    let text = directory.kept(FILE)?;
+    let notes = text.map_or_else(|| Some(Notes::default()), |text| Notes::parse(&text));
+    Ok(notes.ok_or(RecoveryError::Damaged { file: FILE })?.stored)
+}
+
+/// Discards everything that a stopped node has recorded about its former cluster, and records that
+/// the node has complete data for `groups`.
+pub(crate) fn reset_notes(
+    directory: &StoppedIncarnation,
+    groups: BTreeMap<u64, GroupName>,
+) -> Result<(), RecoveryError> {
+    directory.remove(own_address::FILE)?;
+    directory.remove(own_address::FORMER_FILE)?;
+    directory.remove(second_cluster::FILE)?;
+    // The node still has to delete any group that it stored and that has been deleted since.
+    let mut stored = stored_groups(directory)?;
+    stored.extend(groups);
+    let notes = Notes {
+        epoch: directory.epoch(),
+        stored,
+        left: BTreeMap::new(),
+    };
+    Ok(directory.keep(FILE, &notes.text())?)
 }
 
 /// Stores `text` in the incarnation directory without blocking the runtime.

@@ -1,22 +1,113 @@
 //! Reports a node's new address to the cluster after a restart, so that nodes with the old
 //! configuration can still reach it.
+//!
+//! A node that starts at a new address may also be a copy, for example in a restore drill. Its data
+//! lists the addresses of the original cluster, and that cluster cannot tell the copy from a node
+//! that has moved. The configuration decides between the two cases:
+//!
+//! - If it lists a peer at the peer's stored address, the node has moved within its cluster.
+//! - Otherwise, all nodes have moved or the node is a copy. In both cases the stored addresses are
+//!   of no use, so the node never dials them. It records them on disk, because a peer that never
+//!   starts keeps its old address in the cluster state.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 
-use quicraft_transport::{LinkState, NodeId};
+use quicraft_transport::{LinkState, NodeId, PeerAddress, TransportHandle};
 use tokio::time::Instant;
 
 use super::Cluster;
 use super::change::ChangeOptions;
 use super::error::ClusterError;
 use super::notes::keep;
-use crate::meta::{MetaCommand, MetaRefusal};
+use crate::lock::lock;
+use crate::meta::{MetaCommand, MetaRefusal, MetaState, NodeRecord};
 
 /// The name of the file that holds the addresses that this node last reported to the cluster, one
 /// per line. The file is in the transport's incarnation directory.
-const FILE: &str = "addresses";
+pub(super) const FILE: &str = "addresses";
+
+/// The name of the file that lists the stored addresses that this node must not dial. Each line has
+/// a node ID and an address.
+pub(super) const FORMER_FILE: &str = "former-addresses";
+
+/// The addresses that this node and its peers had before they moved or were copied.
+#[derive(Debug)]
+pub(super) struct FormerAddresses {
+    /// This node's addresses before it started, one per line. `None` at the first start.
+    own: Option<String>,
+    /// The lines of [`FORMER_FILE`].
+    peers: Mutex<BTreeSet<String>>,
+}
+
+impl FormerAddresses {
+    /// Loads the addresses from disk.
+    pub(super) fn open(handle: &TransportHandle) -> Self {
+        // The cluster has just written to the same directory, so these reads are unlikely to fail.
+        let read = |file| {
+            handle.kept(file).unwrap_or_else(|error| {
+                tracing::warn!(target: "quicraft::cluster", %error, "cannot read former addresses");
+                None
+            })
+        };
+        let peers = read(FORMER_FILE).unwrap_or_default();
+        Self {
+            own: read(FILE),
+            peers: Mutex::new(peers.lines().map(str::to_owned).collect()),
+        }
+    }
+}
+
+/// Returns whether `members` lists a node other than `me` at an address that `state` has for it.
+fn lists_a_stored_peer(state: &MetaState, me: u64, members: &[NodeRecord]) -> bool {
+    members.iter().filter(|it| it.node != me).any(|member| {
+        let stored = state.nodes.get(&member.node).into_iter();
+        let mut stored = stored.flat_map(|entry| &entry.record.addresses);
+        stored.any(|address| member.addresses.contains(address))
+    })
+}
 
 impl Cluster {
+    /// Returns the addresses in a peer's stored `record` that this node may dial.
+    pub(super) fn dialable(&self, record: &NodeRecord) -> Vec<PeerAddress> {
+        let line = |address: &String| format!("{} {address}", record.node);
+        let mut former = lock(&self.former.peers);
+        let known = former.len();
+        if self.has_left_stored_peers() {
+            former.extend(record.addresses.iter().map(line));
+        }
+        if former.len() > known {
+            let (node, peer) = (self.me(), record.node);
+            tracing::warn!(
+                target: "quicraft::cluster", node, peer, stored = ?record.addresses,
+                "not dialling a peer's stored address, because this node has a new address and may \
+                 be a copy; if the peer is still there, list it among this node's members"
+            );
+            let text = Vec::from_iter(former.iter().map(String::as_str)).join("\n");
+            if let Err(error) = self.handle().keep(FORMER_FILE, &text) {
+                tracing::warn!(
+                    target: "quicraft::cluster",
+                    node, %error, "cannot store the former addresses of this node's peers"
+                );
+            }
+        }
+        let addresses = record.addresses.iter();
+        let allowed = addresses.filter(|address| !former.contains(&line(address)));
+        allowed.filter_map(|address| address.parse().ok()).collect()
+    }
+
+    /// Returns whether this node has started at a new address, and its configuration lists no peer
+    /// where the stored cluster state does. Only a state from before this start counts.
+    fn has_left_stored_peers(&self) -> bool {
+        let (before, now) = (self.former.own.as_ref(), self.spec.own());
+        before.zip(now).is_some_and(|(before, now)| {
+            !self.current.load(Ordering::Acquire)
+                && *before != now.addresses.join("\n")
+                && !lists_a_stored_peer(&self.meta.state(), self.me(), &self.spec.members)
+        })
+    }
+
     /// Records this node's addresses in the cluster if its configuration has changed since the last
     /// start.
     ///
@@ -27,17 +118,8 @@ impl Cluster {
             return;
         };
         let text = addresses.join("\n");
-        let before = match self.handle().kept(FILE) {
-            Ok(before) => before,
-            Err(error) => {
-                tracing::warn!(
-                    target: "quicraft::cluster",
-                    node = self.me(), %error, "cannot check whether this node's address changed"
-                );
-                return;
-            }
-        };
-        if before.as_ref() == Some(&text) {
+        let before = self.former.own.as_ref();
+        if before == Some(&text) {
             return;
         }
         let mut last = String::new();

@@ -221,7 +221,10 @@ impl Cluster {
 
     fn let_in(&self, record: &NodeRecord, source: Source) {
         let roster = self.handle().roster();
-        let addresses = record.peer_addresses();
+        let addresses = match source {
+            Source::Said => record.peer_addresses(),
+            Source::Remembered => self.dialable(record),
+        };
         let Ok(node) = NodeId::new(record.node) else {
             return;
         };

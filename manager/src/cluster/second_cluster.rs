@@ -17,7 +17,7 @@ use super::{Cluster, Phase};
 /// The name of the file that marks this node as having bootstrapped a second cluster after losing
 /// its disk. The file is in the incarnation directory, and holds the ID of the node's original
 /// cluster.
-const FILE: &str = "first-cluster.uid";
+pub(super) const FILE: &str = "first-cluster.uid";
 
 impl Cluster {
     /// Returns an error if this node discovered, before a restart, that it had lost its disk and
@@ -33,13 +33,16 @@ impl Cluster {
     /// node as failed.
     ///
     /// The sign is that a peer from another cluster dials this node and expects it to be a member.
-    /// The sign is ignored if this node's current cluster has ever had another node.
+    /// The sign is ignored if this node's current cluster has ever had another node, or was created
+    /// from that other cluster by a restore or recovery.
     pub(super) async fn watch_for_first_cluster(self: Arc<Self>) {
         if self.spec.configured() != BTreeSet::from([self.me()]) {
             return;
         }
         let mut expected = self.handle().expected_by();
-        let Ok(Some(uid)) = expected.wait_for(Option::is_some).await.map(|uid| *uid) else {
+        let former = self.last_recovery().ok().flatten().map(|it| it.former);
+        let is_sign = |uid: &Option<u128>| uid.is_some() && *uid != former;
+        let Ok(Some(uid)) = expected.wait_for(is_sign).await.map(|uid| *uid) else {
             return;
         };
         // The applied state may predate the other nodes.

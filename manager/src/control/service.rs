@@ -1,7 +1,7 @@
 //! Serves control requests from other nodes. The service holds only a weak reference to the
 //! cluster, so leaving the service registered does not keep the cluster alive.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -13,17 +13,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::wire::{Act, Close, method};
+use crate::backup::Exports;
 use crate::cluster::Cluster;
 use crate::forward;
 
 /// The control service of this node.
 pub(crate) struct ControlService {
     cluster: Weak<Cluster>,
+    exports: Arc<Exports>,
 }
 
 impl ControlService {
-    pub(crate) const fn new(cluster: Weak<Cluster>) -> Self {
-        Self { cluster }
+    pub(crate) fn new(cluster: Weak<Cluster>) -> Self {
+        let exports = Arc::default();
+        Self { cluster, exports }
     }
 }
 
@@ -33,7 +36,7 @@ impl Service for ControlService {
         context: CallContext,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let cluster = self.cluster.upgrade();
+        let (cluster, exports) = (self.cluster.upgrade(), Arc::clone(&self.exports));
         async move {
             let stopped =
                 || Refusal::new(RefusalCode::Stopped, "this node's manager has shut down");
@@ -66,6 +69,14 @@ impl Service for ControlService {
                     encoded(&cluster.neighbours().ok_or_else(starting)?)
                 }
                 method::STATUS => encoded(&cluster.manager().report()),
+                method::SNAPSHOT => {
+                    let (manager, request) = (cluster.manager(), decoded(&body)?);
+                    encoded(
+                        &exports
+                            .serve(manager, from, request, context.deadline)
+                            .await,
+                    )
+                }
                 method::LINKS => {
                     let (manager, doubted) = (cluster.manager(), decoded(&body)?);
                     encoded(&manager.checked_links(&doubted, context.deadline).await)

@@ -32,6 +32,8 @@ pub(crate) mod method {
     /// Protocol rule M6: asks for the cluster's nodes and their addresses. Returns a
     /// [`Neighbours`](super::Neighbours).
     pub(crate) const NEIGHBOURS: u16 = 6;
+    /// Opens or reads a snapshot of one of the node's groups, for a backup.
+    pub(crate) const SNAPSHOT: u16 = 7;
     /// Asks for the state of the node's links. The request is the set of peers that the node must
     /// hear from before it reports their links as up. Returns [`Links`](super::Links).
     pub(crate) const LINKS: u16 = 8;

@@ -16,6 +16,7 @@ mod plan;
 mod purging;
 mod returning;
 mod service;
+mod snapshot;
 mod timers;
 mod transfer;
 mod writes;
@@ -127,6 +128,8 @@ pub(crate) struct GroupInner<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) raft: Arc<LocalRaft<C, SM>>,
     /// Tracks when the state machine has stopped, which happens after the Raft has stopped.
     machine: MachineTracker,
+    /// Opens a snapshot of the group for a backup.
+    open_snapshot: snapshot::OpenSnapshot<C, SM>,
     /// The group's registration with the transport. Peers can reach the group until the
     /// registration is dropped.
     registration: Mutex<Option<Registration>>,
@@ -240,6 +243,7 @@ where
             forwarded: TaskTracker::new(),
         });
         machine.attach(&raft);
+        let open_snapshot = snapshot::opener(spec.snapshots.clone());
         let service = GroupService::new(Arc::clone(&raft), spec.snapshots);
         let registration = handle.register(id, Arc::new(service)).map_err(|source| {
             StartGroupError::Registered {
@@ -253,6 +257,7 @@ where
                 client: GroupClient::new(origin, Arc::clone(&raft) as _, true),
                 raft,
                 machine,
+                open_snapshot,
                 registration: Mutex::new(Some(registration)),
             }),
         })

@@ -17,6 +17,7 @@ use super::{
     ActionOutcome, Changed, Group, GroupAction, GroupGoal, GroupInner, GroupProgress, LocalRaft,
     Transferred,
 };
+use crate::backup::GroupSnapshot;
 use crate::forward::MemberError;
 use crate::lock::lock;
 use crate::watch::{self, GroupSample};
@@ -193,6 +194,23 @@ pub trait GroupOperations: Any + Send + Sync {
     ///
     /// This method is cancel safe.
     fn elect_first(&self) -> BoxFuture<'_, ()>;
+    /// Opens a snapshot of the local replica that contains every write that was acknowledged before
+    /// this call. [`RaftManager::backup`](crate::RaftManager::backup) uses this method.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OperationError::Timeout`] or [`OperationError::Failed`]. The default implementation
+    /// always fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, a snapshot that is being built is still completed.
+    fn snapshot(&self, _deadline: Instant) -> BoxFuture<'_, Result<GroupSnapshot, OperationError>> {
+        Box::pin(std::future::ready(Err(OperationError::Failed {
+            group: self.name().clone(),
+            reason: "it does not provide snapshots".to_owned(),
+        })))
+    }
 }
 
 impl<C, SM> GroupOperations for Group<C, SM>
@@ -281,6 +299,10 @@ where
 
     fn elect_first(&self) -> BoxFuture<'_, ()> {
         self.inner.raft.elect_first().boxed()
+    }
+
+    fn snapshot(&self, deadline: Instant) -> BoxFuture<'_, Result<GroupSnapshot, OperationError>> {
+        (self.inner.open_snapshot)(self.clone(), deadline)
     }
 }
 

@@ -182,6 +182,9 @@ pub enum MetaCommand {
     /// command, so propose it only through [`RaftManager::set_zone`](crate::RaftManager::set_zone)
     /// and the related calls, which check the versions.
     Zones(ZoneCommand),
+    /// Replaces the whole cluster state. Only a [restore or recovery](crate::recovery) writes this
+    /// command, on a stopped node, and it is never sent to a peer.
+    Reset(Box<super::MetaState>),
 }
 
 /// Formats a short summary of the command. openraft requires `Display` for the command type of a
@@ -204,6 +207,7 @@ impl fmt::Display for MetaCommand {
             }
             Self::RemoveGroup { group, .. } => write!(f, "remove group {group}"),
             Self::Zones(_) => f.write_str("change zones"),
+            Self::Reset(state) => write!(f, "reset to cluster {:032x}", state.uid),
         }
     }
 }

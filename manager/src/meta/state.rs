@@ -146,6 +146,10 @@ impl MetaState {
                 meta,
                 groups,
             } => self.found(*uid, founder, joining, meta, groups),
+            MetaCommand::Reset(state) => {
+                self.clone_from(state);
+                Ok(())
+            }
             _ if self.uid == 0 => Err(MetaRefusal::NotFounded),
             MetaCommand::Seat { node } => self.staying(*node).map(|it| it.seated = true),
             MetaCommand::Join {

@@ -65,3 +65,18 @@ async fn a_node_that_moves_alone_tells_the_others() {
     let requests = load.finish().await;
     cluster.assert_kept(&requests).await;
 }
+
+/// Node 3 is missing from the moved node's configuration, and does not know its new address.
+#[tokio::test(start_paused = true)]
+async fn a_moved_node_dials_stored_addresses_only_if_it_lists_a_peer_at_one() {
+    for (members, dials) in [(vec![1, 2], true), (vec![1], false)] {
+        let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
+        cluster.crash(1);
+        cluster.crash(2);
+        cluster.move_to(1, 11);
+        cluster.configure(1, members);
+        cluster.begin(1).await;
+        tokio::time::sleep(LIMIT).await;
+        assert_eq!(cluster.node(1).link(3).boot.is_some(), dials);
+    }
+}

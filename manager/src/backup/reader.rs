@@ -1,0 +1,244 @@
+//! Reads and verifies a backup. No payload is used before its checksum has been verified.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tokio::fs::File;
+use tokio::io::{AsyncRead, AsyncReadExt as _, BufReader};
+
+use super::frame::{FORMAT_VERSION, MAGIC, checksum, kind, payload_max};
+use super::{BackupError, BackupHeader, BackupProgress, BackupSummary, GroupHead, decode};
+
+/// Reads a whole backup, and verifies its checksums and its structure. Memory use does not depend
+/// on the size of the snapshots.
+///
+/// `inspect` is called with an empty slice at the start of each group, and then with each part of
+/// the group's snapshot. Use it to show progress, or to validate the application's snapshot format.
+///
+/// # Errors
+///
+/// Returns a [`BackupError`] if the input is truncated, damaged or not a backup, and
+/// [`BackupError::Snapshot`] if `inspect` fails.
+///
+/// # Cancel safety
+///
+/// If the future is dropped, part of the input has been consumed.
+pub async fn verify(
+    input: impl AsyncRead + Unpin,
+    inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
+) -> Result<BackupSummary, BackupError> {
+    Ok(scan(input, inspect).await?.0)
+}
+
+async fn scan(
+    input: impl AsyncRead + Unpin,
+    mut inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
+) -> Result<(BackupSummary, Vec<GroupHead>), BackupError> {
+    let (mut reader, header) = Reader::open(input).await?;
+    let (mut heads, mut ids) = (Vec::new(), BTreeSet::new());
+    while let Some(head) = reader.next_group().await? {
+        if heads.len() == header.groups || !ids.insert(head.group.id) {
+            return Err(reader.damaged(format!("group {} is unexpected", head.group.name)));
+        }
+        let mut progress = BackupProgress {
+            group: &head.group,
+            position: heads.len() + 1,
+            groups: header.groups,
+            bytes: 0,
+        };
+        let mut next = Some(Vec::new());
+        while let Some(chunk) = next {
+            progress.bytes += chunk.len() as u64;
+            inspect(progress, &chunk).map_err(|source| BackupError::Snapshot {
+                group: head.group.name.clone(),
+                source,
+            })?;
+            next = reader.next_chunk().await?;
+        }
+        heads.push(head);
+    }
+    let summary = BackupSummary {
+        header,
+        groups: heads.iter().map(|head| head.group.clone()).collect(),
+        bytes: reader.length,
+    };
+    Ok((summary, heads))
+}
+
+/// A backup file that has been verified, and can be used in a [restore or
+/// recovery](crate::recovery).
+#[derive(Clone, Debug)]
+pub struct BackupFile {
+    pub(crate) path: PathBuf,
+    pub(crate) summary: BackupSummary,
+    pub(crate) heads: Vec<GroupHead>,
+}
+
+impl BackupFile {
+    /// Opens the file at `path` and [verifies](verify) all of it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BackupError::Read`] if the file cannot be opened, or an error from [`verify`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This function is cancel safe.
+    pub async fn open(
+        path: &Path,
+        inspect: impl FnMut(BackupProgress<'_>, &[u8]) -> io::Result<()>,
+    ) -> Result<Self, BackupError> {
+        let file = File::open(path).await.map_err(BackupError::Read)?;
+        let (summary, heads) = scan(file, inspect).await?;
+        Ok(Self {
+            path: path.to_owned(),
+            summary,
+            heads,
+        })
+    }
+
+    /// Returns the contents of the backup.
+    pub const fn summary(&self) -> &BackupSummary {
+        &self.summary
+    }
+
+    /// Starts to read the file again.
+    pub(crate) async fn read(&self) -> Result<Reader<File>, BackupError> {
+        let file = File::open(&self.path).await.map_err(BackupError::Read)?;
+        let (reader, header) = Reader::open(file).await?;
+        if header != self.summary.header {
+            return Err(reader.damaged("the file was replaced after it was verified"));
+        }
+        Ok(reader)
+    }
+}
+
+/// A backup that is being read.
+pub(crate) struct Reader<R> {
+    input: BufReader<R>,
+    /// The number of bytes that have been read.
+    length: u64,
+    /// The offset of the frame that was read last.
+    offset: u64,
+    checksum: [u8; 32],
+    /// The number of bytes of the current snapshot that have not been read yet.
+    left: u64,
+    /// The frame that followed the current group's last entry.
+    ahead: Option<(u8, Vec<u8>)>,
+}
+
+impl<R: AsyncRead + Unpin> Reader<R> {
+    /// Reads the start of a backup.
+    pub(crate) async fn open(input: R) -> Result<(Self, BackupHeader), BackupError> {
+        let mut reader = Self {
+            input: BufReader::new(input),
+            length: 0,
+            offset: 0,
+            checksum: [0; 32],
+            left: 0,
+            ahead: None,
+        };
+        // A file that ends inside the magic number is reported as truncated by the next read.
+        if !MAGIC.starts_with(&reader.at_most(MAGIC.len()).await?) {
+            return Err(BackupError::NotABackup);
+        }
+        let found = u32::from_le_bytes(reader.array().await?);
+        if found != FORMAT_VERSION {
+            return Err(BackupError::Version { found });
+        }
+        let header = match reader.frame().await? {
+            (kind::HEADER, payload) => decode(&payload).map_err(|error| reader.damaged(error))?,
+            _ => return Err(reader.damaged("the header is missing")),
+        };
+        Ok((reader, header))
+    }
+
+    /// Skips the rest of the current group and returns the next group. Returns `None` at the end of
+    /// the backup.
+    pub(crate) async fn next_group(&mut self) -> Result<Option<GroupHead>, BackupError> {
+        while self.next_entry().await?.is_some() {}
+        match self.frame().await? {
+            (kind::GROUP, payload) => {
+                let head: GroupHead = decode(&payload).map_err(|error| self.damaged(error))?;
+                self.left = head.group.snapshot_bytes;
+                Ok(Some(head))
+            }
+            (kind::END, _) if self.at_most(1).await?.is_empty() => Ok(None),
+            (kind::END, _) => Err(self.damaged("data follows the end of the backup")),
+            (kind, _) => Err(self.damaged(format!("a record of kind {kind} is unexpected"))),
+        }
+    }
+
+    /// Returns the next part of the current group's snapshot.
+    pub(crate) async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
+        if self.left == 0 {
+            return Ok(None);
+        }
+        let (kind, chunk) = self.frame().await?;
+        let left = self.left.checked_sub(chunk.len() as u64);
+        let left = left.filter(|_| kind == kind::CHUNK);
+        self.left = left.ok_or_else(|| self.damaged("a snapshot has the wrong length"))?;
+        Ok(Some(chunk))
+    }
+
+    /// Skips the rest of the current group's snapshot, and returns the group's next encoded entry.
+    pub(crate) async fn next_entry(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
+        while self.next_chunk().await?.is_some() {}
+        match self.frame().await? {
+            (kind::ENTRY, entry) => Ok(Some(entry)),
+            other => {
+                self.ahead = Some(other);
+                Ok(None)
+            }
+        }
+    }
+
+    async fn frame(&mut self) -> Result<(u8, Vec<u8>), BackupError> {
+        if let Some(frame) = self.ahead.take() {
+            return Ok(frame);
+        }
+        self.offset = self.length;
+        let start: [u8; 5] = self.array().await?;
+        let [kind, length @ ..] = start;
+        let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
+        if length > payload_max(kind) {
+            return Err(self.damaged(format!("a record claims to have {length} bytes")));
+        }
+        // A short payload is reported as truncated by the next read.
+        let payload = self.at_most(length).await?;
+        self.checksum = checksum(&self.checksum, start, &payload);
+        if self.array::<32>().await? != self.checksum {
+            return Err(self.damaged("the checksum does not match"));
+        }
+        if kind == kind::FAILURE {
+            let reason = String::from_utf8_lossy(&payload).into_owned();
+            return Err(BackupError::Incomplete { reason });
+        }
+        Ok((kind, payload))
+    }
+
+    async fn array<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
+        let bytes = self.at_most(N).await?;
+        let length = self.length;
+        bytes
+            .try_into()
+            .map_err(|_| BackupError::Truncated { length })
+    }
+
+    /// Reads `count` bytes, or fewer if the input ends.
+    async fn at_most(&mut self, count: usize) -> Result<Vec<u8>, BackupError> {
+        let mut bytes = Vec::with_capacity(count.min(payload_max(kind::CHUNK)));
+        let mut input = (&mut self.input).take(count as u64);
+        let read = input.read_to_end(&mut bytes).await;
+        self.length += read.map_err(BackupError::Read)? as u64;
+        Ok(bytes)
+    }
+
+    fn damaged(&self, reason: impl ToString) -> BackupError {
+        BackupError::Damaged {
+            offset: self.offset,
+            reason: reason.to_string(),
+        }
+    }
+}

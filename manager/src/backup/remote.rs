@@ -1,0 +1,181 @@
+//! Reads the snapshot of a group on another node, and serves such reads.
+//!
+//! The node that takes the backup pulls the snapshot with control requests. A slow output therefore
+//! slows the transfer down, and nothing is buffered.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use quicraft_transport::{TransportHandle, chance};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::limits::{EXPORT_IDLE, EXPORTS_MAX};
+use super::{GroupHead, GroupSnapshot, decode, encode};
+use crate::control::wire::method;
+use crate::lock::lock;
+use crate::{GroupName, RaftManager, control};
+
+/// A request of the `SNAPSHOT` control method.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Opens an up-to-date snapshot of a group under a token that the caller has chosen. The
+    /// response is the encoded [`GroupHead`].
+    Open {
+        token: u64,
+        group: GroupName,
+        id: u64,
+    },
+    /// Reads the next bytes of an open snapshot. The snapshot is closed after its last byte.
+    Read { token: u64 },
+}
+
+/// The response to a [`Request`], or an error message.
+type Response = Result<Bytes, String>;
+
+/// Opens an up-to-date snapshot of a group on this node.
+pub(super) async fn open_here(
+    manager: &RaftManager,
+    name: &GroupName,
+    id: u64,
+    deadline: Instant,
+) -> Result<GroupSnapshot, String> {
+    let group = manager.operations(name).ok();
+    let group = group.filter(|group| group.id().get() == id);
+    let group = group.ok_or("the group is not running there")?;
+    let snapshot = group.snapshot(deadline).await;
+    snapshot.map_err(|error| error.to_string())
+}
+
+/// Opens an up-to-date snapshot of a group on another node.
+pub(super) async fn open(
+    handle: &TransportHandle,
+    node: u64,
+    name: &GroupName,
+    id: u64,
+    deadline: Instant,
+) -> Result<GroupSnapshot, String> {
+    let (token, group) = (chance::random(), name.clone());
+    let head = ask(handle, node, Request::Open { token, group, id }, deadline).await?;
+    let head: GroupHead = decode(&head).map_err(|error| error.to_string())?;
+    if (&head.group.name, head.group.id) != (name, id) {
+        return Err(format!("it sent group {}", head.group.name));
+    }
+    let chunks = stream::unfold(handle.clone(), move |handle| async move {
+        let deadline = Instant::now() + EXPORT_IDLE;
+        let chunk = ask(&handle, node, Request::Read { token }, deadline).await;
+        let chunk = chunk.map_err(|error| io::Error::other(format!("node {node}: {error}")));
+        Some((chunk, handle))
+    });
+    let chunks = chunks.boxed();
+    Ok(GroupSnapshot { head, chunks })
+}
+
+async fn ask(handle: &TransportHandle, node: u64, request: Request, deadline: Instant) -> Response {
+    let response = control::ask::<_, Response>(handle, node, method::SNAPSHOT, &request, deadline);
+    response.await.map_err(|error| error.to_string())?
+}
+
+/// The snapshots that other nodes are reading from this node, by node ID and token.
+#[derive(Default)]
+pub(crate) struct Exports(Mutex<BTreeMap<(u64, u64), Arc<Export>>>);
+
+struct Export {
+    /// The number of bytes that have not been read yet, and those bytes.
+    rest: tokio::sync::Mutex<(u64, BoxStream<'static, io::Result<Bytes>>)>,
+    /// Whether the snapshot has been read since the last check for idleness.
+    used: AtomicBool,
+    /// Stops the checks for idleness.
+    _checks: DropGuard,
+}
+
+impl Exports {
+    /// Serves a request from the node `from`.
+    pub(crate) async fn serve(
+        self: &Arc<Self>,
+        manager: &RaftManager,
+        from: u64,
+        request: Request,
+        deadline: Instant,
+    ) -> Response {
+        match request {
+            Request::Open { token, group, id } => {
+                let snapshot = open_here(manager, &group, id, deadline).await?;
+                self.keep(manager.transport().runtime(), (from, token), snapshot)
+            }
+            Request::Read { token } => self.read((from, token)).await,
+        }
+    }
+
+    /// Keeps `snapshot` open until it has been read or has been idle for too long. Returns its
+    /// encoded head.
+    pub(super) fn keep(
+        self: &Arc<Self>,
+        runtime: &tokio::runtime::Handle,
+        key: (u64, u64),
+        snapshot: GroupSnapshot,
+    ) -> Response {
+        let head = encode(&snapshot.head).map_err(|error| error.to_string())?;
+        let length = snapshot.head.group.snapshot_bytes;
+        if length == 0 {
+            return Ok(head);
+        }
+        let mut open = lock(&self.0);
+        if open.len() >= EXPORTS_MAX {
+            return Err(format!(
+                "it is already serving {EXPORTS_MAX} backups; try again later"
+            ));
+        }
+        let closed = CancellationToken::new();
+        let export = Export {
+            rest: tokio::sync::Mutex::new((length, snapshot.chunks)),
+            used: AtomicBool::new(true),
+            _checks: closed.clone().drop_guard(),
+        };
+        open.insert(key, Arc::new(export));
+        // An open snapshot file occupies disk space even after it has been replaced.
+        let exports = Arc::downgrade(self);
+        let close_when_idle = async move {
+            while exports.upgrade().is_some_and(|it| it.retain(key)) {
+                sleep(EXPORT_IDLE).await;
+            }
+        };
+        drop(runtime.spawn(closed.run_until_cancelled_owned(close_when_idle)));
+        Ok(head)
+    }
+
+    /// Closes a snapshot unless it has been used since the last call. Returns whether it is still
+    /// open.
+    fn retain(&self, key: (u64, u64)) -> bool {
+        let mut open = lock(&self.0);
+        let export = open.get(&key);
+        let used = export.is_some_and(|it| it.used.swap(false, Ordering::Relaxed));
+        if !used {
+            open.remove(&key);
+        }
+        used
+    }
+
+    pub(super) async fn read(&self, key: (u64, u64)) -> Response {
+        let export = lock(&self.0).get(&key).map(Arc::clone);
+        let export = export.ok_or("it closed the snapshot after a restart or a long pause")?;
+        export.used.store(true, Ordering::Relaxed);
+        let (left, chunks) = &mut *export.rest.lock().await;
+        let chunk = chunks.next().await.transpose();
+        let chunk = chunk.map(Option::unwrap_or_default);
+        *left = match &chunk {
+            Ok(chunk) => left.saturating_sub(chunk.len() as u64),
+            Err(_) => 0,
+        };
+        if *left == 0 {
+            lock(&self.0).remove(&key);
+        }
+        chunk.map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,73 @@
+//! Opens an up-to-date snapshot of a running group, for a backup.
+//!
+//! The snapshot is built through openraft rather than directly on the state machine, because a
+//! state machine may assume that only one snapshot is built at a time.
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::metrics::RaftMetrics;
+use openraft::storage::RaftStateMachine;
+use openraft::{LogIdOptionExt as _, RaftTypeConfig, ReadPolicy};
+use quicraft_transport::openraft_010::SnapshotIo;
+use tokio::time::{Instant, timeout_at};
+
+use super::Group;
+use crate::backup::{GroupSnapshot, LEADER_WAIT, RaftHead, SNAPSHOT_RETRY};
+use crate::{FactoryError, OperationError};
+
+type Opening = BoxFuture<'static, Result<GroupSnapshot, OperationError>>;
+
+/// A function that opens a snapshot of a group. It hides the type of the group's [`SnapshotIo`].
+pub(super) type OpenSnapshot<C, SM> = Box<dyn Fn(Group<C, SM>, Instant) -> Opening + Send + Sync>;
+
+/// Returns a function that opens a group's snapshots with `snapshots`.
+pub(super) fn opener<C, SM, S>(snapshots: S) -> OpenSnapshot<C, SM>
+where
+    C: RaftTypeConfig,
+    C::D: Clone,
+    SM: RaftStateMachine<C>,
+    S: SnapshotIo<Data = SM::SnapshotData> + Clone,
+{
+    Box::new(move |group, deadline| {
+        let (snapshots, started) = (snapshots.clone(), Instant::now());
+        async move {
+            match timeout_at(deadline, open(&group, &snapshots)).await {
+                Ok(opened) => opened.map_err(|error| group.inner.client.origin.failed(error)),
+                Err(_) => Err(OperationError::Timeout {
+                    group: group.name().clone(),
+                    limit: started.elapsed(),
+                }),
+            }
+        }
+        .boxed()
+    })
+}
+
+async fn open<C, SM, S>(group: &Group<C, SM>, snapshots: &S) -> Result<GroupSnapshot, FactoryError>
+where
+    C: RaftTypeConfig,
+    C::D: Clone,
+    SM: RaftStateMachine<C>,
+    S: SnapshotIo<Data = SM::SnapshotData>,
+{
+    let read = group.read(ReadPolicy::ReadIndex, Instant::now() + LEADER_WAIT);
+    let needed = Some(read.await?);
+    let raft = &group.inner.raft;
+    let is_built = move |metrics: &RaftMetrics<C>| metrics.snapshot.index() >= needed;
+    while !is_built(&raft.now.borrow_watched()) {
+        let requested = raft.trigger().snapshot().await;
+        requested.map_err(|error| error.to_string())?;
+        // If the Raft has stopped, the next request fails.
+        let wait = raft.wait(Some(SNAPSHOT_RETRY));
+        drop(wait.metrics(is_built, "a snapshot for a backup").await);
+    }
+    let snapshot = raft.get_snapshot().await;
+    let snapshot = snapshot.map_err(|error| error.to_string())?;
+    let snapshot = snapshot.filter(|it| it.meta.last_log_id.index() >= needed);
+    let snapshot = snapshot.ok_or("the state machine did not keep the snapshot that it built")?;
+    let term = raft.now.borrow_watched().current_term;
+    let head = RaftHead::<C>::new(term, snapshot.meta);
+    let opened = GroupSnapshot::of(group.name().clone(), group.id(), &head)?;
+    Ok(opened.with_data(snapshots, snapshot.snapshot).await?)
+}

@@ -1,0 +1,89 @@
+//! The errors of a restore, a recovery or an export.
+
+use std::path::PathBuf;
+
+use quicraft_transport::IncarnationError;
+
+use crate::backup::BackupError;
+use crate::{FactoryError, GroupName};
+
+/// An error from restoring, recovering or exporting a stopped node.
+///
+/// Only an error from [`RecoveryPlan::run`](super::RecoveryPlan::run) can leave the node changed.
+/// Fix the cause and run the same operation again.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The configured members are invalid.
+    #[error("the list of members is invalid: {0}")]
+    Members(String),
+    /// A restore was started on a node other than the member with the lowest ID. Restoring on
+    /// several nodes would create several clusters.
+    #[error(
+        "restore the backup only on node {first}, which has the lowest ID; start node {node} with \
+         an empty data directory, and it copies the data from node {first}"
+    )]
+    NotFirst {
+        /// This node's ID.
+        node: u64,
+        /// The lowest ID among the configured members.
+        first: u64,
+    },
+    /// A restore was started on a node that already has data.
+    #[error("node {node} already has data; restore into an empty data directory")]
+    NotEmpty {
+        /// This node's ID.
+        node: u64,
+    },
+    /// The node has no data to recover or export.
+    #[error("node {node} has no data of a cluster; use a node that has, or restore a backup")]
+    NoData {
+        /// This node's ID.
+        node: u64,
+    },
+    /// A file comes from another cluster or application, or cannot be used for this operation.
+    #[error("cannot use {}: {reason}", path.display())]
+    Foreign {
+        /// The file's path.
+        path: PathBuf,
+        /// The reason why the file does not fit.
+        reason: String,
+    },
+    /// An earlier restore or recovery of this node used other files, and the node has not run since.
+    #[error("node {node} was last prepared with {earlier}; run that operation again")]
+    OtherOperation {
+        /// This node's ID.
+        node: u64,
+        /// A description of the earlier operation.
+        earlier: String,
+    },
+    /// A backup could not be read, or an export could not be written.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// The incarnation's directory is in use, or could not be read or written.
+    #[error(transparent)]
+    Incarnation(#[from] IncarnationError),
+    /// A file in the incarnation's directory is damaged.
+    #[error("the file {file} in the incarnation's directory is damaged")]
+    Damaged {
+        /// The file's name.
+        file: &'static str,
+    },
+    /// The application's storage failed, or the application could not decode a group in a file.
+    #[error("cannot process group {group}")]
+    Group {
+        /// The group's name.
+        group: GroupName,
+        /// The underlying error.
+        #[source]
+        source: FactoryError,
+    },
+}
+
+impl RecoveryError {
+    /// Returns a function that adds the name of a group to an error.
+    pub(super) fn of(group: &GroupName) -> impl FnOnce(FactoryError) -> Self + use<> {
+        let group = group.clone();
+        |source| Self::Group { group, source }
+    }
+}

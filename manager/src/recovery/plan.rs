@@ -1,0 +1,271 @@
+//! Validates a restore or recovery, and chooses the copy of each group. Nothing is changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quicraft_transport::chance;
+
+use super::report::data_loss;
+use super::{
+    GroupCopy, GroupRecovery, Journal, RecoveryError, RecoveryPlan, RecoveryReport, StoppedNode,
+    state,
+};
+use crate::backup::{BackupFile, BackupKind, GroupHead};
+use crate::{ClusterSpec, GroupName};
+
+/// A restore or recovery whose arguments have been checked. Call [`Recovery::plan`] next.
+#[derive(Debug)]
+pub struct Recovery {
+    pub(super) spec: ClusterSpec,
+    pub(super) files: Vec<BackupFile>,
+    pub(super) is_restore: bool,
+}
+
+impl Recovery {
+    /// Prepares to restore an online backup as a new cluster of the members in `spec`, which may
+    /// have any IDs and addresses. `cluster` is the name of the cluster that the backup is expected
+    /// to come from.
+    ///
+    /// Restore only on the member with the lowest ID, into empty storage. Then start all members as
+    /// usual. The restored node becomes a voter in every group. The other members get the roles
+    /// that [`ClusterSpec::groups`] gives them, and vote in every group that is not listed there.
+    /// Zones and zone policies are not restored.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RecoveryError::Foreign`], [`RecoveryError::NotFirst`] or
+    /// [`RecoveryError::Members`].
+    pub fn restore(
+        spec: ClusterSpec,
+        file: BackupFile,
+        cluster: &str,
+    ) -> Result<Self, RecoveryError> {
+        let header = &file.summary.header;
+        if header.kind != BackupKind::Online {
+            let reason = "it is an export of one node, which only a recovery can use";
+            return Err(foreign(&file, reason.to_owned()));
+        }
+        if header.cluster != cluster {
+            let found = &header.cluster;
+            let reason = format!("it is a backup of cluster {found:?}, not of {cluster:?}");
+            return Err(foreign(&file, reason));
+        }
+        state::validate(&spec)?;
+        let node = spec.me;
+        let first = spec.members.iter().map(|member| member.node).min();
+        if let Some(first) = first.filter(|&first| first != node) {
+            return Err(RecoveryError::NotFirst { node, first });
+        }
+        Ok(Self {
+            spec,
+            files: vec![file],
+            is_restore: true,
+        })
+    }
+
+    /// Prepares to turn the surviving nodes of a cluster into a new cluster. Stop all survivors, and
+    /// recover only one of them. `spec` is that node's usual configuration.
+    ///
+    /// `files` holds an [export](StoppedNode::export) of each other survivor. It may also hold
+    /// online backups of the same cluster, for groups of which no survivor has a recent copy.
+    ///
+    /// Every other node counts as lost, and is removed. The other survivors keep their IDs and
+    /// roles, but must start with empty storage. They rejoin by themselves if `spec` lists them, and
+    /// otherwise through [`add_node`](crate::RaftManager::add_node).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RecoveryError::Members`].
+    pub fn from_survivors(
+        spec: ClusterSpec,
+        files: Vec<BackupFile>,
+    ) -> Result<Self, RecoveryError> {
+        state::validate(&spec)?;
+        Ok(Self {
+            spec,
+            files,
+            is_restore: false,
+        })
+    }
+
+    /// Compares the data on `node` with the data in the files, and returns the plan. Nothing is
+    /// changed until the plan is [run](RecoveryPlan::run).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`RecoveryError`] if the node's data or a file does not fit the operation, or if
+    /// the storage fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn plan(self, mut node: StoppedNode) -> Result<RecoveryPlan, RecoveryError> {
+        let own = node.heads().await?;
+        let earlier = Journal::repeatable(&node.directory)?;
+        let is_repeated = earlier.is_some();
+        let journal = self.journal(&node, &own, earlier)?;
+        for file in &self.files {
+            check_origin(file, journal.former, &node)?;
+        }
+        let mut copies = BTreeMap::<(GroupName, u64), Vec<(Option<usize>, &GroupHead)>>::new();
+        let retired = node.meta.state().retired.clone();
+        let mut in_files = Vec::new();
+        for (at, file) in self.files.iter().enumerate() {
+            for head in &file.heads {
+                let group = &head.group;
+                if retired.contains(&group.id) {
+                    continue;
+                }
+                // An interrupted run may have stored a group that is not assigned to this node.
+                if group.last_index.is_some() {
+                    node.group(&group.name, group.id).await?;
+                }
+                in_files.push((Some(at), head));
+            }
+        }
+        let own = node.heads().await?;
+        let all: Vec<_> = own.iter().map(|it| (None, it)).chain(in_files).collect();
+        for (file, head) in all {
+            let key = (head.group.name.clone(), head.group.id);
+            let of_group = copies.entry(key).or_default();
+            of_group.extend(head.group.last_index.map(|_| (file, head)));
+        }
+        let (mut groups, mut imports) = (Vec::new(), BTreeMap::new());
+        for ((name, id), copies) in copies {
+            let heads: Vec<_> = copies.iter().map(|(_, head)| *head).collect();
+            let mut newest = None;
+            if !heads.is_empty() {
+                let (group, _) = node.group(&name, id).await?;
+                let position = group.replica.newest(&heads);
+                newest = position.map_err(RecoveryError::of(&name))?;
+            }
+            match newest.and_then(|at| copies.get(at)) {
+                Some(&(Some(file), _)) => drop(imports.insert(id, file)),
+                None if id == node.meta_id => return Err(RecoveryError::NoData { node: node.me }),
+                _ => {}
+            }
+            groups.push(self.describe(name, &copies, newest));
+        }
+        let survivors = self.survivors();
+        let mut lost = BTreeSet::from_iter(node.meta.state().admitted().map(|it| it.record.node));
+        lost.extend(groups.iter().flat_map(|it| it.voters.iter().copied()));
+        lost.retain(|node| !self.is_restore && !survivors.contains(node));
+        let report = RecoveryReport {
+            former_uid: journal.former,
+            survivors,
+            lost,
+            groups,
+            is_repeated,
+        };
+        Ok(RecoveryPlan {
+            recovery: self,
+            node,
+            journal,
+            imports,
+            report,
+        })
+    }
+
+    /// Returns the record of this operation, after checking that the node is in the right state.
+    fn journal(
+        &self,
+        stopped: &StoppedNode,
+        own: &[GroupHead],
+        earlier: Option<Journal>,
+    ) -> Result<Journal, RecoveryError> {
+        let (node, stored) = (stopped.me, stopped.directory.cluster_uid());
+        if node != self.spec.me {
+            let reason = format!("it is for node {}, not node {node}", self.spec.me);
+            return Err(RecoveryError::Members(reason));
+        }
+        let files = self.files.iter().map(|file| {
+            let header = &file.summary.header;
+            match header.kind {
+                BackupKind::Online => format!("the backup with ID {:016x}", header.id),
+                BackupKind::Export => format!("an export of node {}", header.node),
+            }
+        });
+        let operation = Journal::describe(self.is_restore, &files.collect());
+        let former = match (earlier, self.files.first()) {
+            (Some(earlier), _) if earlier.operation == operation => return Ok(earlier),
+            (Some(earlier), _) => {
+                let earlier = earlier.operation;
+                return Err(RecoveryError::OtherOperation { node, earlier });
+            }
+            (None, Some(file)) if self.is_restore => {
+                if stored != 0 || own.iter().any(|it| it.group.last_index.is_some()) {
+                    return Err(RecoveryError::NotEmpty { node });
+                }
+                file.summary.header.uid
+            }
+            (None, _) if stored == 0 => return Err(RecoveryError::NoData { node }),
+            (None, _) => stored,
+        };
+        Ok(Journal {
+            uid: chance::random::<u128>().max(1),
+            former,
+            finished: None,
+            operation,
+        })
+    }
+
+    /// Returns the node whose data a copy holds, or `None` for an online backup. A copy without a
+    /// file is this node's own.
+    fn holder(&self, file: Option<usize>) -> Option<u64> {
+        let Some(file) = file.and_then(|at| self.files.get(at)) else {
+            return Some(self.spec.me);
+        };
+        let header = &file.summary.header;
+        (header.kind == BackupKind::Export).then_some(header.node)
+    }
+
+    /// Returns this node and the nodes that have provided an export.
+    fn survivors(&self) -> BTreeSet<u64> {
+        let others = (0..self.files.len()).filter_map(|file| self.holder(Some(file)));
+        others.chain([self.spec.me]).collect()
+    }
+
+    fn describe(
+        &self,
+        name: GroupName,
+        copies: &[(Option<usize>, &GroupHead)],
+        newest: Option<usize>,
+    ) -> GroupRecovery {
+        let described = copies.iter().map(|&(file, head)| GroupCopy {
+            node: self.holder(file),
+            last_index: head.group.last_index.unwrap_or_default(),
+        });
+        let described: Vec<_> = described.collect();
+        let voters = newest.and_then(|at| copies.get(at));
+        let voters = voters.map_or(&[][..], |(_, head)| &head.voters);
+        let chosen = newest.and_then(|at| described.get(at)).copied();
+        GroupRecovery {
+            name,
+            voters: voters.iter().flatten().copied().collect(),
+            loss: data_loss(voters, &described, chosen),
+            copies: described,
+            chosen,
+        }
+    }
+}
+
+/// Checks that `file` comes from the cluster `uid`, and from the application that runs on `node`.
+fn check_origin(file: &BackupFile, uid: u128, node: &StoppedNode) -> Result<(), RecoveryError> {
+    let found = file.summary.header.uid;
+    if found != uid {
+        let reason = format!("it comes from cluster {found:032x}, not from {uid:032x}");
+        return Err(foreign(file, reason));
+    }
+    let (name, id) = (&node.meta_name, node.meta_id);
+    let first = file.summary.groups.first();
+    if first.is_none_or(|first| (&first.name, first.id) != (name, id)) {
+        let reason =
+            format!("it has no group {name} with ID {id}, so another application wrote it");
+        return Err(foreign(file, reason));
+    }
+    Ok(())
+}
+
+fn foreign(file: &BackupFile, reason: String) -> RecoveryError {
+    let path = file.path.clone();
+    RecoveryError::Foreign { path, reason }
+}

@@ -1,0 +1,160 @@
+//! Describes what the survivors have and what a recovery may lose. This module does no I/O.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::GroupName;
+
+/// The data that a restore or recovery has found. It is displayed as a table for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecoveryReport {
+    /// The ID of the cluster that the data comes from.
+    pub former_uid: u128,
+    /// This node, and the nodes that have provided an export.
+    pub survivors: BTreeSet<u64>,
+    /// The nodes that a recovery removes, as far as they are known before the logs are applied.
+    pub lost: BTreeSet<u64>,
+    /// Every known group, sorted by name.
+    pub groups: Vec<GroupRecovery>,
+    /// Whether the same operation has been run before. Some groups may then already have this node
+    /// as their only voter, and no longer show what they have lost.
+    pub is_repeated: bool,
+}
+
+/// The surviving data of one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupRecovery {
+    /// The group's name.
+    pub name: GroupName,
+    /// The voters according to the chosen copy. The set is empty if that copy is an online backup.
+    pub voters: BTreeSet<u64>,
+    /// All copies of the group.
+    pub copies: Vec<GroupCopy>,
+    /// The copy with the most recent log, which is not always the longest log.
+    pub chosen: Option<GroupCopy>,
+    /// The acknowledged writes that may be missing from the chosen copy.
+    pub loss: DataLoss,
+}
+
+/// One copy of a group's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupCopy {
+    /// The survivor that has the copy, or `None` for an online backup.
+    pub node: Option<u64>,
+    /// The index of the copy's last entry.
+    pub last_index: u64,
+}
+
+/// The acknowledged writes that a group may lose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DataLoss {
+    /// No write is lost, because the lost voters could not commit without a survivor.
+    Nothing,
+    /// The lost voters may have committed writes that no survivor received.
+    After {
+        /// The index of the last entry that is kept.
+        index: u64,
+    },
+    /// No copy is left, so the group starts empty.
+    Everything,
+}
+
+/// Returns the possible loss of a group. `voters` has two sets during a joint membership, and a
+/// commit then needs a majority of both.
+pub(super) fn data_loss(
+    voters: &[BTreeSet<u64>],
+    copies: &[GroupCopy],
+    chosen: Option<GroupCopy>,
+) -> DataLoss {
+    let has_copy = |node: &&u64| copies.iter().any(|copy| copy.node == Some(**node));
+    let in_every_majority = |set: &BTreeSet<u64>| {
+        !set.is_empty() && set.iter().filter(has_copy).count() * 2 >= set.len()
+    };
+    match chosen {
+        None => DataLoss::Everything,
+        Some(_) if voters.iter().any(in_every_majority) => DataLoss::Nothing,
+        Some(GroupCopy { last_index, .. }) => DataLoss::After { index: last_index },
+    }
+}
+
+fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
+    let items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
+    match items.is_empty() {
+        true => "none".to_owned(),
+        false => items.join(", "),
+    }
+}
+
+impl fmt::Display for GroupCopy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.node {
+            Some(node) => write!(f, "{} on node {node}", self.last_index),
+            None => write!(f, "{} in a backup", self.last_index),
+        }
+    }
+}
+
+impl fmt::Display for DataLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nothing => f.write_str("nothing"),
+            Self::After { index } => write!(f, "writes after entry {index}"),
+            Self::Everything => f.write_str("ALL DATA; the group starts empty"),
+        }
+    }
+}
+
+impl fmt::Display for RecoveryReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "Cluster:    {:032x}", self.former_uid)?;
+        writeln!(f, "Survivors:  {}", list(&self.survivors))?;
+        writeln!(f, "Lost nodes: {}", list(&self.lost))?;
+        if self.is_repeated {
+            f.write_str("This repeats an earlier run. Finished groups no longer show a loss.\n")?;
+        }
+        let titles = ["GROUP", "VOTERS", "LAST ENTRY", "MAY LOSE"].map(str::to_owned);
+        let groups = self.groups.iter().map(|it| {
+            let (name, loss) = (it.name.to_string(), it.loss.to_string());
+            [name, list(&it.voters), list(&it.copies), loss]
+        });
+        let rows: Vec<_> = [titles].into_iter().chain(groups).collect();
+        let width = |column: usize| rows.iter().map(|row| row[column].len()).max();
+        let [a, b, c] = [0, 1, 2].map(|column| width(column).unwrap_or(0));
+        for [name, voters, copies, loss] in &rows {
+            write!(f, "\n{name:a$}  {voters:b$}  {copies:c$}  {loss}")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn loss(voters: &[&[u64]], holders: &[Option<u64>]) -> DataLoss {
+        let sets = voters.iter().map(|set| set.iter().copied().collect());
+        let last_index = 9;
+        let copies = holders.iter().map(|&node| GroupCopy { node, last_index });
+        let copies: Vec<_> = copies.collect();
+        data_loss(&Vec::from_iter(sets), &copies, copies.first().copied())
+    }
+
+    #[test]
+    fn writes_may_be_lost_only_if_the_lost_voters_were_a_majority() {
+        let (after, nothing) = (DataLoss::After { index: 9 }, DataLoss::Nothing);
+        assert_eq!(loss(&[&[1, 2, 3]], &[Some(3)]), after);
+        assert_eq!(loss(&[&[1, 2, 3]], &[Some(2), Some(3)]), nothing);
+        assert_eq!(loss(&[&[1, 2]], &[Some(2)]), nothing);
+        assert_eq!(loss(&[&[1, 2, 3, 4]], &[Some(3), Some(4)]), nothing);
+        assert_eq!(loss(&[&[1, 2, 3, 4, 5]], &[Some(4), Some(5)]), after);
+        // A learner and a backup are not voters.
+        assert_eq!(loss(&[&[1, 2, 3]], &[Some(3), Some(4), None]), after);
+        assert_eq!(loss(&[], &[None]), after);
+        assert_eq!(loss(&[&[1, 2, 3], &[2, 3]], &[Some(3)]), nothing);
+        assert_eq!(loss(&[], &[]), DataLoss::Everything);
+    }
+}

@@ -1,0 +1,175 @@
+//! Computes the state of the new cluster from the state of the old one. This module does no I/O.
+//!
+//! The result is the state that a cluster has during its bootstrap: one member, and other nodes that
+//! are still joining. The usual formation code then adds those nodes to their groups.
+
+use std::collections::BTreeSet;
+
+use super::RecoveryError;
+use crate::{
+    ClusterSpec, GroupName, Meta, MetaCommand, MetaReply, MetaState, NewGroup, NodeRecord,
+    NodeStanding,
+};
+
+/// Checks the configured members.
+pub(super) fn validate(spec: &ClusterSpec) -> Result<(), RecoveryError> {
+    let mut ids = BTreeSet::new();
+    if let Some(twice) = spec.members.iter().find(|it| !ids.insert(it.node)) {
+        let reason = format!("node {} is listed twice", twice.node);
+        return Err(RecoveryError::Members(reason));
+    }
+    bootstrapped(spec.me, spec.members.clone()).map(drop)
+}
+
+/// Returns the state of a cluster that `me` has just bootstrapped with `members`.
+fn bootstrapped(me: u64, mut members: Vec<NodeRecord>) -> Result<MetaState, RecoveryError> {
+    let own = members.iter().position(|member| member.node == me);
+    let own = own.ok_or_else(|| RecoveryError::Members(format!("node {me} is not listed")))?;
+    let meta = Meta::new();
+    let bootstrap = MetaCommand::Found {
+        uid: 1,
+        founder: members.remove(own),
+        joining: members,
+        meta: NewGroup::new(GroupName::meta(), [me]),
+        groups: Vec::new(),
+    };
+    match meta.apply(&bootstrap) {
+        MetaReply::Done => Ok(MetaState::clone(&meta.state())),
+        MetaReply::Refused(refusal) => Err(RecoveryError::Members(refusal.to_string())),
+    }
+}
+
+/// Returns the state after a restore. It has the groups of `old`, and the members of `spec`.
+pub(super) fn restored(old: &MetaState, spec: &ClusterSpec) -> Result<MetaState, RecoveryError> {
+    let mut state = old.clone();
+    state.nodes = bootstrapped(spec.me, spec.members.clone())?.nodes;
+    // The new nodes record their own zones, which may have other names.
+    state.zones = None;
+    let members: BTreeSet<_> = state.nodes.keys().copied().collect();
+    for (name, group) in &mut state.groups {
+        (group.voters, group.learners) = match spec.groups.iter().find(|it| it.name == *name) {
+            Some(listed) => (listed.voters.clone(), &listed.learners - &listed.voters),
+            None => (members.clone(), BTreeSet::new()),
+        };
+    }
+    Ok(led_by(spec.me, state))
+}
+
+/// Returns the state after a recovery, in which all nodes of `old` except the `survivors` are
+/// removed.
+pub(super) fn recovered(
+    old: &MetaState,
+    spec: &ClusterSpec,
+    survivors: &BTreeSet<u64>,
+) -> Result<MetaState, RecoveryError> {
+    let staying = survivors.iter().filter_map(|&node| {
+        let configured = spec.members.iter().find(|it| it.node == node);
+        let entry = old.nodes.get(&node);
+        let stays = |it| matches!(it, NodeStanding::Joining | NodeStanding::Member);
+        let stored = entry.filter(|it| stays(it.standing)).map(|it| &it.record);
+        let record = configured.or(stored).cloned();
+        record.filter(|_| node == spec.me || stored.is_some())
+    });
+    let staying = bootstrapped(spec.me, staying.collect())?;
+    let mut state = old.clone();
+    for entry in state.nodes.values_mut() {
+        entry.standing = NodeStanding::Removed;
+    }
+    state.nodes.extend(staying.nodes);
+    if let Some(zones) = &mut state.zones {
+        zones.vacating.clear();
+    }
+    Ok(led_by(spec.me, state))
+}
+
+/// Makes `me` a voter and the bootstrap node of every group, and unassigns the nodes that are not in
+/// the cluster.
+fn led_by(me: u64, mut state: MetaState) -> MetaState {
+    let admitted: BTreeSet<_> = state.admitted().map(|it| it.record.node).collect();
+    for group in state.groups.values_mut() {
+        group.voters = &group.voters & &admitted;
+        group.learners = &group.learners & &admitted;
+        group.voters.insert(me);
+        group.learners.remove(&me);
+        (group.founder, group.founded) = (me, true);
+    }
+    state
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(id: u64, network: u8) -> NodeRecord {
+        NodeRecord::new(id, [format!("10.0.{network}.{id}:4000")])
+    }
+
+    fn orders(shard: u32) -> GroupName {
+        GroupName::parse(&format!("orders/{shard}")).unwrap()
+    }
+
+    /// Returns a cluster of five nodes. Node 5 is a learner in `orders/1`.
+    fn old() -> MetaState {
+        let meta = Meta::new();
+        let mut second = NewGroup::new(orders(1), [1, 2, 4]);
+        second.learners.insert(5);
+        let found = MetaCommand::Found {
+            uid: 7,
+            founder: node(1, 0),
+            joining: (2..=5).map(|id| node(id, 0)).collect(),
+            meta: NewGroup::new(GroupName::meta(), 1..=5),
+            groups: vec![NewGroup::new(orders(0), [1, 2, 3]), second],
+        };
+        for command in [found, MetaCommand::Seat { node: 4 }] {
+            assert_eq!(meta.apply(&command), MetaReply::Done);
+        }
+        MetaState::clone(&meta.state())
+    }
+
+    fn voters(state: &MetaState) -> Vec<Vec<u64>> {
+        let groups = state.groups.values();
+        assert!(
+            groups
+                .clone()
+                .all(|it| it.founded && it.learners.is_empty())
+        );
+        groups.map(|it| Vec::from_iter(it.voters.clone())).collect()
+    }
+
+    #[test]
+    fn a_restore_keeps_no_old_node_or_address() {
+        let spec = ClusterSpec::new(2, [node(2, 1), node(8, 1), node(9, 1)]);
+        let spec = spec.with_groups([NewGroup::new(orders(1), [9])]);
+        let state = restored(&old(), &spec).unwrap();
+        let records = state.nodes.values().map(|it| it.record.clone());
+        assert_eq!(records.collect::<Vec<_>>(), spec.members);
+        assert_eq!(voters(&state), [vec![2, 8, 9], vec![2, 8, 9], vec![2, 9]]);
+        assert_eq!(restored(&state, &spec).unwrap(), state);
+    }
+
+    #[test]
+    fn a_recovery_removes_the_lost_nodes_and_lets_other_survivors_rejoin() {
+        use NodeStanding::{Joining, Member, Removed};
+        let spec = ClusterSpec::new(5, [node(1, 0), node(5, 1)]);
+        let survivors = BTreeSet::from([4, 5]);
+        let state = recovered(&old(), &spec, &survivors).unwrap();
+        let standings: Vec<_> = state.nodes.values().map(|it| it.standing).collect();
+        assert_eq!(standings, [Removed, Removed, Removed, Joining, Member]);
+        assert!(!state.nodes[&4].seated, "it starts with empty storage");
+        assert_eq!(state.nodes[&5].record, node(5, 1));
+        assert_eq!(voters(&state), [vec![4, 5], vec![5], vec![4, 5]]);
+        assert_eq!(recovered(&state, &spec, &survivors).unwrap(), state);
+    }
+
+    #[test]
+    fn invalid_members_are_refused() {
+        let same_address = NodeRecord::new(2, node(1, 0).addresses);
+        for members in [
+            vec![node(2, 0)],
+            vec![node(1, 0), node(1, 1)],
+            vec![node(1, 0), same_address],
+        ] {
+            assert!(validate(&ClusterSpec::new(1, members)).is_err());
+        }
+    }
+}
