@@ -199,6 +199,11 @@ impl DataFolder {
         })
     }
 
+    /// Returns whether `path` is the data directory of some node. Nothing is created or locked.
+    pub fn exists(path: &Path) -> bool {
+        path.join(STAMP).exists()
+    }
+
     /// Returns the directory's log layout.
     pub fn layout(&self) -> Layout {
         // Stamps with any other number were rejected when the directory was opened.

@@ -145,7 +145,7 @@ impl Groups {
         Ok(())
     }
 
-    async fn spec(
+    pub(super) async fn spec(
         &self,
         name: GroupName,
         id: u64,

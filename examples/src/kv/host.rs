@@ -137,7 +137,7 @@ impl KvHost {
             config,
         };
         let factory = Arc::new(host.groups.clone());
-        let of_cluster = host.cluster_spec(&wanted);
+        let of_cluster = cluster_spec(&host.config, &wanted);
         let begun = host
             .manager
             .initialize_cluster(of_cluster, cluster, spec, factory);
@@ -150,21 +150,6 @@ impl KvHost {
                 Err(error.into())
             }
         }
-    }
-
-    /// Builds the cluster specification from the node's configuration. The specification lists all
-    /// configured nodes, and one group for each shard in `wanted`.
-    fn cluster_spec(&self, wanted: &ShardFamily) -> ClusterSpec {
-        let nodes = &self.config.nodes;
-        let records = nodes.iter().map(|(&id, node)| node.record(id));
-        let bootstrap_nodes = nodes.keys().cycle();
-        let groups = (0..).zip(wanted.groups()).zip(bootstrap_nodes);
-        let groups = groups.map(|((id, name), &bootstrap_node)| {
-            let group = NewGroup::new(name, nodes.keys().copied());
-            group.numbered(id).bootstrapped_by(bootstrap_node)
-        });
-        let spec = ClusterSpec::new(self.config.node, records).with_groups(groups);
-        spec.in_zone(self.config.zone.clone())
     }
 
     /// Returns the node's configuration.
@@ -325,6 +310,21 @@ impl KvHost {
         let first = failed.into_iter().next().map(Box::new);
         first.map_or(Ok(()), |first| Err(HostError::Shutdown { count, first }))
     }
+}
+
+/// Builds the cluster specification from the node's configuration. The specification lists all
+/// configured nodes, and one group for each shard in `wanted`.
+pub(super) fn cluster_spec(config: &Config, wanted: &ShardFamily) -> ClusterSpec {
+    let nodes = &config.nodes;
+    let records = nodes.iter().map(|(&id, node)| node.record(id));
+    let bootstrap_nodes = nodes.keys().cycle();
+    let groups = (0..).zip(wanted.groups()).zip(bootstrap_nodes);
+    let groups = groups.map(|((id, name), &bootstrap_node)| {
+        let group = NewGroup::new(name, nodes.keys().copied());
+        group.numbered(id).bootstrapped_by(bootstrap_node)
+    });
+    let spec = ClusterSpec::new(config.node, records).with_groups(groups);
+    spec.in_zone(config.zone.clone())
 }
 
 /// Builds the configuration of the `RaftManager` from the node's configuration.

@@ -36,7 +36,7 @@ use super::types::RELEASE;
 pub(crate) const RUNS: &str = "runs";
 
 /// The subdirectory of the data directory that holds incoming snapshots.
-const RECEIVED: &str = "received";
+pub(crate) const RECEIVED: &str = "received";
 
 /// How long the transport may take at shutdown to finish in-flight work and close its links. The
 /// node makes no new calls at that stage, so the timeout only has to allow for network delay.
@@ -452,7 +452,7 @@ fn open_disk(config: &Config) -> Result<(Store, Incarnation, FileSnapshots), Nod
     Ok((store, incarnation, snapshots))
 }
 
-fn open_store(config: &Config) -> Result<Store, NodeError> {
+pub(crate) fn open_store(config: &Config) -> Result<Store, NodeError> {
     let (path, cluster) = (&config.data, &config.cluster);
     let folder = DataFolder::open_up_to(path, cluster, config.node, Layout::LogsInFiles)?;
     let options = StoreOptions {

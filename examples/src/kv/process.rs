@@ -49,6 +49,17 @@ pub struct NodeArgs {
     pub settings: Settings,
 }
 
+impl NodeArgs {
+    /// Returns the validated configuration from the flags and the file.
+    pub(super) fn into_config(self) -> Result<Config, ConfigError> {
+        let settings = match &self.config {
+            Some(path) => self.settings.or(Settings::from_file(path)?),
+            None => self.settings,
+        };
+        Config::new(settings)
+    }
+}
+
 /// The reason why the process exits with a failure.
 #[derive(Debug, thiserror::Error)]
 enum ProcessError {
@@ -113,7 +124,7 @@ pub fn run_as<N: Runs>(args: NodeArgs) -> ExitCode {
 
 /// Sets up logging to standard error, filtered by `RUST_LOG`. With the default filter, a node that
 /// fails to start logs nothing, so its one-line error message is the only output.
-fn start_log() {
+pub(super) fn start_log() {
     let chosen = std::env::var("RUST_LOG")
         .ok()
         .filter(|text| !text.is_empty());
@@ -132,11 +143,8 @@ fn start_log() {
 }
 
 fn serve<N: Runs>(args: NodeArgs) -> Result<(), ProcessError> {
-    let settings = match &args.config {
-        Some(path) => args.settings.or(Settings::from_file(path)?),
-        None => args.settings,
-    };
-    let config = Config::new(settings)?;
+    let until_stdin_ends = args.until_stdin_ends;
+    let config = args.into_config()?;
     log_panics(config.node);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -144,7 +152,7 @@ fn serve<N: Runs>(args: NodeArgs) -> Result<(), ProcessError> {
         .map_err(ProcessError::System)?;
     // The task stops with the runtime.
     drop(runtime.spawn(metrics::upkeep()));
-    let result = runtime.block_on(until_stopped::<N>(config, args.until_stdin_ends));
+    let result = runtime.block_on(until_stopped::<N>(config, until_stdin_ends));
     runtime.shutdown_timeout(REST);
     result
 }

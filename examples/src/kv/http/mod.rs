@@ -101,6 +101,7 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
         requests: Arc::new(Semaphore::new(requests)),
     });
     let operators = admin::routes().merge(page::routes());
+    let operators = operators.merge(super::backup::routes(front.host.manager().clone()));
     let operators = operators.layer(middleware::from_fn_with_state(
         Arc::clone(&front),
         own_names,

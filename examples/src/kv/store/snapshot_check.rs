@@ -23,7 +23,7 @@ impl DamageFlag {
     }
 
     /// Returns whether damage has been found, and clears the flag.
-    pub(super) fn take(&self) -> bool {
+    pub(crate) fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }
 }

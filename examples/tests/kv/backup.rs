@@ -1,1 +1,0 @@
-//! Tests of backup, restore and recovery in `kv`.
