@@ -31,6 +31,10 @@ pub struct Conditions {
     /// The maximum random delay added to `delay`, uniformly distributed. Jitter alone does not
     /// reorder datagrams.
     pub jitter: Duration,
+    /// How long each random choice of jitter lasts. Default: zero, which chooses anew for each
+    /// datagram. On a busy path, that delays almost every datagram by nearly the maximum, because
+    /// datagrams stay in order.
+    pub jitter_period: Duration,
     /// The probability, from 0 to 1, that a datagram is lost. Loss happens after the bottleneck, so
     /// a lost datagram still uses bandwidth.
     pub loss: f64,
@@ -47,6 +51,9 @@ pub struct Conditions {
     /// The queue size of a bandwidth-limited path, in bytes. Datagrams that do not fit are dropped.
     /// Default: `None`, which lets [`Conditions::queue_limit`] choose.
     pub queue_bytes: Option<u64>,
+    /// Whether a simulated TCP CUBIC upload shares the path's bandwidth and queue. It has no effect
+    /// if the bandwidth is unlimited. Default: `false`.
+    pub competing_flow: bool,
     /// The largest datagram that the path carries. Default: [`MAX_DATAGRAM_BYTES`].
     pub mtu: usize,
 }
@@ -56,6 +63,7 @@ impl Default for Conditions {
         Self {
             delay: Duration::ZERO,
             jitter: Duration::ZERO,
+            jitter_period: Duration::ZERO,
             loss: 0.0,
             reordering: 0.0,
             reordering_delay: Duration::from_millis(5),
@@ -63,6 +71,7 @@ impl Default for Conditions {
             corruption: 0.0,
             bandwidth: None,
             queue_bytes: None,
+            competing_flow: false,
             mtu: MAX_DATAGRAM_BYTES,
         }
     }

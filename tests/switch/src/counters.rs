@@ -23,6 +23,8 @@ pub struct Counters {
     pub corrupted: u64,
     /// The peak length of the path's queue, in bytes.
     pub longest_queue_bytes: u64,
+    /// Bytes of the competing flow that passed the queue, as of the latest datagram on the path.
+    pub competing_bytes: u64,
     /// Dropped datagrams, by cause.
     pub dropped: Drops,
 }
@@ -87,6 +89,7 @@ impl AddAssign for Counters {
         self.reordered += other.reordered;
         self.corrupted += other.corrupted;
         self.longest_queue_bytes = self.longest_queue_bytes.max(other.longest_queue_bytes);
+        self.competing_bytes += other.competing_bytes;
         self.dropped += other.dropped;
     }
 }

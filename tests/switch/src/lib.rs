@@ -1,8 +1,8 @@
 //! An in-memory UDP network for real quinn endpoints.
 //!
 //! The switch carries datagrams between sockets in one process, with configurable delay, loss,
-//! bandwidth and partitions. Its behaviour is reproducible for a given seed. It treats datagrams as
-//! opaque bytes.
+//! jitter, reordering, bandwidth, competing traffic and partitions. Its behaviour is reproducible
+//! for a given seed. It treats datagrams as opaque bytes.
 //!
 //! - [`Switch`]: the network, which a test can reconfigure while it runs.
 //! - [`Conditions`]: the behaviour of one direction between two hosts.
@@ -23,6 +23,7 @@
 //! Datagrams that are due within the same millisecond are delivered together at its end, in order.
 //! Delays of whole milliseconds are exact.
 
+mod competitor;
 mod conditions;
 mod counters;
 mod delivery;
@@ -32,6 +33,7 @@ mod inboxes;
 mod network;
 mod path;
 mod paths;
+mod queue;
 mod send_buffer;
 mod socket;
 mod state;

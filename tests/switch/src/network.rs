@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
@@ -167,6 +168,15 @@ impl Switch {
         let mut conditions = self.conditions(from, to);
         change(&mut conditions);
         self.set_path(from, to, conditions);
+    }
+
+    /// Changes the round-trip time between all hosts. Datagrams stay in order, and the other
+    /// conditions, including the queue sizes, are unchanged.
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        self.state().paths.change_all(|conditions| {
+            conditions.queue_bytes = conditions.queue_limit();
+            conditions.delay = round_trip / 2;
+        });
     }
 
     /// Returns the conditions of the path from one host to another.

@@ -3,16 +3,15 @@
 //! A path uses no lock, task or socket. It takes the time and a size, and returns an [`Outcome`].
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
+use crate::competitor::Competitor;
 use crate::conditions::Conditions;
 use crate::counters::Counters;
-
-const NANOS_PER_SECOND: u128 = 1_000_000_000;
+use crate::queue::Queue;
 
 /// The outcome of sending a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,14 +31,16 @@ pub(crate) enum Outcome {
 #[derive(Debug)]
 pub(crate) struct Path {
     /// The path's own conditions, which override the switch's default.
-    own: Option<Conditions>,
+    pub(crate) own: Option<Conditions>,
     pub(crate) blocked: bool,
     pub(crate) counters: Counters,
     rng: StdRng,
     /// A separate generator for corruption, so that it does not affect the other random choices.
     noise: StdRng,
-    /// When the last queued byte will have been transmitted.
-    free_at: Option<Instant>,
+    queue: Queue,
+    competitor: Option<Competitor>,
+    /// The current jitter, as a fraction of the maximum, and when it ends.
+    jitter: Option<(f64, Instant)>,
     /// The due time of the latest datagram that was not reordered. It stops jitter from reordering.
     latest_due: Option<Instant>,
 }
@@ -59,7 +60,9 @@ impl Path {
             counters: Counters::default(),
             rng: StdRng::from_seed(key),
             noise: StdRng::from_seed(key.map(|byte| !byte)),
-            free_at: None,
+            queue: Queue::default(),
+            competitor: None,
+            jitter: None,
             latest_due: None,
         }
     }
@@ -94,6 +97,17 @@ impl Path {
         let [lost, late, copied, jitter]: [f64; 4] = self.rng.random();
         let conditions = self.own.as_ref().unwrap_or(default);
 
+        let lasting = self.jitter.filter(|&(_, until)| now < until);
+        let (jitter, _) = *self
+            .jitter
+            .insert(lasting.unwrap_or((jitter, now + conditions.jitter_period)));
+        if conditions.competing_flow && conditions.bandwidth.is_some() {
+            let competitor = self.competitor.get_or_insert_with(|| Competitor::new(now));
+            self.counters.competing_bytes += competitor.run(now, &mut self.queue, conditions);
+        } else {
+            self.competitor = None;
+        }
+
         self.counters.sent += 1;
         self.counters.sent_bytes += bytes as u64;
         if self.blocked || cut {
@@ -104,22 +118,11 @@ impl Path {
             self.counters.dropped.too_large += 1;
             return Outcome::Dropped;
         }
-        let left = match conditions.bandwidth {
-            None => now,
-            Some(bandwidth) => {
-                let limit = conditions.queue_limit().unwrap_or(u64::MAX);
-                let starts = self.free_at.map_or(now, |free_at| free_at.max(now));
-                let waiting = bytes_in(starts - now, bandwidth) + bytes as u64;
-                if waiting > limit {
-                    self.counters.dropped.queue_full += 1;
-                    return Outcome::Dropped;
-                }
-                self.counters.longest_queue_bytes = self.counters.longest_queue_bytes.max(waiting);
-                let left = starts + time_for(bytes, bandwidth);
-                self.free_at = Some(left);
-                left
-            }
+        let Some(left) = self.queue.push(now, bytes, conditions) else {
+            self.counters.dropped.queue_full += 1;
+            return Outcome::Dropped;
         };
+        self.counters.longest_queue_bytes = self.queue.longest_bytes;
         if lost < conditions.loss {
             self.counters.dropped.lost += 1;
             return Outcome::Dropped;
@@ -152,16 +155,4 @@ fn bits(host: IpAddr) -> u128 {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().to_bits(),
         IpAddr::V6(v6) => v6.to_bits(),
     }
-}
-
-/// Returns the bytes transmitted in `time`, rounded up so that a queue is never underestimated.
-fn bytes_in(time: Duration, bandwidth: u64) -> u64 {
-    let bytes = (time.as_nanos() * u128::from(bandwidth)).div_ceil(NANOS_PER_SECOND);
-    u64::try_from(bytes).unwrap_or(u64::MAX)
-}
-
-/// Returns the time needed to transmit `bytes`, rounded down to a nanosecond.
-fn time_for(bytes: usize, bandwidth: u64) -> Duration {
-    let nanos = bytes as u128 * NANOS_PER_SECOND / u128::from(bandwidth);
-    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }

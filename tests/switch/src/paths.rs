@@ -56,6 +56,14 @@ impl Paths {
         }
     }
 
+    /// Modifies the default conditions, and those of every path that has its own.
+    pub(crate) fn change_all(&mut self, change: impl Fn(&mut Conditions)) {
+        change(&mut self.default);
+        for path in self.by_ends.values_mut() {
+            path.own.iter_mut().for_each(&change);
+        }
+    }
+
     pub(crate) fn conditions(&self, from: IpAddr, to: IpAddr) -> &Conditions {
         self.by_ends
             .get(&(from, to))

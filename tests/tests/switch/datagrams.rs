@@ -22,7 +22,10 @@ fn bind(switch: &Switch, address: SocketAddr) -> Arc<SwitchSocket> {
 }
 
 /// Returns a switch with these conditions, and sockets for nodes 1 and 2.
-fn pair(seed: u64, conditions: Conditions) -> (Switch, Arc<SwitchSocket>, Arc<SwitchSocket>) {
+pub(crate) fn pair(
+    seed: u64,
+    conditions: Conditions,
+) -> (Switch, Arc<SwitchSocket>, Arc<SwitchSocket>) {
     let switch = Switch::new(seed);
     switch.set_default(conditions);
     let one = bind(&switch, address(1));
@@ -30,7 +33,7 @@ fn pair(seed: u64, conditions: Conditions) -> (Switch, Arc<SwitchSocket>, Arc<Sw
     (switch, one, two)
 }
 
-fn send(socket: &SwitchSocket, to: SocketAddr, contents: &[u8]) {
+pub(crate) fn send(socket: &SwitchSocket, to: SocketAddr, contents: &[u8]) {
     send_segmented(socket, to, contents, None);
 }
 
@@ -50,7 +53,7 @@ const fn transmit(to: SocketAddr, contents: &[u8], size: Option<usize>) -> Trans
 
 /// Returns the next datagram. Times out after an hour of virtual time, so that a missing datagram
 /// does not hang the test.
-async fn receive(socket: &SwitchSocket) -> (Vec<u8>, RecvMeta) {
+pub(crate) async fn receive(socket: &SwitchSocket) -> (Vec<u8>, RecvMeta) {
     timeout(Duration::from_secs(3_600), receive_forever(socket))
         .await
         .expect("a datagram arrives")

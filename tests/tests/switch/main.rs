@@ -4,3 +4,4 @@
 mod datagrams;
 mod endpoints;
 mod faults;
+mod long_paths;
