@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots seeds soak upgrade released-api latest-deps openraft-stable readme release pods fire sabotage mutants coverage fuzz alerts manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-stable readme release pods fire sabotage mutants coverage fuzz alerts manifests fmt clippy features doc deny guard guard-baseline test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -74,13 +74,20 @@ fire: ## Kill and stop a node, fill and break its disk, and drop its packets, un
 
 BENCH := cargo run --quiet --release --locked -p quicraft-bench --
 
-# Takes about 12 minutes on two idle cores. To run a single benchmark, use for example
+# Takes about 11 minutes on two idle cores. To run a single benchmark, use for example
 # `cargo run --release -p quicraft-bench -- rpc --json`.
 bench: ## Benchmark against gRPC, TLS over TCP and quinn; write target/bench/figures.json.
 	$(BENCH) all --out target/bench
 
 plots: ## Update the plots and tables in docs/performance.md from the `make bench` results.
 	$(BENCH) plot target/bench
+
+# Takes about 12 minutes on two cores. CASES selects cases, as in `make wan CASES="'values-*' zone"`,
+# and `tests/wan/run --help` lists the cases and the other options.
+wan: ## Compare kv with etcd across emulated data centres (needs root); write target/wan.
+	cargo build --release --locked -p quicraft-certs
+	cargo build --release --locked -p quicraft-examples --bin kv
+	tests/wan/run target/release $(CASES)
 
 N := 2000
 JOBS := 2

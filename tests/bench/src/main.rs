@@ -20,7 +20,6 @@ mod rpc;
 mod scale;
 mod snapshot_memory;
 mod snapshot_resume;
-mod wan;
 
 use std::process::ExitCode;
 
@@ -75,8 +74,6 @@ enum Measurement {
     /// Run the sender or receiver. Used internally by `snapshot-resume`.
     #[command(hide = true)]
     SnapshotResumeNode(snapshot_resume::NodeOptions),
-    /// Measure commit latency with 20 to 200 ms round trips and packet loss, in virtual time.
-    Wan(wan::Options),
     /// Measure the cost of 5,000 unfinished handshakes, and whether a real peer can still connect.
     HandshakeFlood(handshake_flood::Options),
     /// Run the flooded node. Used internally by `handshake-flood`.
@@ -122,7 +119,6 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
         Measurement::SnapshotResumeNode(options) => {
             runtime.block_on(snapshot_resume::run_node(options))
         }
-        Measurement::Wan(options) => wan::run(&options),
         Measurement::HandshakeFlood(options) => runtime.block_on(handshake_flood::run(options)),
         Measurement::HandshakeFloodNode(options) => {
             runtime.block_on(handshake_flood::run_node(options))

@@ -55,50 +55,6 @@ fn clusters_are_compared() {
     assert_figure(&report, "/least_vs_tonic");
 }
 
-/// This benchmark uses virtual time, so its results are the same on every machine.
-#[test]
-fn wan_commit_takes_about_one_round_trip() {
-    let report = report(&[
-        "wan",
-        "--seconds",
-        "3",
-        "--clients",
-        "4",
-        "--groups",
-        "4",
-        "--round-trips",
-        "100",
-        "--losses",
-        "0,1",
-    ]);
-    for key in [
-        "/commit_p50_100ms_over_rtt_ms",
-        "/commit_p50_100ms_over_rtt_ms_bbr",
-    ] {
-        let over = figure(&report, key);
-        assert!((0.0..=10.0).contains(&over), "{key} in {report}");
-    }
-    assert_figure(&report, "/p99_groups_unlost_ratio");
-    assert_figure(&report, "/p99_groups_unlost_ratio_bbr");
-    assert!(figure(&report, "/leader_changes") >= 0.0);
-    for controller in ["cubic", "bbr"] {
-        for loss in [0, 1] {
-            for figure in [
-                "commit_p50_ms",
-                "commit_p99_ms",
-                "together_p50_ms",
-                "together_p99_ms",
-                "writes_per_second",
-            ] {
-                let path = format!("/medians/{controller}/100/{loss}/{figure}");
-                assert_figure(&report, &path);
-            }
-            let share = format!("/groups/{controller}/{loss}/untouched_percent");
-            assert_figure(&report, &share);
-        }
-    }
-}
-
 #[test]
 fn meshes_are_measured() {
     let report = report(&["scale", "--nodes", "3,4", "--seconds", "0"]);

@@ -19,9 +19,9 @@ use crate::pair::Failure;
 pub(crate) use collected::{Collected, Measurement};
 pub(crate) use machine::Machine;
 
-/// The benchmarks and their options, which take about 12 minutes on two idle cores. The options are
+/// The benchmarks and their options, which take about 11 minutes on two idle cores. The options are
 /// explicit so that changing a default does not change the total time.
-const PLAN: [(&str, &[&str]); 8] = [
+const PLAN: [(&str, &[&str]); 7] = [
     // 24 s per round.
     ("rpc", &["--seconds", "1", "--rounds", "5"]),
     // 8 GiB per round, 20 to 25 s.
@@ -34,8 +34,6 @@ const PLAN: [(&str, &[&str]); 8] = [
     ("heartbeats", &["--seconds", "2", "--rounds", "3"]),
     // 42 s per round, plus 10 s to start and stop the clusters.
     ("cluster", &["--seconds", "1", "--rounds", "3"]),
-    // Runs in virtual time. 46 s of CPU time per round, spread over both cores.
-    ("wan", &["--seconds", "15", "--rounds", "3"]),
     // 8 s per round.
     ("scale", &["--rounds", "3"]),
 ];

@@ -51,12 +51,10 @@ fn section(measurement: &Measurement) -> String {
         ..
     } = measurement;
     let mut section = format!("`{command}` ({seconds:.0} s)\n");
-    // Omit the BBR rows, since the page shows the default controller, and the call ratios, which
-    // are plotted.
+    // Omit the call ratios, which are plotted.
     let said: Vec<_> = said
         .iter()
         .take_while(|line| !line.starts_with("Quicraft's medians"))
-        .filter(|line| !line.starts_with("| bbr"))
         .map(String::as_str)
         .collect();
     // Split the output into runs of table lines and runs of other lines.

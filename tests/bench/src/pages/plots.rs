@@ -1,7 +1,5 @@
 //! Defines the plots. The keys refer to each benchmark's JSON output.
 
-use serde_json::Value;
-
 use super::bars::Bars;
 use super::scale::Run;
 use crate::all::{Collected, Measurement};
@@ -23,8 +21,6 @@ pub(crate) fn all(collected: &Collected) -> Vec<(&'static str, String)> {
             "cluster-64.svg",
             of("cluster").map(|cluster| writes(cluster, GROUPS)),
         ),
-        ("wan-p50.svg", of("wan").map(|wan| commits(wan, P50))),
-        ("wan-p99.svg", of("wan").map(|wan| commits(wan, P99))),
     ];
     let drawn = plots
         .into_iter()
@@ -207,49 +203,5 @@ fn writes(cluster: &Measurement, (groups, title): Writes) -> Bars {
             })
             .collect(),
         command: cluster.command.clone(),
-    }
-}
-
-/// A JSON key and the title of its plot.
-type Commits = (&'static str, &'static str);
-
-const P50: Commits = (
-    "commit_p50_ms",
-    "Single-client commit latency across data centres, median (CUBIC)",
-);
-const P99: Commits = (
-    "commit_p99_ms",
-    "Single-client commit latency across data centres, 99th percentile (CUBIC)",
-);
-
-fn commits(wan: &Measurement, (figure, title): Commits) -> Bars {
-    // Return the object's keys in numeric rather than lexical order.
-    let sorted = |value: Option<&Value>| -> Vec<String> {
-        let keys = value
-            .and_then(Value::as_object)
-            .into_iter()
-            .flat_map(|map| map.keys());
-        let mut keys: Vec<(f64, &String)> = keys
-            .filter_map(|key| Some((key.parse().ok()?, key)))
-            .collect();
-        keys.sort_by(|one, other| one.0.total_cmp(&other.0));
-        keys.into_iter().map(|(_, key)| key.clone()).collect()
-    };
-    let trips = sorted(wan.figures.pointer("/medians/cubic"));
-    let losses = trips.first().map(|trip| format!("/medians/cubic/{trip}"));
-    let losses = sorted(losses.and_then(|losses| wan.figures.pointer(&losses)));
-    let series = losses.iter().map(|loss| {
-        let pointer = |trip: &String| format!("/medians/cubic/{trip}/{loss}/{figure}");
-        let values = trips.iter().map(|trip| wan.figure(&pointer(trip)));
-        (format!("{loss} % loss"), values.collect())
-    });
-    Bars {
-        title,
-        unit: "ms, log scale",
-        run: Run::Log,
-        groups_are: "round trip, ms",
-        series: series.collect(),
-        groups: trips,
-        command: wan.command.clone(),
     }
 }

@@ -40,7 +40,7 @@ const fn beyond_idle(what: &'static str, figure: &'static str) -> Target {
 
 use Bound::{AtLeast, AtMost};
 
-const TARGETS: [Target; 21] = [
+const TARGETS: [Target; 19] = [
     target(
         "256 calls in flight: calls/s relative to tonic",
         ("rpc", "/calls_256_vs_tonic"),
@@ -113,16 +113,6 @@ const TARGETS: [Target; 21] = [
         "1,024 clients, 64 groups: writes/s relative to function calls",
         ("cluster", "/writes_1024_64_vs_channel"),
         AtLeast(0.5),
-    ),
-    target(
-        "100 ms, one client: commit p50 minus the round trip, ms",
-        ("wan", "/commit_p50_100ms_over_rtt_ms"),
-        AtMost(10.0),
-    ),
-    target(
-        "100 ms, 1 % loss: p99 of unaffected writes relative to no loss",
-        ("wan", "/p99_groups_unlost_ratio"),
-        AtMost(1.2),
     ),
     target(
         "snapshot, three disconnects: bytes sent relative to its size",
