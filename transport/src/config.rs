@@ -133,7 +133,7 @@ pub struct TransportConfig {
     /// The initial congestion window in bytes (default 128 KiB). The default is large so that slow
     /// start does not delay the first snapshot over a WAN.
     pub initial_window_bytes: u64,
-    /// The congestion controller (default CUBIC).
+    /// The congestion controller (default [`Congestion::Adaptive`]).
     pub congestion: Congestion,
     /// The maximum size in bytes of a frame body on the Append and Call lanes (default 8 MiB, from
     /// 64 KiB to 8 MiB). If the peer's limit is smaller, that limit applies. Larger bodies fail
@@ -162,14 +162,14 @@ pub struct TransportConfig {
     /// each side, and 10 ms is long compared with a round trip inside a data centre.
     pub heartbeat_window: Duration,
     /// How long a snapshot transfer may wait for the receiver without progress before the transfer
-    /// is aborted (default 10 s, at most one day). A transfer is also aborted if it waits this long
-    /// for a free transfer slot. Time spent waiting for this node's own rate limit does not count.
+    /// is aborted (default 10 s, at most one day). Time spent waiting for a free transfer slot, or
+    /// for this node's own rate limit, does not count.
     pub snapshot_stall_limit: Duration,
     /// The rate limit for outgoing snapshots in bytes per second, across all links. The default of
     /// 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
     /// The maximum number of snapshots that this node sends concurrently (default 8). Further
-    /// snapshots wait for up to `snapshot_stall_limit`.
+    /// snapshots wait for their turn.
     ///
     /// A slow installation does not block other snapshots. If the receiver has all the data and is
     /// still installing it after half of `snapshot_stall_limit`, that snapshot stops counting
@@ -199,25 +199,22 @@ pub struct TransportConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Congestion {
-    /// CUBIC (RFC 9438), with an upper and a lower bound on the congestion window.
+    /// Sizes the congestion window from the measured bandwidth and round-trip time.
     ///
-    /// The upper bound limits the data in flight so that it queues on the network path for only
-    /// about 2 ms. The allowed queueing delay is 3 ms if the round-trip time is 100 ms, and 0.5 ms
-    /// if the round-trip time is below 2 ms. This keeps heartbeats from waiting behind bulk data,
-    /// but can slow a snapshot by up to a third.
-    ///
-    /// The lower bound keeps the window at `initial_window_bytes` or more as long as fewer than one
-    /// packet in 17 is lost. Without this bound, a 100 ms path with 1% loss would shrink the window
-    /// to about a dozen packets for all groups together. Every commit would then be delayed, even
-    /// if none of its own packets were lost.
+    /// Data queues on the network path for only a few milliseconds, or for 0.5 ms if the round-trip
+    /// time is below 2 ms, so heartbeats do not wait behind bulk data. Jitter, reordering and
+    /// random loss of up to about 5% do not reduce the window. While other traffic keeps the path's
+    /// queue filled, the window follows CUBIC (RFC 9438), so that the link and TCP connections
+    /// share the bandwidth.
     #[default]
+    Adaptive,
+    /// The former name of the default controller. It selects [`Congestion::Adaptive`].
+    #[deprecated(note = "use `Congestion::Adaptive`, which this name now selects")]
     Cubic,
     /// quinn's experimental BBR implementation, unmodified.
     ///
-    /// BBR also keeps its throughput on lossy paths, but has two drawbacks. Its window grows
-    /// without bound while the sender has less to send than the path can carry. And while it probes
-    /// for the minimum round-trip time, it sends only 4 packets per round trip, including
-    /// heartbeats, for 200 ms or more.
+    /// This controller also keeps its throughput on lossy paths. However, it fills the path's
+    /// queue, which delays heartbeats and leaves little bandwidth to TCP connections.
     Bbr,
 }
 
@@ -244,7 +241,7 @@ impl Default for TransportConfig {
             hellos_per_node_max: limits::HELLOS_PER_NODE_MAX,
             initial_rtt: Duration::from_millis(50),
             initial_window_bytes: 128 * 1024,
-            congestion: Congestion::Cubic,
+            congestion: Congestion::Adaptive,
             frame_bytes_max: limits::FRAME_BODY_BYTES_MAX,
             entry_bytes_max: limits::ENTRY_BYTES_MAX,
             append_stall_limit: Duration::from_secs(5),

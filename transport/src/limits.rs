@@ -46,27 +46,47 @@ pub const READ_CHUNK_BYTES_MAX: usize = 64 * KIB;
 
 // --- Windows and byte budgets -------------------------------------------------------------------
 
-/// The size of a link's QUIC receive window and send window, shared by all of its streams (32 MiB).
-/// A 1 Gbit/s path with a round-trip time of 200 ms needs 25 MB in flight.
+/// The size of a link's QUIC receive window and send window, shared by all of its streams, with a
+/// peer on protocol version 3 or 4 (32 MiB). The initial budgets of all lanes add up to this size.
 pub const LINK_WINDOW_BYTES: usize = 32 * MIB;
 
-/// Maximum bytes of incomplete frames buffered for one link. If a peer exceeds the limit, the link
-/// is closed with `OVERLOADED`.
+/// Maximum number of bytes by which the Append budget and the Snapshot budget each grow (16 MiB). A
+/// budget grows only on a path that needs it, and only with a peer on protocol version 5 or later.
+pub const BUDGET_GROWTH_BYTES_MAX: usize = 16 * MIB;
+
+/// The size of a link's QUIC receive window and send window since protocol version 5 (64 MiB). It
+/// leaves room for both budgets to grow.
+pub const LINK_WINDOW_BYTES_MAX: usize = LINK_WINDOW_BYTES + 2 * BUDGET_GROWTH_BYTES_MAX;
+
+/// The number of congestion windows to which a budget grows. Data that follows a lost packet stays
+/// in the budget until the packet has been retransmitted, which takes two or three round trips.
+pub const BUDGET_CONGESTION_WINDOWS: usize = 4;
+
+/// The round-trip time from which budgets grow (10 ms). On a shorter path, the initial Snapshot
+/// budget already allows more than 3 Gbit/s.
+pub const BUDGET_GROWTH_RTT_MIN: Duration = Duration::from_millis(10);
+
+/// Minimum interval between two checks of whether an exhausted budget should grow. Each check takes
+/// quinn's connection lock, which quinn holds while sending.
+pub const BUDGET_GROWTH_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Maximum bytes of incomplete frames buffered for one link (64 MiB). If a peer exceeds the limit,
+/// the link is closed with `OVERLOADED`.
 ///
-/// The limit is twice the link's flow control window, because a correct peer can have slightly more
-/// than one window in flight. That happens when a body is larger than the sender's limit on bytes
-/// in flight for its lane, because such a body is still sent.
+/// The limit is above the sum of the budgets that hold frames, because a body that is larger than
+/// its lane's budget is still sent.
 pub const UNFINISHED_BYTES_MAX: usize = 2 * LINK_WINDOW_BYTES;
 
-/// The receive window of a single stream (8 MiB). It is smaller than the window of the whole link,
+/// The receive window of a single stream (16 MiB). It is smaller than the window of the whole link,
 /// so that one unread stream cannot use up the flow control credit that the other streams need.
-pub const STREAM_WINDOW_BYTES: usize = 8 * MIB;
+pub const STREAM_WINDOW_BYTES: usize = 16 * MIB;
 
 /// The receive window across all streams before the peer is authenticated (64 KiB).
 pub const UNPROVEN_WINDOW_BYTES: usize = 64 * KIB;
 
-/// Maximum bytes of unacknowledged append requests on a link. At the limit, the Append lane stops
-/// taking requests from openraft until acknowledgements arrive.
+/// The initial limit on the bytes of unacknowledged append requests on a link. At the limit, the
+/// Append lane stops taking requests from openraft until acknowledgements arrive. On a long, fast
+/// path, the limit grows by up to [`BUDGET_GROWTH_BYTES_MAX`].
 ///
 /// A single append stream may use all but 256 KiB of this amount. The remainder lets other groups
 /// keep replicating while one group's follower is unresponsive.
@@ -91,9 +111,9 @@ pub const LARGE_CALLS_BYTES_MAX: usize = 7 * MIB;
 /// waiting for.
 pub const REPLY_BUDGET_BYTES: usize = 4 * MIB;
 
-/// Maximum bytes of snapshot data on a link that have been sent but not yet stored by the receiver
-/// (4 MiB). This allows 160 Mbit/s at a round-trip time of 200 ms. With 8 MiB, a snapshot's initial
-/// burst would fill the queue of a slow path for long enough to delay more than 1% of heartbeats.
+/// The initial limit on the bytes of snapshot data on a link that have been sent but not yet stored
+/// by the receiver (4 MiB). On a long, fast path, the limit grows by up to
+/// [`BUDGET_GROWTH_BYTES_MAX`].
 pub const SNAPSHOT_BUDGET_BYTES: usize = 4 * MIB;
 
 /// The number of bytes of a link's flow control window that are reserved for the Control lane. That
@@ -225,7 +245,7 @@ pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 // --- Snapshot lane ------------------------------------------------------------------------------
 
 /// Maximum number of concurrent snapshot transfers on a link, in each direction. Further transfers
-/// wait for a free slot until their stall timeout expires.
+/// wait for a free slot. The wait is bounded, because a stalled transfer times out.
 ///
 /// If the receiver has all of a snapshot's data and is still installing it after half of the stall
 /// timeout, the transfer gives up its slot.
@@ -396,6 +416,11 @@ const _: () = {
             + CONTROL_RESERVE_BYTES
             <= LINK_WINDOW_BYTES,
         "the lane budgets together must fit in the link window"
+    );
+    assert!(
+        APPEND_BUDGET_BYTES + BUDGET_GROWTH_BYTES_MAX + 3 * FRAME_BODY_BYTES_MAX
+            <= UNFINISHED_BYTES_MAX,
+        "a correct peer must stay below the limit on incomplete frames"
     );
     assert!(
         2 * FRAME_BODY_BYTES_MAX <= SESSION_BYTES_MAX,

@@ -33,5 +33,6 @@ mod snapshots;
 mod stable_line;
 mod tasks;
 mod upgrade;
+mod wan_paths;
 mod weaknesses;
 mod wrong;

@@ -14,6 +14,13 @@ pub const fn raft_wire_of(version: u16) -> u16 {
     version
 }
 
+/// Returns whether a link of this protocol version has the larger flow control window, which leaves
+/// room for lane budgets to grow.
+pub(crate) const fn has_large_window(version: u16) -> bool {
+    // Protocol rules T5, L9: the window was raised in version 5.
+    version >= 5
+}
+
 /// An inclusive range of protocol versions that a node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {

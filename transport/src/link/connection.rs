@@ -20,13 +20,14 @@ use crate::close::CloseCode;
 use crate::connection_state::{ConnectionEvent, Ending};
 use crate::error::LinkEnd;
 use crate::event::Event;
-use crate::frame::{Frame, Lane};
+use crate::frame::{Frame, Lane, has_large_window};
 use crate::limits::{
-    APPEND_BUDGET_BYTES, APPEND_STREAMS_MAX, CALL_BUDGET_BYTES, CONTROL_QUEUE_BYTES_MAX,
-    CONTROL_QUEUE_FRAMES_MAX, REPLY_BUDGET_BYTES, SNAPSHOT_BUDGET_BYTES, SNAPSHOT_STREAMS_MAX,
+    APPEND_BUDGET_BYTES, APPEND_STREAMS_MAX, BUDGET_CONGESTION_WINDOWS, BUDGET_GROWTH_RTT_MIN,
+    CALL_BUDGET_BYTES, CONTROL_QUEUE_BYTES_MAX, CONTROL_QUEUE_FRAMES_MAX, REPLY_BUDGET_BYTES,
+    SNAPSHOT_BUDGET_BYTES, SNAPSHOT_STREAMS_MAX,
 };
 use crate::link::failure::Failure;
-use crate::link::io::budget::Budget;
+use crate::link::io::budget::{Budget, Growth};
 use crate::link::io::call_queue::CallQueue;
 use crate::link::io::partial_frames::PartialFrames;
 use crate::link::io::stream::{FrameReader, write_frames};
@@ -45,6 +46,7 @@ pub(crate) struct Connection {
     pub(crate) control: CallQueue,
     pub(crate) calls: Calls,
     pub(crate) append_budget: Budget,
+    pub(crate) append_growth: Growth,
     pub(crate) append_streams: Arc<Semaphore>,
     pub(crate) call_budget: Budget,
     /// Limits the bytes of large replies in flight to the peer. This budget is separate from the
@@ -52,6 +54,7 @@ pub(crate) struct Connection {
     /// waiting for the peer.
     pub(crate) reply_budget: Budget,
     pub(crate) snapshot_budget: Budget,
+    pub(crate) snapshot_growth: Growth,
     pub(crate) snapshot_streams: Arc<Semaphore>,
     /// The number of bytes buffered for incomplete frames.
     pub(crate) partial_frames: Arc<PartialFrames>,
@@ -108,10 +111,12 @@ impl Connection {
             control: CallQueue::new(CONTROL_QUEUE_FRAMES_MAX, CONTROL_QUEUE_BYTES_MAX),
             calls: Calls::new(),
             append_budget: Budget::new(APPEND_BUDGET_BYTES),
+            append_growth: Growth::default(),
             append_streams: Arc::new(Semaphore::new(APPEND_STREAMS_MAX)),
             call_budget: Budget::new(CALL_BUDGET_BYTES),
             reply_budget: Budget::new(REPLY_BUDGET_BYTES),
             snapshot_budget: Budget::new(SNAPSHOT_BUDGET_BYTES),
+            snapshot_growth: Growth::default(),
             snapshot_streams: Arc::new(Semaphore::new(SNAPSHOT_STREAMS_MAX)),
             partial_frames: Arc::default(),
             in_flight: AtomicUsize::new(0),
@@ -135,10 +140,25 @@ impl Connection {
     }
 
     /// Returns the congestion window in bytes. The window in quinn's statistics is not usable,
-    /// because on a low-latency path the congestion controller reports a placeholder value to quinn
-    /// in order to disable pacing.
+    /// because the congestion controller adjusts the value that it reports to quinn in order to
+    /// control pacing.
     pub(crate) fn congestion_window(&self) -> u64 {
         self.quic.congestion_state().metrics().congestion_window
+    }
+
+    /// Grows a lane's budget to suit the path, if the budget has less than `needed` bytes left.
+    pub(crate) fn fit_budget(&self, budget: &Budget, growth: &Growth, needed: usize) {
+        // Protocol rule L9: budgets grow only if the peer's window has room for that.
+        if budget.left() >= needed || !has_large_window(self.handshake.version) {
+            return;
+        }
+        growth.apply(budget, || {
+            if self.quic.rtt() < BUDGET_GROWTH_RTT_MIN {
+                return 0;
+            }
+            let window = usize::try_from(self.congestion_window()).unwrap_or(usize::MAX);
+            window.saturating_mul(BUDGET_CONGESTION_WINDOWS)
+        });
     }
 
     // --- Streams ---------------------------------------------------------------------------------

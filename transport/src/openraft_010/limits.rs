@@ -75,8 +75,8 @@ pub const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_secs(60);
 /// far, which the receiver stores on disk with a partial snapshot.
 ///
 /// After the receiver restarts, the transfer resumes from the last valid checkpoint, so at most
-/// this many bytes are sent twice. 4 MiB is also the amount of data that can be in flight. Each
-/// hash takes 32 bytes, or 8 MiB in total for a 1 TiB snapshot.
+/// this many bytes are sent twice, in addition to the data that was in flight. Each hash takes 32
+/// bytes, or 8 MiB in total for a 1 TiB snapshot.
 pub const SNAPSHOT_MARK_BYTES: u64 = 4 << 20;
 
 /// Maximum number of snapshot requests that may wait for access to a group's partial snapshot.

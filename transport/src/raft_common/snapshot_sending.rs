@@ -159,8 +159,7 @@ where
             address: None,
             limit: self.stall_limit,
         };
-        let slot = timeout(self.stall_limit, self.client.handle.snapshot_slot()).await;
-        let _slot = slot.map_err(stalled)?;
+        let _slot = self.client.handle.snapshot_slot().await;
         let mut hashing = pin!(hash_prefix(source, offer.offset, self.stall_limit));
         loop {
             // Pause hashing until the response arrives, because an offer request that arrived after

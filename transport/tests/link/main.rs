@@ -499,32 +499,6 @@ async fn a_session_takes_as_many_requests_as_its_window_and_not_one_more() {
     assert!(futures_util::poll!(past.as_mut()).is_pending());
 }
 
-/// Protocol rule L9: a transfer beyond the link's concurrency limit waits, and fails at its stall
-/// timeout.
-#[tokio::test]
-async fn transfers_of_a_link_are_bounded() {
-    let pair = pair().await;
-    let peer = pair.one.peer(id(2));
-    let send = |limit| {
-        let request = Request::new(GROUP, 3, Bytes::new());
-        Box::pin(peer.snapshot_stream(request, 1 << 30, tokio::io::repeat(0), limit))
-    };
-    let running = async {
-        let all = (0..SNAPSHOT_STREAMS_MAX).map(|_| send(LIMIT));
-        futures_util::future::select_all(all).await.0
-    };
-    let past = async {
-        // Let the other transfers take their slots first.
-        tokio::task::yield_now().await;
-        send(Duration::from_millis(200)).await
-    };
-    tokio::select! {
-        biased;
-        ended = running => panic!("a transfer that nobody reads has ended: {ended:?}"),
-        waited = past => assert!(matches!(waited, Err(CallError::Timeout { .. })), "{waited:?}"),
-    }
-}
-
 /// A peer that does not read its snapshots delays only its own transfers.
 #[tokio::test]
 async fn transfers_waiting_for_a_link_hold_no_node_slot() {

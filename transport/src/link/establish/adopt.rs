@@ -95,7 +95,7 @@ pub(crate) fn adopt(
     });
     // From here on, `watch_end` cleans up the connection even if the handshake fails.
     drop(local.spawn(watch_end(Arc::clone(&link), end_calls)));
-    open_windows(&link.quic, dialled);
+    open_windows(&link.quic, dialled, screened.version);
     local.meet_version(peer.id(), screened.version);
     local.remember_incarnation(introduction);
     peer.act(actions);

@@ -5,10 +5,13 @@
 //! them once the receiving application has consumed them. A lane that has used up its budget stops
 //! writing, which leaves the rest of the window to the other lanes.
 //!
-//! The budgets of all lanes add up to the size of the send window and of the peer's receive window,
-//! as `limits.rs` asserts. Append acknowledgements do not count against any budget. Call replies of
-//! up to 4 KiB are also exempt, and total at most 4 MiB for 1,024 calls in flight. A body that is
-//! larger than the whole budget acquires the whole budget and is sent alone.
+//! The budgets of all lanes fit in the send window and in the peer's receive window, as `limits.rs`
+//! asserts. Append acknowledgements do not count against any budget. Call replies of up to 4 KiB
+//! are also exempt, and total at most 4 MiB for 1,024 calls in flight. A body that is larger than
+//! the initial budget counts as the initial budget, so that it can still be sent.
+//!
+//! The Append and Snapshot budgets grow with the path's capacity. Like TCP's buffers, they never
+//! shrink while the connection lasts.
 //!
 //! Replies have a separate budget, because a call holds its part of the call budget until its reply
 //! arrives. With a shared budget, two nodes sending large calls to each other would block each
@@ -16,12 +19,15 @@
 //!
 //! Waiting tasks are served in FIFO order, so that small bodies cannot starve a large body.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 
+use crate::limits::{BUDGET_GROWTH_BYTES_MAX, BUDGET_GROWTH_INTERVAL};
 use crate::link::io::last_progress::LastProgress;
+use crate::link::lock::lock;
 
 /// A limit on the bytes in flight on a lane.
 #[derive(Clone, Debug)]
@@ -45,7 +51,7 @@ impl Budget {
         }
     }
 
-    /// Returns the size of the budget in bytes.
+    /// Returns the initial size of the budget in bytes.
     pub(crate) const fn total(&self) -> usize {
         self.total as usize
     }
@@ -120,6 +126,28 @@ impl Budget {
     }
 }
 
+/// The growth of one lane's [`Budget`].
+#[derive(Debug, Default)]
+pub(crate) struct Growth {
+    /// The bytes added so far, and the time of the last check.
+    state: Mutex<(usize, Option<Instant>)>,
+}
+
+impl Growth {
+    /// Grows `budget` to the size that `wanted` returns, by at most [`BUDGET_GROWTH_BYTES_MAX`] in
+    /// total. Does nothing if the last call was less than [`BUDGET_GROWTH_INTERVAL`] ago.
+    pub(crate) fn apply(&self, budget: &Budget, wanted: impl FnOnce() -> usize) {
+        let (added, checked) = &mut *lock(&self.state);
+        if checked.is_some_and(|checked| checked.elapsed() < BUDGET_GROWTH_INTERVAL) {
+            return;
+        }
+        let growth = wanted().saturating_sub(budget.total());
+        let growth = growth.clamp(*added, BUDGET_GROWTH_BYTES_MAX);
+        budget.left.add_permits(growth - *added);
+        (*added, *checked) = (growth, Some(Instant::now()));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,6 +166,18 @@ mod tests {
         assert!(budget.try_borrow(11).is_some(), "the whole budget");
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn budget_grows_up_to_the_limit_and_never_shrinks() {
+        let (budget, growth) = (Budget::new(10), Growth::default());
+        let most = 10 + BUDGET_GROWTH_BYTES_MAX;
+        for (wanted, size) in [(5, 10), (30, 30), (20, 30), (most, most), (most + 1, most)] {
+            growth.apply(&budget, || wanted);
+            assert_eq!(budget.left(), size);
+            growth.apply(&budget, || panic!("checked again too soon"));
+            tokio::time::advance(BUDGET_GROWTH_INTERVAL).await;
+        }
+    }
+
     #[test]
     fn a_body_over_the_whole_budget_passes_alone() {
         let budget = Budget::new(10);
@@ -152,7 +192,7 @@ mod tests {
         let (limit, ms) = (Duration::from_secs(5), Duration::from_millis(1));
         let budget = Budget::new(10);
         let held = budget.take(10).await;
-        let start = tokio::time::Instant::now();
+        let start = Instant::now();
         let moving = async {
             for _ in 0..4 {
                 tokio::time::sleep(limit - ms).await;

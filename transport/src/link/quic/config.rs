@@ -18,13 +18,14 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::rustls::pki_types::CertificateDer;
 
 use crate::config::{Congestion, TransportConfig};
+use crate::frame::has_large_window;
 use crate::incarnation::Incarnation;
 use crate::limits::{
-    LINK_WINDOW_BYTES, RESET_INTERVAL, STREAM_WINDOW_BYTES, STREAMS_GRANTED_FIRST, STREAMS_MAX,
-    UNPROVEN_WINDOW_BYTES,
+    LINK_WINDOW_BYTES, LINK_WINDOW_BYTES_MAX, RESET_INTERVAL, STREAM_WINDOW_BYTES,
+    STREAMS_GRANTED_FIRST, STREAMS_MAX, UNPROVEN_WINDOW_BYTES,
 };
 use crate::link::establish::place::{PlacedTls, TakenPlace};
-use crate::link::quic::congestion::BoundedCubic;
+use crate::link::quic::congestion::AdaptiveFactory;
 
 /// The maximum bytes of Initial packets that quinn buffers for one handshake. A ClientHello with a
 /// post-quantum key share takes two datagrams, so 64 KiB leaves room for retransmissions.
@@ -50,10 +51,15 @@ pub(crate) fn peer_certificate(
 }
 
 /// Raises the stream and window limits once the peer is authenticated.
-pub(crate) fn open_windows(quic: &quinn::Connection, dialled: bool) {
+pub(crate) fn open_windows(quic: &quinn::Connection, dialled: bool, version: u16) {
     // Protocol rule T5: the limits for an authenticated peer.
     grant_streams(quic, dialled, STREAMS_GRANTED_FIRST);
-    quic.set_receive_window(varint(LINK_WINDOW_BYTES));
+    let window = match has_large_window(version) {
+        true => LINK_WINDOW_BYTES_MAX,
+        false => LINK_WINDOW_BYTES,
+    };
+    quic.set_receive_window(varint(window));
+    quic.set_send_window(window as u64);
 }
 
 /// Sets the number of streams that an authenticated peer may have open. The Control stream, which
@@ -114,7 +120,12 @@ impl<E: std::error::Error> From<E> for QuicSetupError {
 /// The number of packets that may be received before an acknowledgement is sent immediately instead
 /// of being delayed. Sending acknowledgements costs CPU time, and with quinn's default of 2, small
 /// calls need up to a third more CPU time.
-const UNACKNOWLEDGED_PACKETS_MAX: u32 = 10;
+pub(super) const UNACKNOWLEDGED_PACKETS_MAX: u32 = 10;
+
+/// The number of later packets whose acknowledgement marks a packet as lost. It is so high that only
+/// time decides: a packet is lost if it is an eighth of a round trip late. With quinn's default of
+/// 3, a packet that is 3 ms late counts as lost at any rate above 12 Mbit/s.
+const REORDERED_PACKETS_MAX: u32 = u32::MAX;
 
 fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConfig> {
     let mut transport = quinn::TransportConfig::default();
@@ -133,6 +144,7 @@ fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConf
         .max_idle_timeout(Some(idle.into()))
         .keep_alive_interval(Some(config.keep_alive))
         .initial_rtt(config.initial_rtt)
+        .packet_threshold(REORDERED_PACKETS_MAX)
         .allow_spin(false);
     let mut discovery = quinn::MtuDiscoveryConfig::default();
     discovery.upper_bound(config.datagram_bytes_max);
@@ -141,9 +153,10 @@ fn transport(config: &TransportConfig, streams: u32) -> Arc<quinn::TransportConf
     acknowledging.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_PACKETS_MAX));
     transport.ack_frequency_config(Some(acknowledging));
     match config.congestion {
-        Congestion::Cubic => {
-            let cubic = BoundedCubic::new(config.initial_window_bytes);
-            transport.congestion_controller_factory(Arc::new(cubic));
+        #[expect(deprecated, reason = "the former name must keep working")]
+        Congestion::Adaptive | Congestion::Cubic => {
+            let initial_window = config.initial_window_bytes;
+            transport.congestion_controller_factory(Arc::new(AdaptiveFactory { initial_window }));
         }
         Congestion::Bbr => {
             let mut bbr = quinn::congestion::BbrConfig::default();

@@ -265,6 +265,7 @@ impl AppendStreamSender {
         let (session, limit) = (&self.session, self.session.stall_limit);
         let taken = async {
             let own = session.wait(self.own_budget.take(size)).await?;
+            link.fit_budget(&link.append_budget, &link.append_growth, size);
             let lane = link.append_budget.take_while_moving(size, limit).await;
             let lane = lane.ok_or_else(|| session.failed(Failure::Timeout))?;
             Ok([own, lane])

@@ -123,7 +123,8 @@ pub(crate) async fn snapshot_stream(
 ) -> Result<Bytes, Failure> {
     link.counters().called(Lane::Snapshot);
     // Acquire the node-wide permit last, so that a transfer waiting for a stalled link does not
-    // block transfers on other links.
+    // block transfers on other links. The wait has no timeout, because the transfers that hold the
+    // slots have their own.
     let slots = async {
         (
             Arc::clone(&link.snapshot_streams).acquire_owned().await,
@@ -135,7 +136,7 @@ pub(crate) async fn snapshot_stream(
     let late = |_| Failure::Timeout;
     let permits = tokio::select! {
         biased;
-        slots = timeout(stall_limit, slots) => slots.map_err(late)?,
+        slots = slots => slots,
         error = link.quic.closed() => return Err(link.cut(&error)),
     };
     let opened = timeout(stall_limit, link.quic.open_bi()).await;
@@ -217,6 +218,7 @@ async fn write_all(
         let chunk = given.split_to(given.len().min(rate.piece()));
         let size = chunk.len();
         left -= size as u64;
+        link.fit_budget(&flow.budget, &link.snapshot_growth, size);
         // Keep waiting for the budget as long as any transfer makes progress. Waiting for this
         // node's own rate limit never times out.
         let share = flow.budget.take_while_moving(size, stall_limit).await;
@@ -274,9 +276,9 @@ async fn read_answer(
 ///
 /// `permits` are the transfer's slots under the limits on concurrent snapshots. They are released
 /// early if the peer is still installing the snapshot after half of `stall_limit`. Otherwise, a
-/// peer with a hung state machine would hold the slots forever by reporting progress, and waiting
-/// transfers would time out after `stall_limit`. The slots are not released sooner, because they
-/// also limit how many snapshots a peer has received but not installed.
+/// peer with a hung state machine would hold the slots forever by reporting progress. The slots
+/// are not released sooner, because they also limit how many snapshots a peer has received but not
+/// installed.
 async fn watch_progress(flow: &Flow, stall_limit: Duration, permits: impl Send) -> Failure {
     let (mut permits, mut changes) = (Some(permits), flow.state.subscribe());
     loop {

@@ -1,14 +1,28 @@
 //! Congestion control, which limits the bytes in flight on a link.
 //!
-//! Data in flight delays everything sent after it, regardless of priority, because quinn can only
-//! reorder data that it has not sent yet. The `window_cap` module therefore caps CUBIC's window at
-//! slightly more than the path's bandwidth-delay product. The `bounded` module also keeps the
-//! window at or above its initial size while fewer than 1 packet in 17 is lost.
+//! A link must fill a path that loses packets at random, keep the path's queue short so that
+//! heartbeats do not wait behind bulk data, and still get its share next to TCP. quinn's CUBIC
+//! meets only the last goal. quinn's BBR never lowers its bandwidth estimate, so it overflows the
+//! queue and starves TCP. The controller in this module works in three phases:
+//!
+//! 1. **Slow start** doubles the window until the round trip rises.
+//! 2. **Tracking** sets the window to the measured bandwidth times the base round-trip time, plus a
+//!    few milliseconds of queue. While there is no queue, the window probes for more bandwidth.
+//!    Loss is ignored unless it exceeds about 6%.
+//! 3. **Competing** begins if a long queue remains although the window leaves no room for one. Other
+//!    senders must be filling that queue, so the window follows CUBIC until the queue is gone.
+//!
+//! Every three seconds, a busy sender *drains* its own packets from the queue for one round trip.
+//! The delay that remains shows whether other senders are still there, or whether the route has
+//! become longer.
 //!
 //! Packets are not paced at round-trip times below 2 ms, because quinn's timers are too coarse for
 //! such paths.
 
-mod bounded;
-mod window_cap;
+mod controller;
+mod cubic;
+mod delivery_rate;
+mod path;
+mod window;
 
-pub(crate) use bounded::BoundedCubic;
+pub(crate) use controller::AdaptiveFactory;

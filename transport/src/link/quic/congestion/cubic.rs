@@ -1,0 +1,95 @@
+//! The window of a link that shares a queue with loss-based senders. It follows CUBIC (RFC 9438),
+//! so that the link gets about the same share as a TCP connection.
+//!
+//! quinn's CUBIC cannot take over from another controller, because it always begins in slow start.
+
+use std::time::Instant;
+
+/// The factor by which a loss reduces the window (RFC 9438, 4.6).
+const BETA: f64 = 0.7;
+
+/// The scale of the cubic function, in packets per second cubed (RFC 9438, 5.1).
+const C: f64 = 0.4;
+
+/// The minimum growth in packets per round trip, which matches Reno (RFC 9438, 4.3).
+const ALPHA: f64 = 3.0 * (1.0 - BETA) / (1.0 + BETA);
+
+/// The maximum factor by which the window grows in one round trip.
+const GROWTH_MAX: f64 = 1.25;
+
+/// A CUBIC congestion window, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cubic {
+    window: f64,
+    /// The window before the last reduction, at which the cubic function is flat.
+    plateau: f64,
+    /// The window after the last reduction.
+    reduced: f64,
+    reduced_at: Instant,
+}
+
+impl Cubic {
+    pub(super) const fn new(now: Instant, window: u64) -> Self {
+        let window = window as f64;
+        Self {
+            window,
+            plateau: window,
+            reduced: window,
+            reduced_at: now,
+        }
+    }
+
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "fractions of a byte do not matter"
+    )]
+    pub(super) const fn window(&self) -> u64 {
+        self.window as u64
+    }
+
+    /// Grows the window after a round trip in which the sender used all of it. With `slow_start`,
+    /// the window grows as fast as is allowed.
+    pub(super) fn grow(&mut self, now: Instant, packet_bytes: u64, slow_start: bool) {
+        let packet = packet_bytes as f64;
+        let until_plateau = ((self.plateau - self.reduced) / packet / C).cbrt();
+        let elapsed = now.saturating_duration_since(self.reduced_at).as_secs_f64();
+        let cubic = self.plateau + C * (elapsed - until_plateau).powi(3) * packet;
+        let wanted = if slow_start { f64::MAX } else { cubic };
+        let wanted = wanted.max(self.window + ALPHA * packet);
+        self.window = wanted.min(self.window * GROWTH_MAX);
+    }
+
+    /// Reduces the window, but not below `window_min`, because a packet sent at `sent` was lost.
+    /// Returns `false` and does nothing if the packet was sent before the previous reduction.
+    pub(super) fn reduce(&mut self, now: Instant, sent: Instant, window_min: u64) -> bool {
+        if sent <= self.reduced_at {
+            return false;
+        }
+        self.plateau = self.window;
+        self.window = (self.window * BETA).max(window_min as f64).min(self.window);
+        (self.reduced, self.reduced_at) = (self.window, now);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn window_drops_once_per_round_trip_and_returns_to_its_plateau() {
+        let start = tokio::time::Instant::now().into_std();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut cubic = Cubic::new(start, 1_000_000);
+        assert!(cubic.reduce(at(200), at(100), 0));
+        assert!(!cubic.reduce(at(250), at(150), 0));
+        assert_eq!(cubic.window(), 700_000);
+        // The cube root of 300 packets / 0.4 is 9.09 s.
+        for round in 1..=30 {
+            cubic.grow(at(200 + round * 303), 1_000, false);
+        }
+        assert!((999_000..1_005_000).contains(&cubic.window()), "{cubic:?}");
+    }
+}
