@@ -53,7 +53,10 @@ pub enum BackupError {
         reason: String,
     },
     /// The node that was writing the backup failed before it had finished.
-    #[error("the backup is incomplete, because the node that wrote it failed: {}", reason.escape_debug())]
+    #[error(
+        "the backup is incomplete, because the node that wrote it failed: {}",
+        reason.escape_debug()
+    )]
     Incomplete {
         /// That node's error message.
         reason: String,

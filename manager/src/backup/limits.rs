@@ -10,8 +10,8 @@ pub(super) const CHUNK_BYTES_MAX: usize = 128 << 10;
 /// transport can replicate.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 128 << 20;
 
-/// The number of bytes that are read from a snapshot at a time. A snapshot on another node takes one
-/// round trip per read.
+/// The number of bytes that are read from a snapshot at a time. A snapshot on another node takes
+/// one round trip per read.
 pub(super) const READ_BYTES: u64 = 1 << 20;
 
 /// How long a backup waits for a group's leader. This is enough for an election on a slow network.

@@ -199,8 +199,8 @@ pub trait GroupOperations: Any + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Returns [`OperationError::Timeout`] or [`OperationError::Failed`]. The default implementation
-    /// always fails.
+    /// Returns [`OperationError::Timeout`] or [`OperationError::Failed`]. The default
+    /// implementation always fails.
     ///
     /// # Cancel safety
     ///

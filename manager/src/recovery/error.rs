@@ -49,7 +49,8 @@ pub enum RecoveryError {
         /// The reason why the file does not fit.
         reason: String,
     },
-    /// An earlier restore or recovery of this node used other files, and the node has not run since.
+    /// An earlier restore or recovery of this node used other files, and the node has not run
+    /// since.
     #[error("node {node} was last prepared with {earlier}; run that operation again")]
     OtherOperation {
         /// This node's ID.

@@ -49,8 +49,9 @@ impl StoppedNode {
     /// `directory` is the directory of the node's
     /// [incarnation](quicraft_transport::Incarnation::persisted). `meta` and `group` are the values
     /// that the application would pass to
-    /// [`initialize_cluster`](crate::RaftManager::initialize_cluster). `open` is called at most once
-    /// for each other group, and must return empty storage for a group that the node does not have.
+    /// [`initialize_cluster`](crate::RaftManager::initialize_cluster). `open` is called at most
+    /// once for each other group, and must return empty storage for a group that the node does not
+    /// have.
     ///
     /// Opening a group replays its committed entries, as a normal start does. The methods of this
     /// module briefly block on the small files in `directory`.
@@ -95,14 +96,14 @@ impl StoppedNode {
     }
 
     /// Writes this node's snapshots and logs to `output`, for use in a
-    /// [recovery](super::Recovery::from_survivors) on another node. `cluster` is the cluster's name.
-    /// The node's data is not changed, so the node can still start in its old cluster.
+    /// [recovery](super::Recovery::from_survivors) on another node. `cluster` is the cluster's
+    /// name. The node's data is not changed, so the node can still start in its old cluster.
     ///
     /// # Errors
     ///
     /// Returns [`RecoveryError::NoData`] if the node is not in a cluster,
-    /// [`RecoveryError::OtherOperation`] if it is being restored or recovered itself, or the error of
-    /// the storage or the output.
+    /// [`RecoveryError::OtherOperation`] if it is being restored or recovered itself, or the error
+    /// of the storage or the output.
     ///
     /// # Cancel safety
     ///

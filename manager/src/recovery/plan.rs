@@ -62,15 +62,15 @@ impl Recovery {
         })
     }
 
-    /// Prepares to turn the surviving nodes of a cluster into a new cluster. Stop all survivors, and
-    /// recover only one of them. `spec` is that node's usual configuration.
+    /// Prepares to turn the surviving nodes of a cluster into a new cluster. Stop all survivors,
+    /// and recover only one of them. `spec` is that node's usual configuration.
     ///
     /// `files` holds an [export](StoppedNode::export) of each other survivor. It may also hold
     /// online backups of the same cluster, for groups of which no survivor has a recent copy.
     ///
     /// Every other node counts as lost, and is removed. The other survivors keep their IDs and
-    /// roles, but must start with empty storage. They rejoin by themselves if `spec` lists them, and
-    /// otherwise through [`add_node`](crate::RaftManager::add_node).
+    /// roles, but must start with empty storage. They rejoin by themselves if `spec` lists them,
+    /// and otherwise through [`add_node`](crate::RaftManager::add_node).
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Computes the state of the new cluster from the state of the old one. This module does no I/O.
 //!
-//! The result is the state that a cluster has during its bootstrap: one member, and other nodes that
-//! are still joining. The usual formation code then adds those nodes to their groups.
+//! The result is the state that a cluster has during its bootstrap: one member, and other nodes
+//! that are still joining. The usual formation code then adds those nodes to their groups.
 
 use std::collections::BTreeSet;
 
@@ -82,8 +82,8 @@ pub(super) fn recovered(
     Ok(led_by(spec.me, state))
 }
 
-/// Makes `me` a voter and the bootstrap node of every group, and unassigns the nodes that are not in
-/// the cluster.
+/// Makes `me` a voter and the bootstrap node of every group, and unassigns the nodes that are not
+/// in the cluster.
 fn led_by(me: u64, mut state: MetaState) -> MetaState {
     let admitted: BTreeSet<_> = state.admitted().map(|it| it.record.node).collect();
     for group in state.groups.values_mut() {

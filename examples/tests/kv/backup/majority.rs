@@ -8,8 +8,8 @@ use super::nodes::{Node, Site, addresses, copy, fails, start_all, succeeds};
 /// Runs a cluster under load, and kills node 3, then node 1, and then node 2. Returns the nodes and
 /// all acknowledged keys.
 ///
-/// Node 2 has every key, because the last commits needed it. Node 3 is so far behind that the others
-/// have purged the entries that it lacks.
+/// Node 2 has every key, because the last commits needed it. Node 3 is so far behind that the
+/// others have purged the entries that it lacks.
 async fn destroyed(site: &mut Site) -> ([Node; 3], Vec<String>) {
     let mut nodes = site.cluster([1, 2, 3]);
     for node in &mut nodes {
@@ -27,8 +27,9 @@ async fn destroyed(site: &mut Site) -> ([Node; 3], Vec<String>) {
     (nodes, load.finish().await.0)
 }
 
-/// For each step of the recovery of `node`, starts from the node's original data, kills the recovery
-/// after that step, runs it again, and checks the keys. Leaves the node's original data in place.
+/// For each step of the recovery of `node`, starts from the node's original data, kills the
+/// recovery after that step, runs it again, and checks the keys. Leaves the node's original data in
+/// place.
 async fn kill_at_each_step(site: &Site, node: &mut Node, recover: &[&str], keys: &[String]) -> u32 {
     let original = site.path("original");
     copy(&node.data, &original).await;

@@ -39,8 +39,8 @@ fn script(page: &str) -> String {
     script
 }
 
-/// Reserves the 100 ports that start with three digits, and returns those digits. They are below the
-/// ephemeral ports and above the ports of other tests. The listener holds the reservation.
+/// Reserves the 100 ports that start with three digits, and returns those digits. They are below
+/// the ephemeral ports and above the ports of other tests. The listener holds the reservation.
 fn reserve_ports() -> (u16, TcpListener) {
     let mut reserved = (300..327).filter_map(|digits| {
         let listener = TcpListener::bind(("127.0.0.1", digits * 100)).ok()?;
