@@ -28,6 +28,8 @@ use crate::kv::Version;
 /// How long the manager of a crashed node keeps running. By then everything it had started has
 /// failed, and any side effects would be visible.
 const LEFTOVER_LIFETIME: Duration = Duration::from_secs(1);
+/// The average number of ticks between two flushes of the meta state, which is about 15 s.
+const FLUSH_TICKS: u32 = 200;
 /// The capacity of the queue of power failures. Each incarnation fails at most once.
 const FAILURES_MAX: usize = 64;
 
@@ -131,9 +133,15 @@ impl Cluster {
         std::mem::take(&mut *self.problems.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Advances the wall clocks to the current virtual time.
-    pub fn tick(&self) {
+    /// Advances the wall clocks to the current virtual time. Now and then, a node also flushes its
+    /// meta state.
+    pub fn tick(&mut self) {
         self.clocks.follow();
+        for node in self.nodes.values() {
+            if self.rng.random_ratio(1, FLUSH_TICKS) {
+                node.storage.flush_meta();
+            }
+        }
     }
 
     /// Skews the wall clock of `node` by `seconds`.

@@ -99,6 +99,8 @@ pub(super) struct Opener {
     pub(super) raft: Arc<Config>,
     pub(super) storage: Storage,
     pub(super) version: Version,
+    /// Whether the meta group's log hides its committed log ID.
+    pub(super) hides_committed: bool,
     pub(super) opened: Opened,
 }
 
@@ -111,7 +113,8 @@ impl Opener {
         disk: GroupDisk,
     ) -> Result<(), FactoryError> {
         let log = self.storage.log::<MetaTypes>(META)?;
-        let log = ObservedLog::open(log, disk, |entry| hashed(&format!("{entry:?}"))).await?;
+        let mut log = ObservedLog::open(log, disk, |entry| hashed(&format!("{entry:?}"))).await?;
+        log.hides_committed = self.hides_committed;
         let (raft, machine) = (Arc::clone(&self.raft), self.storage.meta.clone());
         let meta = machine.meta().clone();
         let group = GroupSpec::new(

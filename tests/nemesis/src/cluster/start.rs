@@ -120,6 +120,7 @@ impl Cluster {
             raft: Arc::new(state.preset().raft()),
             storage: storage.clone(),
             version: state.version,
+            hides_committed: self.rng.random_ratio(3, 4),
             opened: Opened::default(),
         };
         let mut node = Node {

@@ -41,6 +41,8 @@ pub struct Image {
     pub(super) files: Arc<Simulated>,
     pub(super) snapshots: Snapshots,
     pub(super) meta: MetaMachine,
+    /// An earlier state of `meta`, which the application has flushed to its disk.
+    pub(super) flushed_meta: MetaMachine,
     /// Whether the application has created its own files, which shows that there must be a log.
     pub(super) is_used: bool,
 }
@@ -53,18 +55,21 @@ impl Image {
             files: Arc::new(self.files.crash(Crash::Process, 0)),
             snapshots: self.snapshots.clone(),
             meta: self.meta.copy(),
+            flushed_meta: self.flushed_meta.copy(),
             is_used: self.is_used,
         }
     }
 
-    /// Resets the state machine of the meta group to its last snapshot, as a restart does to a
-    /// state machine that is kept in memory.
+    /// Resets the state machine of the meta group to its last flush or its last snapshot, whichever
+    /// is newer. A crash does that to a state machine that does not sync every entry.
     pub fn rewind_meta(&mut self) {
-        let mut former = std::mem::take(&mut self.meta);
+        let mut former = std::mem::replace(&mut self.meta, self.flushed_meta.copy());
         let rewind = async {
             match former.get_current_snapshot().await? {
-                Some(it) => self.meta.install_snapshot(&it.meta, it.snapshot).await,
-                None => Ok(()),
+                Some(it) if it.meta.last_log_id >= self.meta.applied_id() => {
+                    self.meta.install_snapshot(&it.meta, it.snapshot).await
+                }
+                _ => Ok(()),
             }
         };
         let rewound = rewind.now_or_never();

@@ -19,6 +19,9 @@ pub struct ObservedLog<C: RaftTypeConfig> {
     log: GroupLog<C>,
     disk: GroupDisk,
     hash: fn(&EntryOf<C>) -> u64,
+    /// Whether the log hides its committed log ID, which openraft does not require a log to store.
+    /// A state machine that went back then stays behind until the node hears from a leader.
+    pub hides_committed: bool,
 }
 
 impl<C> ObservedLog<C>
@@ -40,7 +43,12 @@ where
         let mut reader = log.get_log_reader().await;
         let vote = reader.read_vote().await?;
         let entries = reader.try_get_log_entries(..).await?;
-        let log = Self { log, disk, hash };
+        let log = Self {
+            log,
+            disk,
+            hash,
+            hides_committed: false,
+        };
         log.record(&entries);
         let mut seen = lock(&log.disk.seen);
         (seen.vote, seen.synced_vote) = (vote, vote);
@@ -90,7 +98,8 @@ where
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        self.log.read_committed().await
+        let committed = self.log.read_committed().await?;
+        Ok(committed.filter(|_| !self.hides_committed))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> io::Result<()>

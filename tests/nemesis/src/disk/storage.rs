@@ -43,6 +43,7 @@ pub struct Storage {
     pub power: Power,
     /// The state machine of the meta group.
     pub meta: MetaMachine,
+    flushed_meta: Arc<Mutex<MetaMachine>>,
     store: LogStore,
     files: Arc<Simulated>,
     supply: Supply,
@@ -73,6 +74,7 @@ impl Storage {
         let task = tokio::spawn(write_batches(Arc::clone(&writer), power.clone()));
         Ok(Self {
             power,
+            flushed_meta: Arc::new(Mutex::new(image.meta.copy())),
             meta: image.meta,
             store,
             files: image.files,
@@ -122,6 +124,11 @@ impl Storage {
         failure.filter(|_| self.power.is_on())
     }
 
+    /// Makes the current state of the meta group durable. See [`Image::rewind_meta`].
+    pub fn flush_meta(&self) {
+        *lock(&self.flushed_meta) = self.meta.copy();
+    }
+
     /// Flips a bit in a recent record while the store is running.
     pub fn flip_bit(&self, rng: &mut SmallRng) {
         FileDamage::RecentBitFlip.apply(&self.files, rng);
@@ -151,6 +158,7 @@ impl Storage {
             files: Arc::new(self.files.crash(crash, seed)),
             snapshots: lock(&self.snapshots).clone(),
             meta: self.meta.copy(),
+            flushed_meta: lock(&self.flushed_meta).copy(),
             is_used: true,
         }
     }

@@ -64,6 +64,7 @@ impl Simulation {
             return report(&trace, observer, None);
         }
         trace.record("formed");
+        cluster.nodes().for_each(|node| node.storage.flush_meta());
         let pace = match self.spec.kind {
             Kind::Whole => Pace::CALM,
             _ => Pace::BUSY,

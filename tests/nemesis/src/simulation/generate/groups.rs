@@ -72,6 +72,26 @@ impl Generator {
         }
     }
 
+    /// Swaps node 2 for a new node while node 3 is cut off, and then restarts node 2 where it can
+    /// reach only node 3. The two were a majority once, but must not elect a leader.
+    pub(super) fn remove_behind_partition(&mut self) {
+        let (removed, lagging) = (2, 3);
+        self.now += Duration::from_secs(2);
+        self.step(Duration::ZERO, Step::Drain(lagging));
+        self.now += Duration::from_millis(300);
+        self.add_node();
+        self.step(Duration::from_secs(2), Step::Remove(removed));
+        let (restart, end) = (Duration::from_secs(5), Duration::from_secs(12));
+        self.cut_off(lagging, removed, Duration::ZERO, restart);
+        for other in (1..=self.nodes + self.added).filter(|it| ![removed, lagging].contains(it)) {
+            self.cut_off(lagging, other, Duration::ZERO, end);
+            self.cut_off(removed, other, restart, end);
+        }
+        let tail = self.tail();
+        self.step(restart, Step::Restart(removed, tail));
+        self.now += end;
+    }
+
     /// Removes the last node from some groups and later adds it back, if three other voters remain.
     pub(super) fn spare_voter_leaves(&mut self) {
         if self.nodes > 3 {

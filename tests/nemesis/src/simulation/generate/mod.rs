@@ -74,6 +74,10 @@ impl Schedule {
             generator.zone_preferences(spec.lasts());
         }
         generator.close_fault();
+        if spec.kind == Kind::Moves && seed % 20 == 11 {
+            generator.remove_behind_partition();
+            generator.close_fault();
+        }
         while generator.now < spec.lasts() {
             generator.fault();
             let ended = generator.close_fault();
