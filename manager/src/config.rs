@@ -119,6 +119,33 @@ pub struct RaftManagerConfig {
     /// Defaults to 450 ms, so a failover on a local network takes about half a second. Raise it if
     /// processes may be paused for longer than 300 ms. Nodes may have different values.
     pub failure_timeout_min: Duration,
+    /// How long a group may go without evidence of a quorum, or this node may lag behind a group's
+    /// leader, before the node is [not ready](crate::health::Health::is_ready).
+    ///
+    /// Defaults to 3.5 s, so that a failure is reported within 5 s. While a majority of the group's
+    /// voters responds, twice the time after which a leader counts as dead is added to allow for an
+    /// election.
+    pub health_grace: Duration,
+    /// How long an operation on a [watched disk](crate::RaftManager::watch_disk) may take before
+    /// the node is not ready and transfers its leaderships. The operation itself continues.
+    /// Defaults to 4 s.
+    pub disk_deadline: Duration,
+    /// The free space in bytes below which a [watched disk](crate::RaftManager::watch_disk) refuses
+    /// new data. Writes resume once an eighth more is free. Zero disables the reserve.
+    ///
+    /// Defaults to `None`, which reserves 1 GiB, or a third of a disk that is smaller than 3 GiB.
+    pub disk_reserve_bytes: Option<u64>,
+    /// The size in bytes of a group's new log entries at which the group builds a snapshot, unless
+    /// its snapshot policy is `Never`. Of the entries that a snapshot covers, at most a quarter of
+    /// this size is kept. Defaults to 64 MiB.
+    ///
+    /// This applies to groups that are started with
+    /// [`GroupSpec::with_log_sizes`](crate::GroupSpec::with_log_sizes), in addition to openraft's
+    /// limits on the number of entries.
+    pub log_bytes_max: u64,
+    /// Like [`catch_up_entries_max`](Self::catch_up_entries_max), but in bytes, for groups that
+    /// report their log sizes. Defaults to 1 GiB.
+    pub catch_up_bytes_max: u64,
 }
 
 impl Default for RaftManagerConfig {
@@ -143,6 +170,11 @@ impl Default for RaftManagerConfig {
             stagger_elections: true,
             timing: Timing::Fixed,
             failure_timeout_min: Duration::from_millis(450),
+            health_grace: Duration::from_millis(3_500),
+            disk_deadline: Duration::from_secs(4),
+            disk_reserve_bytes: None,
+            log_bytes_max: 64 << 20,
+            catch_up_bytes_max: 1 << 30,
         }
     }
 }
@@ -229,6 +261,8 @@ impl RaftManagerConfig {
             ("drain_timeout", self.drain_timeout),
             ("candidate_silence_max", self.candidate_silence_max),
             ("failure_timeout_min", self.failure_timeout_min),
+            ("health_grace", self.health_grace),
+            ("disk_deadline", self.disk_deadline),
         ];
         for (setting, time) in times {
             // These may be zero. `retry_max` is checked against `retry_min` below.
@@ -244,6 +278,10 @@ impl RaftManagerConfig {
                     limit,
                 });
             }
+        }
+        if self.log_bytes_max == 0 {
+            let setting = "log_bytes_max";
+            return Err(InvalidConfig::Zero { setting });
         }
         if self.retry_min > self.retry_max {
             return Err(InvalidConfig::Retry {
@@ -280,6 +318,11 @@ mod tests {
         assert_eq!(config.drain_timeout, Duration::from_secs(5));
         assert_eq!(config.candidate_silence_max, Duration::from_secs(3));
         assert!(config.stagger_elections);
+        assert_eq!(config.health_grace, Duration::from_millis(3_500));
+        assert_eq!(config.disk_deadline, Duration::from_secs(4));
+        assert_eq!(config.disk_reserve_bytes, None);
+        assert_eq!(config.log_bytes_max, 64 << 20);
+        assert_eq!(config.catch_up_bytes_max, 1 << 30);
     }
 
     #[test]
@@ -300,6 +343,9 @@ mod tests {
         assert!(of(|c| c.transfer_timeout = Duration::ZERO).starts_with("transfer_timeout"));
         assert!(of(|c| c.drain_parallelism = 0).starts_with("drain_parallelism"));
         assert!(of(|c| c.candidate_silence_max = Duration::ZERO).starts_with("candidate_silence"));
+        assert!(of(|c| c.health_grace = Duration::ZERO).starts_with("health_grace"));
+        assert!(of(|c| c.disk_deadline = Duration::ZERO).starts_with("disk_deadline"));
+        assert!(of(|c| c.log_bytes_max = 0).starts_with("log_bytes_max"));
         assert!(of(|c| c.retry_max = Duration::from_millis(19)).contains("20ms"));
         let mut equal = RaftManagerConfig::default();
         equal.retry_max = equal.retry_min;

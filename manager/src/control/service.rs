@@ -81,6 +81,7 @@ impl Service for ControlService {
                     let (manager, doubted) = (cluster.manager(), decoded(&body)?);
                     encoded(&manager.checked_links(&doubted, context.deadline).await)
                 }
+                method::HEALTH => encoded(&cluster.manager().probe_response()),
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,
                     format!("the control service has no method {other}"),

@@ -34,6 +34,8 @@ pub(crate) struct Origin {
     refusing: AtomicBool,
     /// Whether this node was removed from its cluster, so that no peer responds to it.
     removed: AtomicBool,
+    /// Whether the health report shows a lasting loss of quorum in this group.
+    pub(crate) lacks_quorum: AtomicBool,
 }
 
 impl Origin {
@@ -48,6 +50,7 @@ impl Origin {
             meter: CommandMeter::new(&name),
             refusing: AtomicBool::new(false),
             removed: AtomicBool::new(false),
+            lacks_quorum: AtomicBool::new(false),
             name,
             id,
             handle,
@@ -138,8 +141,13 @@ impl Origin {
         &self,
         leader: Option<u64>,
         waited: Duration,
-        last: String,
+        mut last: String,
     ) -> RequestError {
+        if self.lacks_quorum.load(Ordering::Relaxed) {
+            last.push_str(
+                "; if a majority of the voters is lost for good, see docs/runbook/lost-majority.md",
+            );
+        }
         RequestError::NoLeader {
             group: self.name.clone(),
             leader: leader.map(|node| self.node_at(node)),

@@ -24,12 +24,13 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use super::leases::Leases;
-use super::purging::purge_behind_snapshots;
+use super::purging::limit_log;
 use super::returning::Restrictions;
 use super::timers::{self, Timers};
 use super::writes::Writes;
 use crate::ClusterNode;
 use crate::forward::{Guide, Origin};
+use crate::health::LogSizes;
 
 /// The local member of a group. The other files in this directory implement its operations.
 pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -54,14 +55,20 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Runs the Raft and its background tasks. The Raft starts elections only if `campaigns` is
-    /// true, and keeps `entries_wanted` entries that a snapshot covers.
-    pub(super) fn launch(self: &Arc<Self>, campaigns: bool, entries_wanted: u64) {
+    /// true, and keeps `entries_wanted` entries that a snapshot covers. With `sizes`, the log is
+    /// also limited in bytes.
+    pub(super) fn launch(
+        self: &Arc<Self>,
+        campaigns: bool,
+        entries_wanted: u64,
+        sizes: Option<Arc<dyn LogSizes>>,
+    ) {
         if !campaigns {
             self.runtime_config().elect(false);
         }
         self.run();
         let runtime = self.origin.handle.runtime();
-        drop(runtime.spawn(purge_behind_snapshots(Arc::downgrade(self), entries_wanted)));
+        drop(runtime.spawn(limit_log(Arc::downgrade(self), entries_wanted, sizes)));
         if let Some(timers) = &self.timers {
             drop(runtime.spawn(timers::run(Arc::downgrade(self), Arc::clone(timers))));
         }

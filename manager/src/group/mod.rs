@@ -43,6 +43,7 @@ pub use operations::{GroupOperations, GroupStatus};
 
 use crate::config::RaftManagerConfig;
 use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
+use crate::health::LogSizes;
 use crate::raft_config::staggered;
 use crate::timing::{Probes, without_timers};
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
@@ -72,10 +73,13 @@ pub struct GroupSpec<L, SM, S> {
     pub machine: SM,
     /// Converts snapshots to and from bytes for transfer.
     pub snapshots: S,
+    /// Reports the size of the log. If this is `None`, the log is limited only by its number of
+    /// entries.
+    pub log_sizes: Option<Arc<dyn LogSizes>>,
 }
 
 impl<L, SM, S> GroupSpec<L, SM, S> {
-    /// Creates a spec from all of its fields.
+    /// Creates a spec from its required fields.
     pub const fn new(
         name: GroupName,
         id: GroupId,
@@ -91,7 +95,16 @@ impl<L, SM, S> GroupSpec<L, SM, S> {
             log,
             machine,
             snapshots,
+            log_sizes: None,
         }
+    }
+
+    /// Limits the group's log in bytes, as set by [`RaftManagerConfig::log_bytes_max`]. The log
+    /// store provides `sizes` through `GroupLog::sizes`.
+    #[must_use]
+    pub fn with_log_sizes(mut self, sizes: Arc<dyn LogSizes>) -> Self {
+        self.log_sizes = Some(sizes);
+        self
     }
 }
 
@@ -251,7 +264,7 @@ where
                 source,
             }
         })?;
-        raft.launch(campaigns, entries_wanted);
+        raft.launch(campaigns, entries_wanted, spec.log_sizes);
         Ok(Self {
             inner: Arc::new(GroupInner {
                 client: GroupClient::new(origin, Arc::clone(&raft) as _, true),

@@ -6,19 +6,29 @@
 //!
 //! openraft is therefore configured to keep more entries than the application asked for. This
 //! module purges the extra entries once no follower needs them.
+//!
+//! A limit on entries does not bound a log of large entries, so this module also applies limits in
+//! bytes if the log reports its sizes.
 
-use std::sync::Weak;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use openraft::async_runtime::{Instant as _, WatchReceiver as _};
 use openraft::storage::RaftStateMachine;
-use openraft::{Config, LogIdOptionExt as _, RaftTypeConfig};
+use openraft::{Config, LogIdOptionExt as _, RaftTypeConfig, SnapshotPolicy};
 use tokio::time::sleep;
 
 use super::LocalRaft;
+use crate::health::LogSizes;
 
-/// How often to check whether entries retained for a follower can be purged.
+/// How often to check whether entries retained for a follower can be purged, and whether a growing
+/// log needs a snapshot.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The entries that are kept after a snapshot may use `log_bytes_max` divided by this value.
+const KEPT_DIVISOR: u64 = 4;
 
 /// Configures openraft to keep at least `most` log entries that a snapshot already covers. Returns
 /// the number that the application had configured.
@@ -29,29 +39,73 @@ pub(super) fn keep_more(config: &mut Config, most: u64) -> u64 {
 }
 
 /// Purges the log after each snapshot. `wanted` is the number of entries to keep among those that
-/// the snapshot covers.
+/// the snapshot covers. With `sizes`, the log is also limited in bytes.
 ///
 /// This task runs until the Raft stops, and does not keep the Raft alive.
-pub(super) async fn purge_behind_snapshots<C, SM>(raft: Weak<LocalRaft<C, SM>>, wanted: u64)
-where
+pub(super) async fn limit_log<C, SM>(
+    raft: Weak<LocalRaft<C, SM>>,
+    wanted: u64,
+    sizes: Option<Arc<dyn LogSizes>>,
+) where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
     let Some(mut snapshots) = raft.upgrade().map(|raft| raft.watch_snapshot_progress()) else {
         return;
     };
+    let sizes = sizes.as_deref();
+    let purge = async {
+        while let Some(raft) = raft.upgrade() {
+            let was_low = sizes.is_some_and(|sizes| sizes.disk().is_low());
+            // The Raft metrics are published after this value, and may not show the snapshot yet.
+            let snapshot_end = snapshots.get().next_index();
+            let (upto, is_held) = raft.purgeable(snapshot_end, wanted, sizes);
+            if let Some(upto) = upto
+                && raft.trigger().purge_log(upto).await.is_err()
+            {
+                return;
+            }
+            drop(raft);
+            let low = OptionFuture::from(sizes.map(|sizes| sizes.disk().wait_until_low()));
+            tokio::select! {
+                changed = snapshots.changed() => if changed.is_err() { return },
+                () = sleep(RECHECK_INTERVAL), if is_held || was_low => {}
+                Some(()) = low, if !was_low => {}
+            }
+        }
+    };
+    let snapshot = OptionFuture::from(sizes.map(|sizes| snapshot_by_size(&raft, sizes)));
+    tokio::join!(purge, snapshot);
+}
+
+/// Triggers a snapshot whenever the applied entries after the latest snapshot exceed
+/// `log_bytes_max`, unless the application triggers all snapshots itself.
+async fn snapshot_by_size<C, SM>(raft: &Weak<LocalRaft<C, SM>>, sizes: &dyn LogSizes)
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    let is_automatic =
+        |raft: &Arc<LocalRaft<C, SM>>| raft.config().snapshot_policy != SnapshotPolicy::Never;
+    let automatic = raft.upgrade().filter(is_automatic);
+    let Some(mut applies) = automatic.map(|raft| raft.watch_apply_progress()) else {
+        return;
+    };
     while let Some(raft) = raft.upgrade() {
-        let (upto, is_held) = raft.purgeable(wanted);
-        if let Some(upto) = upto
-            && raft.trigger().purge_log(upto).await.is_err()
-        {
+        let new = {
+            let metrics = raft.now.borrow_watched();
+            metrics.snapshot.next_index()..metrics.last_applied.next_index()
+        };
+        let is_due = sizes.bytes(new) > raft.origin.config.log_bytes_max;
+        if is_due && raft.trigger().snapshot().await.is_err() {
             return;
         }
         drop(raft);
-        tokio::select! {
-            changed = snapshots.changed() => if changed.is_err() { return },
-            () = sleep(RECHECK_INTERVAL), if is_held => {}
+        // openraft ignores the trigger while it builds an earlier snapshot, so check again.
+        if !is_due && applies.changed().await.is_err() {
+            return;
         }
+        sleep(RECHECK_INTERVAL).await;
     }
 }
 
@@ -59,11 +113,15 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns the index of the last entry that can be purged now, if any, and whether a lagging
     /// follower prevents purging more.
     ///
-    /// `wanted` is the number of entries to keep among those that the latest snapshot covers.
-    /// Nothing can be purged without a snapshot.
-    fn purgeable(&self, wanted: u64) -> (Option<u64>, bool) {
-        let metrics = self.metrics();
-        let metrics = metrics.borrow_watched();
+    /// The latest snapshot covers the entries before `snapshot_end`, and `wanted` is the number of
+    /// those entries to keep. Nothing can be purged without a snapshot.
+    fn purgeable(
+        &self,
+        snapshot_end: u64,
+        wanted: u64,
+        sizes: Option<&dyn LogSizes>,
+    ) -> (Option<u64>, bool) {
+        let metrics = self.metrics().borrow_watched().clone();
         let is_there = |node: &C::NodeId| {
             let acked = metrics.heartbeat.as_ref();
             let acked = acked.and_then(|acked| acked.get(node)?.as_ref());
@@ -71,10 +129,33 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         };
         let followers = metrics.replication.iter().flatten();
         let followers = followers.filter(|(node, _)| **node != metrics.id && is_there(node));
-        let wanted = metrics.snapshot.next_index().saturating_sub(wanted);
+        let covered = metrics.purged.next_index()..snapshot_end;
+        let within = |bytes_max| match sizes {
+            None => 0,
+            Some(sizes) if sizes.disk().is_low() => covered.end,
+            Some(sizes) => first_within(covered.clone(), bytes_max, |it| sizes.bytes(it)),
+        };
+        let config = &self.origin.config;
+        let wanted = covered.end.saturating_sub(wanted);
+        let wanted = wanted.max(within(config.log_bytes_max / KEPT_DIVISOR));
         let needed = followers.map(|(_, matched)| matched.next_index()).min();
-        purgeable(metrics.purged.next_index(), wanted, needed)
+        let needed = needed.map(|needed| needed.max(within(config.catch_up_bytes_max)));
+        purgeable(covered.start, wanted, needed)
     }
+}
+
+/// Returns the lowest index in `indexes` from which the remaining entries fit in `bytes_max`.
+/// `bytes` returns the total size of a range of entries.
+fn first_within(indexes: Range<u64>, bytes_max: u64, bytes: impl Fn(Range<u64>) -> u64) -> u64 {
+    let (mut first, mut total) = (indexes.end, 0_u64);
+    while first > indexes.start {
+        total = total.saturating_add(bytes(first - 1..first));
+        if total > bytes_max {
+            break;
+        }
+        first -= 1;
+    }
+    first
 }
 
 /// Returns the index of the last entry to purge, if any, and whether more could be purged once a
@@ -107,6 +188,12 @@ mod tests {
         // Nothing to purge.
         assert_eq!(purgeable(10, 10, Some(0)), (None, false));
         assert_eq!(purgeable(0, 0, None), (None, false));
+    }
+
+    #[test]
+    fn newest_entries_are_kept_up_to_the_byte_limit() {
+        let first = |bytes_max| first_within(10..20, bytes_max, |it| (it.end - it.start) * 100);
+        assert_eq!([0, 299, 300, 1_000, 5_000].map(first), [20, 18, 17, 10, 10]);
     }
 
     /// openraft purges entries beyond its configured limit even if a follower needs them, so that

@@ -17,13 +17,14 @@ use super::error::LogStoreError;
 use super::format::{Kind, Record};
 use super::index::{Place, Usage};
 use super::journal::Journal;
-use super::limits::CARRY_BYTES;
+use super::limits::{CARRY_BYTES, SEGMENT_BYTES_MIN};
 use super::options::LogStoreOptions;
 use super::queue::{Done, Queued, entry_bytes};
 use super::recover;
 use super::segment::name;
 use super::shared::{Group, Shared, lock};
 use super::watermark::Watermark;
+use crate::health::DiskWatch;
 
 /// Once this many segments are no longer needed, a new segment is started early so that they can be
 /// deleted.
@@ -32,10 +33,15 @@ use super::watermark::Watermark;
 /// unneeded in turn.
 const IDLE_SEGMENTS: usize = 2;
 
+/// The divisor of the segment size while the disk is low on space. Obsolete data is tolerated in
+/// multiples of the segment size, so smaller segments release it.
+const LOW_SPACE_DIVISOR: u64 = 16;
+
 /// The part of the store's state that only the writer thread uses.
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub(super) shared: Arc<Shared>,
+    pub(super) watch: DiskWatch,
     journal: Journal,
     watermark: Watermark,
     usage: Usage,
@@ -62,6 +68,7 @@ impl Ledger {
         let mut ledger = Self {
             shared: Arc::new(Shared::new(recovered.groups, recovered.segments)),
             watermark: Watermark::open(&**disk, journal.synced())?,
+            watch: DiskWatch::new(disk.path("")),
             journal,
             usage: recovered.usage,
             options,
@@ -72,10 +79,23 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Returns whether compaction still has entries to copy. If so, the writer should keep writing
-    /// even when its queue is empty.
-    pub(super) const fn is_carrying(&self) -> bool {
-        !self.carry.is_empty()
+    /// Returns whether compaction still has entries to copy or segments to delete. If so, the
+    /// writer should keep writing even when its queue is empty.
+    pub(super) fn is_carrying(&self) -> bool {
+        !self.carry.is_empty() || self.has_idle_segments()
+    }
+
+    /// Returns whether enough segments are no longer needed to start a new segment early.
+    fn has_idle_segments(&self) -> bool {
+        self.usage.idle(self.current()) >= IDLE_SEGMENTS
+            || self.watch.is_low() && self.usage.idle_bytes(self.current()) >= self.segment_bytes()
+    }
+
+    fn segment_bytes(&self) -> u64 {
+        match self.watch.is_low() {
+            true => (self.options.segment_bytes / LOW_SPACE_DIVISOR).max(SEGMENT_BYTES_MIN),
+            false => self.options.segment_bytes,
+        }
     }
 
     /// Writes all of `work`. No further write is allowed after an error, because the state of the
@@ -85,11 +105,11 @@ impl Ledger {
         if let Some(error) = self.shared.failure.get() {
             return Err(error.clone());
         }
-        let is_full = self.journal.size() as u64 >= self.options.segment_bytes;
-        if is_full || self.usage.idle(self.current()) >= IDLE_SEGMENTS {
+        let _operation = self.watch.begin("write the log");
+        if self.journal.size() as u64 >= self.segment_bytes() || self.has_idle_segments() {
             self.roll()?;
         }
-        let was_carrying = self.is_carrying();
+        let was_carrying = !self.carry.is_empty();
         let bytes = work.iter().map(|queued| entry_bytes(&queued.records)).sum();
         let carried = self.carry(CARRY_BYTES.max(bytes))?;
         let work = || carried.iter().chain(work);
@@ -106,7 +126,10 @@ impl Ledger {
             self.apply(queued, &mut places);
         }
         self.evict();
-        if was_carrying && !self.is_carrying() {
+        // No write may follow a purge, for example if writes are refused for lack of space.
+        let frees = |record: &Record| matches!(record.kind, Kind::Purge | Kind::Delete);
+        let has_freed = work().any(|queued| queued.records.iter().any(frees));
+        if (was_carrying || has_freed) && self.carry.is_empty() {
             self.choose_carry();
         }
         Ok(())
@@ -115,6 +138,7 @@ impl Ledger {
     /// Writes the log's synced position to the watermark file, so that recovery can detect a log
     /// that has lost synced data at its end.
     pub(super) fn raise_watermark(&mut self) -> Result<(), LogStoreError> {
+        let _operation = self.watch.begin("write the log's watermark");
         self.watermark.raise(self.journal.synced())
     }
 
@@ -200,8 +224,7 @@ impl Ledger {
     /// live entries in `self.carry`.
     fn choose_carry(&mut self) {
         self.carry.clear();
-        let segment_bytes = self.options.segment_bytes;
-        if let Some(segment) = self.usage.to_carry(self.current(), segment_bytes) {
+        if let Some(segment) = self.usage.to_carry(self.current(), self.segment_bytes()) {
             for (&id, group) in &*lock(&self.shared.groups) {
                 let places = &lock(&group.state).written.places;
                 let entries = places.in_segment(segment);

@@ -26,12 +26,14 @@
 //! # let folder = tempfile::tempdir()?;
 //! # let folder = folder.path().join("log");
 //! let store = LogStore::open(&folder, LogStoreOptions::default())?;
+//! manager.watch_disk(store.disk());
 //!
 //! let (name, id) = (GroupName::parse("orders/0")?, GroupId::new(7));
 //! let (log, settings) = (store.group(id)?, Arc::new(raft_config::lan()));
 //! # let (_, machine) = new_mem_store();
+//! let sizes = log.sizes();
 //! let spec = GroupSpec::new(name, id, settings, log, machine, MemorySnapshots::new());
-//! let orders = manager.start_group(spec).await?;
+//! let orders = manager.start_group(spec.with_log_sizes(sizes)).await?;
 //! # orders.raft().initialize(BTreeMap::from([(1, ())])).await?;
 //! # manager.stop_group(orders.name()).await?;
 //! # drop(store.group::<openraft_memstore::TypeConfig>(id)?);
@@ -87,7 +89,8 @@
 //! watermark is rejected.
 //!
 //! When the directory exceeds twice the size of all live entries, the entries of idle groups are
-//! copied to the newest segment so that old segments can be deleted.
+//! copied to the newest segment so that old segments can be deleted. While the disk is low
+//! on space, the store writes smaller segments and tolerates less obsolete data.
 //!
 //! # Losses that the store cannot detect
 //!
@@ -116,6 +119,7 @@ mod segment;
 mod shared;
 #[doc(hidden)]
 pub mod simulation;
+mod sizes;
 mod storage;
 mod store;
 mod stored;

@@ -22,7 +22,9 @@ use super::limits::{APPEND_BYTES, ENTRY_BYTES_MAX};
 use super::queue::Done;
 use super::reader::GroupLogReader;
 use super::shared::{Lent, lock};
+use super::sizes::GroupLogSizes;
 use super::store::Inner;
+use crate::health::LogSizes;
 
 /// The storage for the log and the vote of one group. Pass it to one `Raft`. Until it is dropped,
 /// it keeps the store open and has exclusive use of the group.
@@ -48,6 +50,15 @@ impl<C: RaftTypeConfig> GroupLog<C> {
             store,
             lent,
         }
+    }
+
+    /// Returns the sizes of this log, for
+    /// [`GroupSpec::with_log_sizes`](crate::GroupSpec::with_log_sizes).
+    pub fn sizes(&self) -> Arc<dyn LogSizes> {
+        Arc::new(GroupLogSizes {
+            group: Arc::downgrade(&self.lent.0),
+            disk: self.store.disk.clone(),
+        })
     }
 
     /// Encodes `entry` as a record. Returns an error unless the entry directly follows the record

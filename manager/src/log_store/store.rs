@@ -24,6 +24,7 @@ use super::queue::{Done, Message, Queued, entry_bytes};
 use super::shared::{Group, Lent, Shared, lock};
 use super::storage::GroupLog;
 use super::writer::Writer;
+use crate::health::DiskWatch;
 
 /// A store for the logs and votes of all groups on a node, in one directory. May be cloned to
 /// obtain another handle to the same store.
@@ -49,6 +50,7 @@ pub struct LogStoreStats {
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) shared: Arc<Shared>,
+    pub(super) disk: DiskWatch,
     sender: mpsc::Sender<Message>,
     budget: Arc<Semaphore>,
     appends: AtomicU64,
@@ -92,6 +94,7 @@ impl LogStore {
     ) -> Result<(Self, Writer), LogStoreError> {
         let ledger = Ledger::open(disk, options)?;
         let shared = Arc::clone(&ledger.shared);
+        let disk = ledger.watch.clone();
         let (sender, receiver) = mpsc::channel(QUEUE_OPERATIONS);
         let writer = Writer {
             ledger,
@@ -100,6 +103,7 @@ impl LogStore {
         };
         let inner = Arc::new(Inner {
             shared,
+            disk,
             sender,
             budget: Arc::new(Semaphore::new(QUEUE_BYTES)),
             appends: AtomicU64::new(0),
@@ -122,6 +126,13 @@ impl LogStore {
     /// Returns the IDs of all groups that have stored data, in ascending order.
     pub fn groups(&self) -> Vec<GroupId> {
         self.inner.shared.stored()
+    }
+
+    /// Returns the watch of the store's disk. Pass it to
+    /// [`RaftManager::watch_disk`](crate::RaftManager::watch_disk), so that a full or stalled disk
+    /// is detected.
+    pub fn disk(&self) -> &DiskWatch {
+        &self.inner.disk
     }
 
     /// Returns the write counters since the store was opened.

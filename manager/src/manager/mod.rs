@@ -17,6 +17,7 @@ use crate::cluster::{Cluster, ClusterError, FormationReport, needs_cluster};
 use crate::config::{InvalidConfig, RaftManagerConfig};
 use crate::forward::{GroupClient, Members, Origin, RemoteGroup};
 use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, InCluster};
+use crate::health::{Monitor, monitor_health};
 use crate::lock::lock;
 use crate::many::each_group;
 use crate::timing::{PROBES, Probes, Timing};
@@ -47,6 +48,16 @@ struct Shared {
     watcher: Watcher,
     /// The probes of adaptive timing, which peers can reach until the manager shuts down.
     probes: Mutex<Option<(Arc<Probes>, Registration)>>,
+    monitor: Monitor,
+}
+
+/// A handle to a manager that does not keep the manager alive.
+pub(crate) struct WeakManager(Weak<Shared>);
+
+impl WeakManager {
+    pub(crate) fn upgrade(&self) -> Option<RaftManager> {
+        self.0.upgrade().map(|shared| RaftManager { shared })
+    }
 }
 
 #[derive(Default)]
@@ -112,6 +123,7 @@ impl RaftManager {
         let shared = Arc::new(Shared {
             probes: Mutex::new(probes.transpose()?),
             watcher: Watcher::new(&transport),
+            monitor: Monitor::new(transport.node_id().get(), config.health_grace),
             transport,
             config: Arc::new(config),
             groups: Mutex::default(),
@@ -120,7 +132,27 @@ impl RaftManager {
         // Start the watcher last: its task exits if it runs before `shared` exists.
         let watched: Weak<dyn Watched> = Arc::<Shared>::downgrade(&shared);
         shared.watcher.start(every, watched);
-        Ok(Self { shared })
+        let manager = Self { shared };
+        manager.spawn(monitor_health(manager.downgrade()));
+        Ok(manager)
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakManager {
+        WeakManager(Arc::downgrade(&self.shared))
+    }
+
+    /// Runs `task` until the manager is shut down or dropped.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.shared.watcher.spawn(task);
+    }
+
+    pub(crate) fn monitor(&self) -> &Monitor {
+        &self.shared.monitor
+    }
+
+    /// Returns whether the manager has begun to shut down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.shared.groups().stopping
     }
 
     /// Subscribes to future events about this node's groups and about the cluster as this node sees
@@ -468,6 +500,8 @@ impl RaftManager {
         }
         self.shared.watcher.stop();
         drop(lock(&self.shared.probes).take());
+        // The gauges keep the values of this last report.
+        drop(self.health());
     }
 
     /// Returns the groups running on this node, sorted by name.

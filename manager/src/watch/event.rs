@@ -11,6 +11,7 @@ use tracing::field::display;
 use super::event_message::EventMessage;
 use super::formation::FormationStage;
 use crate::cluster::ChangeStep;
+use crate::health::Reason;
 use crate::raft_config::TimingWarning;
 use crate::{GroupName, NodeStanding};
 
@@ -169,6 +170,12 @@ pub enum Event {
         /// The new value, or `None` if it is now unknown.
         to: Option<u64>,
     },
+    /// A problem has appeared in this node's [health report](crate::RaftManager::health), or has
+    /// gone. Starting and stopping do not count as problems.
+    HealthChanged {
+        /// The node's current problems. The list is empty if the node has recovered.
+        reasons: Vec<Reason>,
+    },
 }
 
 impl Event {
@@ -193,6 +200,7 @@ impl Event {
             Self::FormationProgress { .. } => "formation_progress",
             Self::ClusterReleaseChanged { .. } => "cluster_release_changed",
             Self::RemovedFromCluster => "removed_from_cluster",
+            Self::HealthChanged { .. } => "health_changed",
         }
     }
 
@@ -239,12 +247,14 @@ impl Event {
             } => (Level::ERROR, false),
             // These need an operator's attention.
             Self::PeerDead { .. } | Self::TimingUnsafe { .. } => (Level::WARN, true),
+            Self::HealthChanged { reasons } if !reasons.is_empty() => (Level::WARN, false),
             // These are rare, and useful in every log.
             Self::MembershipChanged { .. } | Self::PeerAlive { .. } | Self::TimingSafe { .. } => {
                 (Level::INFO, true)
             }
             Self::FormationProgress { .. }
             | Self::ClusterReleaseChanged { .. }
+            | Self::HealthChanged { .. }
             | Self::StandingChanged { .. }
             | Self::NodeAdded { .. }
             | Self::NodeRemoved { .. } => (Level::INFO, false),

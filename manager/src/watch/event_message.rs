@@ -62,6 +62,13 @@ impl fmt::Display for EventMessage<'_> {
                 stage.label()
             ),
             Event::RemovedFromCluster => f.write_str("this node was removed from the cluster"),
+            Event::HealthChanged { reasons } if reasons.is_empty() => {
+                f.write_str("this node has recovered")
+            }
+            Event::HealthChanged { reasons } => {
+                let reasons: Vec<_> = reasons.iter().map(ToString::to_string).collect();
+                write!(f, "this node is unhealthy: {}", reasons.join("; and "))
+            }
             Event::ClusterReleaseChanged { from, to } => {
                 let (from, to) = (or_unknown(*from), or_unknown(*to));
                 write!(

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metrics::{Counter, Gauge};
+use quicraft_transport::LinkStatus;
 use quicraft_transport::link::LaneStatus;
 
 use super::report::GroupReport;
@@ -81,7 +82,6 @@ impl GroupGauges {
 pub(crate) struct NodeGauges {
     groups: Gauge,
     led: Gauge,
-    leaderless: Gauge,
     failed: Gauge,
     release: Gauge,
     lowest_release: Gauge,
@@ -92,7 +92,6 @@ impl NodeGauges {
         Self {
             groups: metrics::gauge!("quicraft_groups"),
             led: metrics::gauge!("quicraft_groups_led"),
-            leaderless: metrics::gauge!("quicraft_groups_without_leader"),
             failed: metrics::gauge!("quicraft_groups_failed"),
             release: metrics::gauge!("quicraft_release"),
             lowest_release: metrics::gauge!("quicraft_lowest_release"),
@@ -111,9 +110,6 @@ impl NodeGauges {
         };
         self.groups.set(count(|_| true));
         self.led.set(count(|group| group.followers.is_some()));
-        self.leaderless.set(count(|group| {
-            group.status.leader.is_none() && group.status.failure.is_none()
-        }));
         self.failed
             .set(count(|group| group.status.failure.is_some()));
     }
@@ -125,6 +121,13 @@ pub(crate) struct LinkGauges {
     up: Gauge,
     round_trip: Gauge,
     timing_unsafe: Gauge,
+    congestion_window: Gauge,
+    datagram_size: Gauge,
+    sent_datagrams: Counter,
+    lost_packets: Counter,
+    /// The ID of the link at the previous update, and its sent datagrams and lost packets. These
+    /// counts restart with each link, whereas the counters must keep growing.
+    counted: (Option<u128>, u64, u64),
     /// The counters of each transport lane, in this order: bytes sent, bytes received, calls made
     /// and calls served.
     lanes: Vec<[Counter; 4]>,
@@ -151,6 +154,17 @@ impl LinkGauges {
             round_trip: metrics::gauge!(
                 "quicraft_link_round_trip_seconds", "peer" => peer.clone()
             ),
+            congestion_window: metrics::gauge!(
+                "quicraft_link_congestion_window_bytes", "peer" => peer.clone()
+            ),
+            datagram_size: metrics::gauge!("quicraft_link_datagram_bytes", "peer" => peer.clone()),
+            sent_datagrams: metrics::counter!(
+                "quicraft_link_sent_datagrams_total", "peer" => peer.clone()
+            ),
+            lost_packets: metrics::counter!(
+                "quicraft_link_lost_packets_total", "peer" => peer.clone()
+            ),
+            counted: (None, 0, 0),
             timing_unsafe: metrics::gauge!("quicraft_timing_unsafe", "peer" => peer),
             lanes,
         }
@@ -162,6 +176,27 @@ impl LinkGauges {
         let round_trip = round_trip.map(|time| time.as_secs_f64());
         self.round_trip.set(round_trip.unwrap_or(f64::NAN));
         self.timing_unsafe.set(flag(unsafe_now));
+    }
+
+    /// Updates the metrics of the network path. `link` is `None` if there is no link to the peer.
+    pub(crate) fn set_path(&mut self, link: Option<&LinkStatus>) {
+        let window = link.and_then(|link| link.congestion_window);
+        self.congestion_window
+            .set(window.map_or(f64::NAN, |bytes| bytes as f64));
+        let size = link.and_then(|link| link.datagram_bytes);
+        self.datagram_size.set(size.map_or(f64::NAN, f64::from));
+        let Some(link) = link else { return };
+        let (id, sent, lost) = self.counted;
+        let (sent, lost) = if id == link.link_id {
+            (sent, lost)
+        } else {
+            (0, 0)
+        };
+        self.sent_datagrams
+            .increment(link.sent_datagrams.saturating_sub(sent));
+        self.lost_packets
+            .increment(link.lost_packets.saturating_sub(lost));
+        self.counted = (link.link_id, link.sent_datagrams, link.lost_packets);
     }
 
     pub(crate) fn carried(&self, lanes: &[LaneStatus]) {

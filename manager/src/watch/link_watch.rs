@@ -67,11 +67,13 @@ impl LinkWatch {
             let warned = track.timing.raised.is_some();
             track.gauges.set(up, round_trip, warned);
             track.gauges.carried(&link.lanes);
+            track.gauges.set_path(up.then_some(link));
         }
         self.peers.retain(|peer, track| {
             let known = links.iter().any(|link| link.peer.get() == *peer);
             if !known {
                 track.gauges.set(false, None, false);
+                track.gauges.set_path(None);
             }
             known
         });

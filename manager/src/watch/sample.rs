@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
-use openraft::RaftTypeConfig;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::vote::RaftTerm as _;
+use openraft::{LogIdOptionExt as _, RaftTypeConfig};
 
 use crate::GroupStatus;
 use crate::group::LocalRaft;
@@ -21,6 +21,8 @@ pub struct GroupSample {
     pub status: GroupStatus,
     /// The term as a number, if the group's type config uses numeric terms.
     pub term: Option<u64>,
+    /// The index of the last entry that this node knows to be committed.
+    pub committed: Option<u64>,
     /// Whether the group is shutting down, in which case a stopped Raft is not a failure.
     pub closing: bool,
     /// The group's openraft config.
@@ -68,6 +70,7 @@ where
     GroupSample {
         status,
         term: metrics.current_term.as_u64(),
+        committed: metrics.local_committed.index(),
         closing: raft.origin.is_closed(),
         config: Arc::clone(raft.config()),
         has_leader: raft.has_leader(),

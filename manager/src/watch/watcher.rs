@@ -113,7 +113,7 @@ impl Watcher {
         }
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let runtime = self.watch.transport.runtime();
         self.tasks().spawn_on(task, runtime);
     }

@@ -60,6 +60,13 @@ impl Places {
         self.places.get(at).copied().filter(Place::exists)
     }
 
+    /// Returns the total size in bytes of the records of the entries in `indexes`.
+    pub(crate) fn bytes(&self, indexes: Range<u64>) -> u64 {
+        let (start, end) = (self.before(indexes.start), self.before(indexes.end));
+        let places = self.places.range(start..end.max(start));
+        places.map(|place| u64::from(place.size)).sum()
+    }
+
     /// Returns the first and the last log index in the map, or `None` if the map is empty.
     pub(crate) fn ends(&self) -> Option<(u64, u64)> {
         let first = self.places.iter().position(Place::exists)?;
@@ -150,6 +157,7 @@ mod tests {
             for index in 0..301 {
                 prop_assert_eq!(places.get(index), map.get(&index).copied());
             }
+            prop_assert_eq!(places.bytes(100..200), map.range(100..200).count() as u64);
             let there = map.iter().filter(|(_, place)| place.segment == 1);
             let there: Vec<_> = there.map(|(&index, _)| index).collect();
             prop_assert_eq!(places.in_segment(1).collect::<Vec<_>>(), there);

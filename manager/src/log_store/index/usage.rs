@@ -59,6 +59,12 @@ impl Usage {
         self.0.range(..self.oldest(current)).count()
     }
 
+    /// Returns the size in bytes of the segments that still exist but can be deleted.
+    pub(crate) fn idle_bytes(&self, current: u32) -> u64 {
+        let idle = self.0.range(..self.oldest(current));
+        idle.map(|(_, bytes)| bytes.written).sum()
+    }
+
     /// Forgets the segments before `oldest`, which have been deleted.
     pub(crate) fn forget_before(&mut self, oldest: u32) {
         self.0 = self.0.split_off(&oldest);

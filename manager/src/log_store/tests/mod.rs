@@ -4,6 +4,7 @@ mod crashes;
 mod damage;
 mod model;
 mod pace;
+mod space;
 mod suite;
 mod together;
 mod typed;

@@ -38,6 +38,7 @@ fn sample(term: u64, leader: Option<u64>) -> GroupSample {
             since_quorum: None,
         },
         term: Some(term),
+        committed: Some(10),
         closing: false,
         config: Arc::new(config),
         followers: None,

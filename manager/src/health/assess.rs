@@ -1,0 +1,210 @@
+//! Combines samples of the local groups with the responses of peers, and decides which groups can
+//! serve requests. This module does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::limits::PROBE_INTERVAL;
+use super::probe::Response;
+use super::quorum::{Condition, Evidence, Facts, QuorumTrack, quorum_age};
+use crate::{GroupName, GroupSample, GroupStatus};
+
+/// The time to allow for an election, as a multiple of the time after which a leader counts as
+/// dead. Followers wait once for the old leader's lease to end, and once for their own timers.
+const ELECTION_TIMEOUTS: u32 = 2;
+
+/// The state that is kept between two assessments.
+#[derive(Debug)]
+pub(super) struct Assessor {
+    me: u64,
+    grace: Duration,
+    /// The latest response of each peer, if it arrived within the grace period.
+    pub(super) responses: BTreeMap<u64, Response>,
+    tracks: BTreeMap<u64, QuorumTrack>,
+    /// The time since which cluster formation has reported each group as pending.
+    pending_since: BTreeMap<GroupName, Instant>,
+}
+
+/// The result of assessing the local groups. Lists of groups are sorted by name.
+#[derive(Debug, Default)]
+pub(super) struct Assessment {
+    /// The groups that have failed, each with its error.
+    pub(super) failed: BTreeMap<GroupName, String>,
+    pub(super) no_quorum: Vec<GroupName>,
+    /// The voters of the groups in `no_quorum` that are not available.
+    pub(super) unavailable: BTreeSet<u64>,
+    pub(super) catching_up: Vec<GroupName>,
+    /// The groups that are not serving yet, each with the cause.
+    pub(super) starting: BTreeMap<GroupName, String>,
+    pub(super) without_leader: Vec<GroupName>,
+    /// The number of sleeping groups that this node leads.
+    pub(super) asleep: usize,
+    /// The evidence for each group that this node leads, by group ID. Groups that are at rest are
+    /// left out, so that idle traffic does not grow with the number of groups.
+    pub(super) led: BTreeMap<u64, Evidence>,
+    /// The peers to probe next.
+    pub(super) to_probe: BTreeSet<u64>,
+}
+
+impl Assessor {
+    pub(super) const fn new(me: u64, grace: Duration) -> Self {
+        Self {
+            me,
+            grace,
+            responses: BTreeMap::new(),
+            tracks: BTreeMap::new(),
+            pending_since: BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether `node` is this node, or a peer that responds and has a working disk.
+    pub(super) fn is_available(&self, node: u64) -> bool {
+        node == self.me || self.responses.get(&node).is_some_and(|it| !it.is_stalled())
+    }
+
+    /// Assesses the groups in `samples`, which are sorted by name. `pending` holds the groups whose
+    /// formation is incomplete, each with the cause.
+    ///
+    /// If the node `was_ready`, new and pending groups get a grace period, so that creating a group
+    /// or holding an election does not interrupt readiness.
+    pub(super) fn assess(
+        &mut self,
+        samples: &[GroupSample],
+        mut pending: BTreeMap<GroupName, String>,
+        was_ready: bool,
+        now: Instant,
+    ) -> Assessment {
+        let grace = self.grace;
+        self.responses.retain(|_, it| now - it.received <= grace);
+        let mut result = Assessment::default();
+        let mut tracks = std::mem::take(&mut self.tracks);
+        let first = match was_ready {
+            true => Condition::Serving,
+            false => Condition::Starting,
+        };
+        for sample in samples {
+            let (name, id) = (&sample.status.name, sample.status.id.get());
+            if let Some(error) = &sample.status.failure {
+                result.failed.insert(name.clone(), error.clone());
+                pending.remove(name);
+                continue;
+            }
+            let track = tracks.remove(&id);
+            let mut track = track.unwrap_or_else(|| QuorumTrack::new(first, now));
+            self.update(sample, &mut track, &mut result, now);
+            self.classify(&sample.status, track.condition, &mut result);
+            if matches!(track.condition, Condition::NoQuorum | Condition::CatchingUp) {
+                pending.remove(name);
+            }
+            self.tracks.insert(id, track);
+        }
+        result.to_probe.remove(&self.me);
+
+        let patience = grace + samples.iter().map(election_time).max().unwrap_or_default();
+        let since = &mut self.pending_since;
+        since.retain(|name, _| pending.contains_key(name));
+        for (name, cause) in pending {
+            let since = *since.entry(name.clone()).or_insert(now);
+            if !was_ready || now - since > patience {
+                result.starting.insert(name, cause);
+            }
+        }
+        result
+    }
+
+    /// Updates one group's `track`, and adds its evidence and the peers to probe to `result`.
+    fn update(
+        &self,
+        sample: &GroupSample,
+        track: &mut QuorumTrack,
+        result: &mut Assessment,
+        now: Instant,
+    ) {
+        let status = &sample.status;
+        let available = status.voters.iter().filter(|&&it| self.is_available(it));
+        let reaches_majority = available.count() * 2 > status.voters.len();
+        let own = quorum_age(sample, reaches_majority).and_then(|age| now.checked_sub(age));
+        let committed = sample.committed;
+        let own = own.map(|at| Evidence { at, committed });
+        result.asleep += usize::from(sample.asleep);
+        if !is_at_rest(sample) {
+            result.led.extend(own.map(|own| (status.id.get(), own)));
+        }
+        let leaders = status.voters.iter().chain(&status.leader);
+        let reported = leaders.filter_map(|&it| self.responses.get(&it)?.evidence(it, status));
+        let renewal = match sample.has_leader {
+            Some(_) => sample.dead_after,
+            None => Duration::from_millis(sample.config.heartbeat_interval),
+        };
+        let facts = Facts {
+            evidence: reported
+                .chain(own)
+                .chain(self.at_rest(sample))
+                .max_by_key(|it| it.at),
+            applied: status.applied_index,
+            // Evidence is renewed only by a heartbeat, and then has to reach the followers.
+            grace: self.grace.max((renewal + PROBE_INTERVAL) * 2),
+            election: election_time(sample) * u32::from(reaches_majority),
+        };
+        track.update(&facts, now);
+
+        result.to_probe.extend(status.leader);
+        let followers = sample.followers.iter().flatten();
+        result.to_probe.extend(followers.map(|it| it.node));
+        // The leader may be dead, so find out in time whether the others can elect a new one.
+        if !track.has_evidence_within(facts.grace / 2, now) {
+            result.to_probe.extend(&status.voters);
+        }
+    }
+
+    /// Returns the evidence for a group that its leader has left out of its report because the
+    /// group is at rest. The probes of adaptive timing confirm the leader instead.
+    fn at_rest(&self, sample: &GroupSample) -> Option<Evidence> {
+        let response = self.responses.get(&sample.status.leader?)?;
+        let is_listed = response
+            .report
+            .as_ref()?
+            .led
+            .contains_key(&sample.status.id.get());
+        (sample.has_leader == Some(true) && !is_listed).then_some(Evidence {
+            at: response.received,
+            committed: sample.status.last_log_index,
+        })
+    }
+
+    /// Adds a group to the lists in `result` that match its `condition`.
+    fn classify(&self, status: &GroupStatus, condition: Condition, result: &mut Assessment) {
+        let name = || status.name.clone();
+        if condition == Condition::NoQuorum || status.leader.is_none() {
+            result.without_leader.push(name());
+        }
+        match condition {
+            Condition::Serving => {}
+            Condition::CatchingUp => result.catching_up.push(name()),
+            Condition::NoQuorum if !status.voters.is_empty() => {
+                result.no_quorum.push(name());
+                let unavailable = status.voters.iter().filter(|&&it| !self.is_available(it));
+                result.unavailable.extend(unavailable);
+            }
+            // A replica without a membership has not joined its group yet.
+            Condition::Starting | Condition::NoQuorum => {
+                let cause = "this node has not caught up with a leader yet";
+                result.starting.insert(name(), cause.to_owned());
+            }
+        }
+    }
+}
+
+/// Returns whether this node leads a sleeping group in which every follower has the whole log.
+fn is_at_rest(sample: &GroupSample) -> bool {
+    let mut followers = sample.followers.iter().flatten();
+    sample.asleep
+        && sample.has_leader == Some(true)
+        && followers.all(|it| it.matched == sample.status.last_log_index)
+}
+
+fn election_time(sample: &GroupSample) -> Duration {
+    sample.dead_after * ELECTION_TIMEOUTS
+}

@@ -1,0 +1,254 @@
+//! Builds the health report from the manager's groups, cluster and disks, and publishes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use quicraft_transport::{LinkState, NodeId, TransportHandle};
+use tokio::time::Instant;
+
+use super::assess::{Assessment, Assessor};
+use super::disk::DiskWatch;
+use super::gauges::HealthGauges;
+use super::limits::FORMATION_INTERVAL;
+use super::probe::{PeerReport, Response};
+use super::report::{Health, Reason};
+use crate::lock::lock;
+use crate::{Event, FormationState, GroupName, GroupSample, NodeStanding, RaftManager};
+
+/// The health state of one node.
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    me: u64,
+    /// Whether any node is low on space, so that writes need no lock while none is.
+    is_any_low: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    assessor: Assessor,
+    disks: Vec<DiskWatch>,
+    gauges: HealthGauges,
+    /// The latest assessment and report. Both are empty at first.
+    groups: Assessment,
+    health: Health,
+    was_ready: bool,
+    /// When this node and all its groups were last found to be formed, unless a later check failed.
+    formed_at: Option<Instant>,
+}
+
+impl Monitor {
+    pub(crate) fn new(me: u64, grace: Duration) -> Self {
+        Self {
+            me,
+            is_any_low: AtomicBool::new(false),
+            state: Mutex::new(State {
+                assessor: Assessor::new(me, grace),
+                disks: Vec::new(),
+                gauges: HealthGauges::new(),
+                groups: Assessment::default(),
+                health: Health::default(),
+                was_ready: false,
+                formed_at: None,
+            }),
+        }
+    }
+
+    /// Adds a disk. Returns `false` if the disk was already being watched.
+    pub(super) fn add_disk(&self, disk: &DiskWatch) -> bool {
+        let disks = &mut lock(&self.state).disks;
+        let is_new = !disks.iter().any(|known| known.is(disk));
+        disks.extend(is_new.then(|| disk.clone()));
+        is_new
+    }
+
+    pub(super) fn record(&self, peer: u64, response: Response) {
+        let mut state = lock(&self.state);
+        if !response.low_on_space().is_empty() {
+            self.is_any_low.store(true, Ordering::Relaxed);
+        }
+        state.assessor.responses.insert(peer, response);
+    }
+
+    pub(super) fn peers_to_probe(&self) -> BTreeSet<u64> {
+        lock(&self.state).groups.to_probe.clone()
+    }
+
+    /// Returns whether `peer` responds to probes and has a working disk.
+    pub(super) fn is_available(&self, peer: u64) -> bool {
+        lock(&self.state).assessor.is_available(peer)
+    }
+
+    /// Returns the nodes that are known to be low on disk space.
+    pub(super) fn low_on_space(&self) -> BTreeSet<u64> {
+        match self.is_any_low.load(Ordering::Relaxed) {
+            true => lock(&self.state).low_on_space(self.me),
+            false => BTreeSet::new(),
+        }
+    }
+
+    /// Returns this node's response to a probe, based on the latest assessment.
+    pub(super) fn peer_report(&self) -> PeerReport {
+        let state = lock(&self.state);
+        let led = state.groups.led.iter().map(|(&id, evidence)| {
+            let age = u32::try_from(evidence.at.elapsed().as_millis()).unwrap_or(u32::MAX);
+            (id, (age, evidence.committed))
+        });
+        // Only first-hand reports are forwarded, so that an outdated report cannot circulate.
+        let responses = state.assessor.responses.iter();
+        let low = responses.filter(|(peer, it)| it.low_on_space().contains(peer));
+        let own = state.is_low().then_some(self.me);
+        PeerReport {
+            led: led.collect(),
+            low_on_space: low.map(|(&peer, _)| peer).chain(own).collect(),
+            is_stalled: is_stalled(&state.health),
+            concerns: state.health.concerns().map(Reason::to_string).collect(),
+        }
+    }
+
+    /// Builds a new report, and updates the gauges and the log from it.
+    pub(super) fn assess(&self, manager: &RaftManager) -> Health {
+        let samples = manager.running().into_iter().map(|group| group.sample());
+        let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
+        let formed_at = lock(&self.state).formed_at;
+        let formed_at = formed_at.filter(|at| at.elapsed() < FORMATION_INTERVAL);
+        let (of_node, pending) = match formed_at {
+            _ if manager.is_stopping() => (Some(Reason::Stopping), BTreeMap::new()),
+            Some(_) => (None, BTreeMap::new()),
+            None => membership(manager, &samples),
+        };
+        let mut state = lock(&self.state);
+        let is_formed = of_node.is_none() && pending.is_empty();
+        state.formed_at = is_formed.then(|| formed_at.unwrap_or_else(Instant::now));
+        let was_ready = state.was_ready;
+        let assessor = &mut state.assessor;
+        let groups = assessor.assess(&samples, pending, was_ready, Instant::now());
+
+        let deadline = manager.config().disk_deadline;
+        let of_disks = state.disks.iter().flat_map(|disk| disk.reasons(deadline));
+        let mut reasons: Vec<_> = of_disks.collect();
+        match of_node {
+            // The state of the groups is only a consequence of these reasons.
+            Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
+            of_node => {
+                reasons.extend(of_node);
+                reasons.extend(state.reasons_of(&groups, manager.transport()));
+            }
+        }
+        let low = state.low_on_space(self.me);
+        self.is_any_low.store(!low.is_empty(), Ordering::Relaxed);
+        let nodes: Vec<_> = low.into_iter().filter(|&it| it != self.me).collect();
+        reasons.extend((!nodes.is_empty()).then_some(Reason::PeersLowOnSpace { nodes }));
+
+        let health = Health {
+            reasons,
+            groups_without_leader: groups.without_leader.clone(),
+        };
+        state.publish(manager, groups, &health);
+        health
+    }
+}
+
+impl State {
+    fn is_low(&self) -> bool {
+        self.disks.iter().any(DiskWatch::is_low)
+    }
+
+    fn low_on_space(&self, me: u64) -> BTreeSet<u64> {
+        let reported = self.assessor.responses.values();
+        let reported = reported.flat_map(Response::low_on_space).copied();
+        let peers = reported.filter(|&node| node != me);
+        peers.chain(self.is_low().then_some(me)).collect()
+    }
+
+    fn reasons_of(&self, groups: &Assessment, transport: &TransportHandle) -> Vec<Reason> {
+        let mut reasons = Vec::new();
+        if let Some(error) = groups.failed.values().next().cloned() {
+            let groups = groups.failed.keys().cloned().collect();
+            reasons.push(Reason::GroupFailed { groups, error });
+        }
+        if !groups.no_quorum.is_empty() {
+            let cause = |&node: &u64| match self.assessor.responses.contains_key(&node) {
+                true => (node, "its disk is stalled".to_owned()),
+                false => (node, link_problem(transport, node)),
+            };
+            reasons.push(Reason::NoQuorum {
+                groups: groups.no_quorum.clone(),
+                unavailable: groups.unavailable.iter().map(cause).collect(),
+            });
+        }
+        if !groups.catching_up.is_empty() {
+            let groups = groups.catching_up.clone();
+            reasons.push(Reason::CatchingUp { groups });
+        }
+        if let Some((group, cause)) = groups.starting.first_key_value() {
+            let detail = format!("group {group}: {cause}");
+            reasons.push(Reason::Starting { detail });
+        }
+        reasons
+    }
+
+    /// Stores a new report, and reflects it in the gauges, the events and the errors of requests.
+    fn publish(&mut self, manager: &RaftManager, groups: Assessment, health: &Health) {
+        self.gauges.set(health, groups.asleep);
+        for (names, lacks_quorum) in [(&self.groups.no_quorum, false), (&groups.no_quorum, true)] {
+            for (_, client) in names.iter().flat_map(|name| manager.hosted(name)) {
+                let origin = &client.origin;
+                origin.lacks_quorum.store(lacks_quorum, Ordering::Relaxed);
+            }
+        }
+        let labels = |health: &Health| health.concerns().map(Reason::label).collect::<Vec<_>>();
+        let is_stopping = health.reasons.contains(&Reason::Stopping);
+        if labels(health) != labels(&self.health) && !is_stopping {
+            let reasons = health.concerns().cloned().collect();
+            manager.raise(Event::HealthChanged { reasons });
+        }
+        self.was_ready = health.is_ready();
+        (self.groups, self.health) = (groups, health.clone());
+    }
+}
+
+pub(super) fn is_stalled(health: &Health) -> bool {
+    let mut reasons = health.reasons.iter();
+    reasons.any(|reason| matches!(reason, Reason::DiskStalled { .. }))
+}
+
+/// Returns the reason why this node as a whole cannot serve, if there is one. Also returns the
+/// groups whose formation is incomplete, each with the cause.
+fn membership(
+    manager: &RaftManager,
+    samples: &[GroupSample],
+) -> (Option<Reason>, BTreeMap<GroupName, String>) {
+    let starting = |detail: String| Reason::Starting { detail };
+    let excluded = |detail: String| Reason::Excluded { detail };
+    let Ok(cluster) = manager.cluster() else {
+        let idle = || starting("no group is running".to_owned());
+        return (samples.is_empty().then(idle), BTreeMap::new());
+    };
+    let (me, mut formation) = (manager.transport().node_id().get(), cluster.report());
+    let standing = cluster.meta().state().standing(me);
+    let reason = match (formation.nodes.remove(&me), standing) {
+        (Some(FormationState::Failed(cause)), _) => Some(excluded(cause)),
+        (_, Some(NodeStanding::Removed)) => Some(excluded("it was removed".to_owned())),
+        (_, Some(NodeStanding::Leaving)) => Some(excluded("it is being removed".to_owned())),
+        (Some(FormationState::Pending(cause)), _) => Some(starting(cause)),
+        (Some(FormationState::Done), _) => None,
+        (None, _) => Some(starting("it is not in the cluster".to_owned())),
+    };
+    let groups = formation.groups.into_iter();
+    let pending = groups.filter_map(|(name, state)| match state {
+        FormationState::Done => None,
+        FormationState::Pending(cause) | FormationState::Failed(cause) => Some((name, cause)),
+    });
+    (reason, pending.collect())
+}
+
+/// Describes why `node` does not respond, including any refusal of this node.
+fn link_problem(transport: &TransportHandle, node: u64) -> String {
+    match NodeId::new(node).map(|node| transport.peer(node).status().state) {
+        Ok(LinkState::Down(cause) | LinkState::Parked(cause)) => cause,
+        _ => "it does not respond".to_owned(),
+    }
+}

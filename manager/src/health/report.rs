@@ -1,0 +1,269 @@
+//! The health report and its reasons.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::limits::{DISK_STALL_MAX, GROUPS_NAMED_MAX};
+use crate::{GroupName, NodeAt};
+
+/// The health of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Health {
+    /// Everything that keeps this node from serving normally. The list is empty on a healthy node.
+    pub reasons: Vec<Reason>,
+    /// The groups on this node that have no known leader or no recent evidence of a quorum, sorted
+    /// by name. Unlike [`Reason::NoQuorum`], this includes groups that are holding an election.
+    pub groups_without_leader: Vec<GroupName>,
+}
+
+impl Health {
+    /// Returns whether clients should send requests to this node.
+    ///
+    /// A node stays ready during a normal election. It also stays ready when it is low on disk
+    /// space, because it still serves reads and the deletes that free space.
+    pub fn is_ready(&self) -> bool {
+        !self.reasons.iter().any(Reason::affects_readiness)
+    }
+
+    /// Returns `false` if restarting the process may help. The state of other nodes never affects
+    /// the result.
+    pub fn is_live(&self) -> bool {
+        !self.reasons.iter().any(Reason::affects_liveness)
+    }
+
+    /// Returns the reasons that need an operator's attention.
+    pub(super) fn concerns(&self) -> impl Iterator<Item = &Reason> {
+        self.reasons.iter().filter(|reason| {
+            !matches!(
+                reason,
+                Reason::Starting { .. } | Reason::Stopping | Reason::PeersLowOnSpace { .. }
+            )
+        })
+    }
+}
+
+/// A condition that keeps a node from serving normally. Lists of groups are sorted by name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reason {
+    /// The node has not joined the cluster yet, or one of its groups has not started serving.
+    Starting {
+        /// The node or group that is not ready, and the cause.
+        detail: String,
+    },
+    /// The manager is shutting down.
+    Stopping,
+    /// The node is leaving the cluster, was removed from it, or can never join it.
+    Excluded {
+        /// The cause.
+        detail: String,
+    },
+    /// Some groups have stopped after a storage error or a panic. They stay stopped until the node
+    /// restarts.
+    GroupFailed {
+        /// The groups that have failed.
+        groups: Vec<GroupName>,
+        /// The error of the first group.
+        error: String,
+    },
+    /// Some groups have had no evidence of a quorum for longer than an election takes.
+    NoQuorum {
+        /// The groups without a quorum.
+        groups: Vec<GroupName>,
+        /// The voters of those groups that are unavailable, each with the cause.
+        unavailable: BTreeMap<u64, String>,
+    },
+    /// This node lags so far behind in some groups that its reads would time out.
+    CatchingUp {
+        /// The groups in which this node lags.
+        groups: Vec<GroupName>,
+    },
+    /// A disk operation has exceeded [`disk_deadline`](crate::RaftManagerConfig::disk_deadline) and
+    /// is still running.
+    DiskStalled {
+        /// The directory that is being watched.
+        path: PathBuf,
+        /// The operation, as passed to [`DiskWatch::begin`](super::DiskWatch::begin).
+        operation: &'static str,
+        /// The time since the operation began.
+        waited: Duration,
+    },
+    /// One of this node's disks has too little free space, so new data is refused.
+    LowDiskSpace {
+        /// The directory that is being watched.
+        path: PathBuf,
+        /// The free space, in bytes.
+        free: u64,
+        /// The free space at which writes resume, in bytes.
+        needed: u64,
+    },
+    /// Other nodes have too little free space, so their groups refuse new data.
+    PeersLowOnSpace {
+        /// The IDs of those nodes, sorted.
+        nodes: Vec<u64>,
+    },
+}
+
+impl Reason {
+    /// Every value that [`Reason::label`] returns.
+    pub(super) const LABELS: [&str; 9] = [
+        "starting",
+        "stopping",
+        "excluded",
+        "group_failed",
+        "no_quorum",
+        "catching_up",
+        "disk_stalled",
+        "low_disk_space",
+        "peers_low_on_space",
+    ];
+
+    /// Returns a short, stable name for use in metrics and logs.
+    pub const fn label(&self) -> &'static str {
+        Self::LABELS[match self {
+            Self::Starting { .. } => 0,
+            Self::Stopping => 1,
+            Self::Excluded { .. } => 2,
+            Self::GroupFailed { .. } => 3,
+            Self::NoQuorum { .. } => 4,
+            Self::CatchingUp { .. } => 5,
+            Self::DiskStalled { .. } => 6,
+            Self::LowDiskSpace { .. } => 7,
+            Self::PeersLowOnSpace { .. } => 8,
+        }]
+    }
+
+    /// Returns whether this reason makes [`Health::is_ready`] return `false`.
+    pub const fn affects_readiness(&self) -> bool {
+        !matches!(
+            self,
+            Self::LowDiskSpace { .. } | Self::PeersLowOnSpace { .. }
+        )
+    }
+
+    /// Returns whether this reason makes [`Health::is_live`] return `false`. That is the case for a
+    /// failed group, and for a disk that has been stalled for [`DISK_STALL_MAX`].
+    pub fn affects_liveness(&self) -> bool {
+        match self {
+            Self::GroupFailed { .. } => true,
+            Self::DiskStalled { waited, .. } => *waited >= DISK_STALL_MAX,
+            _ => false,
+        }
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Starting { detail } => write!(f, "the node is starting: {detail}"),
+            Self::Stopping => f.write_str("the node is stopping"),
+            Self::Excluded { detail } => write!(f, "the node is out of the cluster: {detail}"),
+            Self::GroupFailed { groups, error } => {
+                let groups = named(groups);
+                write!(f, "{groups} failed ({error}); fix the cause and restart")
+            }
+            Self::NoQuorum {
+                groups,
+                unavailable,
+            } => {
+                write!(f, "there is no quorum in {}", named(groups))?;
+                for (node, cause) in unavailable {
+                    write!(f, "; node {node}: {cause}")?;
+                }
+                f.write_str(
+                    "; if a majority of the voters is lost for good, see \
+                     docs/runbook/lost-majority.md",
+                )
+            }
+            Self::CatchingUp { groups } => {
+                write!(f, "the node is catching up in {}", named(groups))
+            }
+            Self::DiskStalled {
+                path,
+                operation,
+                waited,
+            } => write!(
+                f,
+                "the disk of {} has been trying to {operation} for {} s; see \
+                 docs/runbook/hung-disk.md",
+                path.display(),
+                waited.as_secs()
+            ),
+            Self::LowDiskSpace { path, free, needed } => write!(
+                f,
+                "the disk of {} has {} MiB free, and new data is refused until it has {} MiB; see \
+                 docs/runbook/full-disk.md",
+                path.display(),
+                free >> 20,
+                needed.div_ceil(1 << 20)
+            ),
+            Self::PeersLowOnSpace { nodes } => write!(
+                f,
+                "nodes {nodes:?} are low on disk space, so their groups refuse new data"
+            ),
+        }
+    }
+}
+
+/// Names the first few of `groups`, and counts the rest.
+fn named(groups: &[GroupName]) -> String {
+    let first = groups.iter().take(GROUPS_NAMED_MAX);
+    let first = first.map(ToString::to_string).collect::<Vec<_>>();
+    let first = first.join(", ");
+    match (groups.len(), groups.len().saturating_sub(GROUPS_NAMED_MAX)) {
+        (1, _) => format!("group {first}"),
+        (_, 0) => format!("groups {first}"),
+        (_, more) => format!("groups {first} and {more} more"),
+    }
+}
+
+/// The error of [`RaftManager::check_space`](crate::RaftManager::check_space): a member of the
+/// group has less free disk space than its reserve.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "group {group} refuses new data, because {node} is low on disk space; delete data or enlarge \
+     the disk (see docs/runbook/full-disk.md)"
+)]
+#[non_exhaustive]
+pub struct LowDiskSpace {
+    /// The group's name.
+    pub group: GroupName,
+    /// A member that is low on space.
+    pub node: NodeAt,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn health(reason: Reason) -> (bool, bool) {
+        let health = Health {
+            reasons: vec![reason],
+            ..Health::default()
+        };
+        (health.is_ready(), health.is_live())
+    }
+
+    #[test]
+    fn stalled_disk_fails_liveness_only_at_the_limit() {
+        let stalled = |waited| Reason::DiskStalled {
+            path: "log".into(),
+            operation: "write the log",
+            waited,
+        };
+        let almost = DISK_STALL_MAX - Duration::from_nanos(1);
+        assert_eq!(health(stalled(almost)), (false, true));
+        assert_eq!(health(stalled(DISK_STALL_MAX)), (false, false));
+    }
+
+    #[test]
+    fn long_list_of_groups_is_counted() {
+        let groups = ["a", "b", "c", "d"].map(|name| GroupName::parse(name).unwrap());
+        assert_eq!(named(&groups[..1]), "group a");
+        assert_eq!(named(&groups[..3]), "groups a, b, c");
+        assert_eq!(named(&groups), "groups a, b, c and 1 more");
+    }
+}
