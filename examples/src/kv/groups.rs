@@ -17,7 +17,7 @@ use quicraft_transport::openraft_010::{FileSnapshots, SnapshotIo as _};
 use super::lock::lock;
 use super::received::CheckedSnapshots;
 use super::store::limits::SHARDS;
-use super::store::{GroupLog, GroupMachine, Growth, Store, StoreError};
+use super::store::{GroupLog, GroupMachine, Store, StoreError};
 use super::types::TypeConfig;
 
 /// The common prefix in the names of the shard groups, which hold the keys. The groups are named
@@ -127,16 +127,16 @@ impl Groups {
         if manager.operations(&name).is_ok() {
             return Ok(());
         }
-        let spec = self.spec(name.clone(), id, Arc::clone(&self.raft)).await?;
-        let growth = self.store.growth(id);
-        let growth = growth.map_err(|source| OpenError::Store {
-            group: name,
-            source,
-        })?;
+        let spec = self.spec(name, id, Arc::clone(&self.raft)).await?;
         match manager.start_group(spec).await {
             Ok(group) => {
                 let raft = group.raft().clone();
-                tokio::spawn(make_snapshots(raft, growth, self.snapshot_every));
+                tokio::spawn(make_snapshots(
+                    raft,
+                    self.store.clone(),
+                    id,
+                    self.snapshot_every,
+                ));
                 lock(&self.open).insert(id, group);
             }
             Err(StartGroupError::NameTaken { .. }) => {}
@@ -162,14 +162,10 @@ impl Groups {
             source,
         })?;
         let snapshots = self.snapshots.for_machine(&machine);
-        Ok(GroupSpec::new(
-            name,
-            GroupId::new(id),
-            raft,
-            log,
-            machine,
-            snapshots,
-        ))
+        let sizes = log.sizes();
+        let mut spec = GroupSpec::new(name, GroupId::new(id), raft, log, machine, snapshots);
+        spec.log_sizes = sizes;
+        Ok(spec)
     }
 
     /// Returns the group with this ID, if it runs on this node.
@@ -183,24 +179,21 @@ impl Groups {
     }
 }
 
-/// Triggers a snapshot of the group whenever `growth` reports that a snapshot is due. Returns when
-/// the group's Raft instance stops.
-async fn make_snapshots(raft: Raft<TypeConfig, GroupMachine>, growth: Arc<Growth>, every: u64) {
+/// Triggers a snapshot of the group `id` whenever one is due. Returns when the group's Raft
+/// instance stops or the store fails.
+async fn make_snapshots(raft: Raft<TypeConfig, GroupMachine>, store: Store, id: u64, every: u64) {
     let mut made = raft.watch_snapshot_progress();
     loop {
-        tokio::select! {
-            () = growth.snapshot_due(every) => {
-                if raft.trigger().snapshot().await.is_err() {
-                    return;
-                }
-            }
+        let claim = tokio::select! {
+            claim = store.snapshot_due(id, every) => claim,
             // A snapshot arrived from the leader, or an operator requested one.
             changed = made.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
             },
-        }
-        if made.changed().await.is_err() {
+        };
+        let Ok(_claim) = claim else { return };
+        if raft.trigger().snapshot().await.is_err() || made.changed().await.is_err() {
             return;
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use openraft::SnapshotPolicy;
+use quicraft_manager::health::LowDiskSpace;
 use quicraft_manager::{
     ClusterError, ClusterSpec, GroupName, InvalidConfig, Meta, NewFamilyError, NewGroup,
     NodeStanding, OperationError, RaftManager, RaftManagerConfig, RemoteGroup, ShardFamily,
@@ -19,6 +20,7 @@ use super::events::Events;
 use super::groups::{Groups, KvGroup, OpenError, bootstrapped_family, family};
 use super::lock::lock;
 use super::status::millis;
+use super::store::limits::LOG_BYTES;
 use super::store::{Store, StoreError};
 use super::types::TypeConfig;
 
@@ -124,6 +126,7 @@ impl KvHost {
         let groups = Groups::new(store.clone(), raft, every, snapshots);
         let (spec, cluster) = groups.meta().await?;
         let manager = RaftManager::new(transport, manager_config(&config))?;
+        manager.watch_disk(store.disk());
         let wanted = family(config.groups)?;
         let host = Self {
             family: OnceLock::new(),
@@ -247,6 +250,18 @@ impl KvHost {
         ) || self.manager.excluded().now_or_never().is_some()
     }
 
+    /// Checks that every node of the group `id` has room for more data.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LowDiskSpace`] if one of the nodes has less free disk space than its reserve.
+    pub fn check_space(&self, id: u64) -> Result<(), LowDiskSpace> {
+        // Building the name allocates, which nearly every write can avoid.
+        let name = self.manager.is_any_disk_low().then(|| self.name_of(id));
+        name.flatten()
+            .map_or(Ok(()), |name| self.manager.check_space(&name))
+    }
+
     fn name_of(&self, id: u64) -> Option<GroupName> {
         self.family()?.group(u32::try_from(id).ok()?).ok()
     }
@@ -336,6 +351,9 @@ fn manager_config(config: &Config) -> RaftManagerConfig {
         manager.timing = quicraft_manager::Timing::Adaptive;
         manager.failure_timeout_min = config.raft.failure_timeout_min;
     }
+    manager.disk_reserve_bytes = config.disk_reserve_bytes;
+    manager.disk_deadline = config.disk_deadline;
+    manager.log_bytes_max = LOG_BYTES;
     manager
 }
 

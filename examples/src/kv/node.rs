@@ -30,7 +30,6 @@ use super::http;
 use super::links::Links;
 use super::process::one_line;
 use super::store::{Store, StoreError, StoreOptions};
-use super::types::RELEASE;
 
 /// The subdirectory of the data directory where the transport stores this node's incarnation.
 pub(crate) const RUNS: &str = "runs";
@@ -177,6 +176,7 @@ pub(crate) struct Entrance {
     credentials: Arc<CredentialStore>,
     roster: Roster,
     config: TransportConfig,
+    release: u64,
     sockets: Sockets,
 }
 
@@ -192,6 +192,7 @@ impl Entrance {
             credentials,
             roster: roster(config)?,
             config: transport_config(config)?,
+            release: config.release,
             sockets: bind(config).await?,
         })
     }
@@ -206,7 +207,7 @@ impl Entrance {
             .config(self.config)
             .roster(self.roster)
             .udp_socket(self.sockets.udp)
-            .release(RELEASE)
+            .release(self.release)
             .start()?;
         // To rotate or revoke a certificate, an operator only has to replace the files.
         transport.follow_credentials(self.files, self.settings);
@@ -303,8 +304,9 @@ impl Node {
             host.refuse_requests();
         };
         let store = self.running.host.store().clone();
+        let limits = self.running.host.config().connections;
         let served = tokio::select! {
-            served = http::serve(self.http, router, refuse) => served,
+            served = http::serve_with_limits(self.http, router, limits, refuse) => served,
             source = store.failed() => return Err(self.running.fail(source).await),
         };
         let stopped = self.running.stop().await;

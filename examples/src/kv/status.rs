@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
+use quicraft_manager::health::{Health, Reason};
 use serde::Serialize;
 
 use super::groups::KvGroup;
@@ -177,6 +178,25 @@ impl NetworkStatus {
     }
 }
 
+/// One reason in the node's health report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct HealthReason {
+    /// The stable name of the reason, such as `no_quorum`.
+    pub reason: &'static str,
+    /// A description for an operator.
+    pub message: String,
+}
+
+impl HealthReason {
+    pub(crate) fn new(reason: &Reason) -> Self {
+        Self {
+            reason: reason.label(),
+            message: reason.to_string(),
+        }
+    }
+}
+
 /// The status of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -185,6 +205,10 @@ pub struct NodeStatus {
     pub cluster: String,
     /// The node's ID.
     pub node: u64,
+    /// Whether the node can serve clients, as `/readyz` reports it.
+    pub ready: bool,
+    /// Everything that keeps the node from serving normally.
+    pub reasons: Vec<HealthReason>,
     /// The status of each shard group, ordered by group ID.
     pub groups: Vec<GroupStatus>,
     /// The status of the link to each peer.
@@ -228,7 +252,7 @@ pub struct GroupStatus {
     pub state: &'static str,
     /// The Raft term.
     pub term: u64,
-    /// The leader's node ID, if known.
+    /// The leader's node ID, if it is known and there is recent evidence of its quorum.
     pub leader: Option<u64>,
     /// The index of the last entry in the log.
     pub last_log: Option<u64>,
@@ -265,10 +289,14 @@ impl GroupStatus {
         }
     }
 
-    fn of(host: &KvHost, group: u64, open: &KvGroup) -> Result<Self, StoreError> {
+    fn of(host: &KvHost, group: u64, open: &KvGroup, health: &Health) -> Result<Self, StoreError> {
         // Clone immediately, because holding the borrowed value blocks the group.
         let metrics = open.raft().metrics().borrow_watched().clone();
         let state = host.store().state(group)?;
+        let is_led = health
+            .groups_without_leader
+            .binary_search(open.name())
+            .is_err();
         Ok(Self {
             group,
             state: match metrics.state {
@@ -279,7 +307,7 @@ impl GroupStatus {
                 ServerState::Shutdown => "shutdown",
             },
             term: metrics.current_term,
-            leader: metrics.current_leader,
+            leader: metrics.current_leader.filter(|_| is_led),
             last_log: metrics.last_log_index,
             committed: metrics.local_committed.map(|id| id.index),
             applied: state.applied.map(|id| id.index),
@@ -299,12 +327,12 @@ impl NodeStatus {
     ///
     /// Returns a [`StoreError`] if a group's state cannot be read.
     pub fn of(host: &KvHost, network: NetworkStatus) -> Result<Self, StoreError> {
-        let open = host.groups();
+        let (open, health) = (host.groups(), host.manager().health());
         // Until the cluster state is known, show the configured groups as absent.
         let wanted = host.config().groups;
         let count = host.family().map_or(wanted, |all| u64::from(all.shards()));
         let groups = (0..count).map(|group| match open.get(&group) {
-            Some(open) => GroupStatus::of(host, group, open),
+            Some(open) => GroupStatus::of(host, group, open, &health),
             None => Ok(GroupStatus::absent(group)),
         });
         let stats = host.store().stats();
@@ -317,6 +345,8 @@ impl NodeStatus {
         Ok(Self {
             cluster: host.config().cluster.clone(),
             node: host.config().node,
+            ready: health.is_ready() && !host.is_stopping(),
+            reasons: health.reasons.iter().map(HealthReason::new).collect(),
             groups: groups.collect::<Result<_, _>>()?,
             links: network.links,
             handshakes: network.handshakes,

@@ -10,13 +10,16 @@ use crate::kv::status::{GroupStatus, NodeStatus};
 /// `network`.
 pub(super) fn status(host: &Host, network: NetworkStatus) -> NodeStatus {
     let groups = host.groups.iter().enumerate();
+    let groups = groups.map(|(number, group)| group_status(number as u64, group));
+    let groups: Vec<_> = groups.collect();
     let runtime = tokio::runtime::Handle::try_current();
     NodeStatus {
         cluster: host.config.cluster.clone(),
         node: host.config.node,
-        groups: groups
-            .map(|(number, group)| group_status(number as u64, group))
-            .collect(),
+        // Without the manager there is no health report, so only the known leaders count.
+        ready: groups.iter().all(|group| group.leader.is_some()),
+        reasons: Vec::new(),
+        groups,
         links: network.links,
         handshakes: network.handshakes,
         credentials: network.credentials,

@@ -1,1 +1,232 @@
-//! Tests of health checks and resource limits in `kv`.
+//! Tests of a `kv` process that runs out of disk space or file descriptors. The pages in
+//! docs/runbook, which are executed too, cover a lost quorum and a hung disk.
+#![cfg(target_os = "linux")]
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quicraft_certs::{Authority, ClusterName, NodeId};
+use quicraft_drills::ports::Ports;
+use quicraft_drills::wait::{Look, until};
+use quicraft_examples::kv::store::limits::{COMPACTION_BYTES_MIN, LOG_BYTES, VALUE_BYTES};
+use reqwest::{Method, StatusCode};
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::entries::CLUSTER;
+
+const LONG: Duration = Duration::from_secs(120);
+
+/// A cluster of one process, which is killed when this value is dropped.
+struct Process {
+    child: Child,
+    command: Command,
+    http: String,
+    client: reqwest::Client,
+    folder: TempDir,
+}
+
+impl Process {
+    /// Starts a node with the extra `flags`, and waits until it is ready. `launcher` is a shell
+    /// command that runs its arguments, `"$@"`, in the same process.
+    async fn start(launcher: &str, flags: &[&str]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir(folder.path().join("data")).unwrap();
+        let authority = Authority::new(ClusterName::new(CLUSTER).unwrap()).unwrap();
+        let issued = authority.issue(NodeId::new(1).unwrap()).unwrap();
+        let files = issued.write(folder.path()).unwrap();
+        let mut ports = Ports::default();
+        let [listen, http] = [(); 2].map(|()| format!("127.0.0.1:{}", ports.take().unwrap()));
+        let mut command = Command::new("sh");
+        command.args(["-c", launcher, "sh", env!("CARGO_BIN_EXE_kv")]);
+        command.args(["--cluster", CLUSTER, "--node=1", "--data=data"]);
+        command
+            .args(["--listen", &listen, "--http", &http])
+            .args(flags);
+        for (flag, path) in [
+            ("--ca", files.ca),
+            ("--cert", files.cert),
+            ("--key", files.key),
+        ] {
+            command.arg(flag).arg(path);
+        }
+        command.current_dir(folder.path()).stdin(Stdio::null());
+        let node = Self {
+            child: command.env("RUST_LOG", "quicraft=error").spawn().unwrap(),
+            command,
+            http,
+            client: reqwest::Client::builder().no_proxy().build().unwrap(),
+            folder,
+        };
+        node.ready().await;
+        node
+    }
+
+    async fn ready(&self) {
+        let is_ready = async || self.ask(Method::GET, "readyz", "").await.0 == StatusCode::OK;
+        eventually("readiness", is_ready).await;
+    }
+
+    async fn restart(&mut self) {
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
+        self.child = self.command.spawn().unwrap();
+        self.ready().await;
+    }
+
+    /// Sends a request, and returns the status and body of the response. A failed connection is
+    /// reported as 502.
+    async fn ask(&self, method: Method, path: &str, body: impl Into<Bytes>) -> (StatusCode, Bytes) {
+        let url = format!("http://{}/{path}", self.http);
+        let request = self.client.request(method, url).body(body.into());
+        match request.header("x-deadline-ms", "60000").send().await {
+            Ok(response) => (response.status(), response.bytes().await.unwrap()),
+            Err(error) => (StatusCode::BAD_GATEWAY, error.to_string().into()),
+        }
+    }
+
+    /// Writes a value of the largest allowed size.
+    async fn put(&self, key: usize) -> (StatusCode, Bytes) {
+        let path = format!("kv/{key}");
+        self.ask(Method::PUT, &path, vec![7; VALUE_BYTES]).await
+    }
+
+    async fn delete(&self, key: usize) {
+        let deleted = self.ask(Method::DELETE, &format!("kv/{key}"), "").await;
+        assert_eq!(deleted.0, StatusCode::OK, "{deleted:?}");
+    }
+
+    async fn status(&self) -> Value {
+        serde_json::from_slice(&self.ask(Method::GET, "status", "").await.1).unwrap()
+    }
+
+    fn data(&self) -> PathBuf {
+        self.folder.path().join("data")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+async fn eventually(what: &'static str, holds: impl AsyncFn() -> bool) {
+    let look = async || Ok(Look::unless((!holds().await).then(|| what.to_owned()), ()));
+    until(what, LONG, look).await.unwrap();
+}
+
+fn size(folder: &Path) -> u64 {
+    let files = std::fs::read_dir(folder).unwrap().flatten();
+    files.flat_map(|it| it.metadata()).map(|it| it.len()).sum()
+}
+
+const PLAIN: &str = r#"exec "$@""#;
+
+#[tokio::test]
+async fn a_full_disk_refuses_values_until_keys_are_deleted() {
+    let probe = ["-rm", "mount", "-t", "tmpfs", "tmpfs", "/tmp"];
+    let probe = Command::new("unshare").args(probe).status();
+    if !probe.is_ok_and(|status| status.success()) {
+        eprintln!("skipped: this user cannot mount a small file system in a private namespace");
+        return;
+    }
+    let launcher = r#"exec unshare -rm sh -c '
+        mount -t tmpfs -o size=128m tmpfs data && exec "$@"' sh "$@""#;
+    let node = Process::start(launcher, &["--groups=4"]).await;
+    let mut keys = 0;
+    let (status, body) = loop {
+        match node.put(keys).await {
+            (StatusCode::OK, _) => keys += 1,
+            refused => break refused,
+        }
+    };
+    let body = String::from_utf8_lossy(&body);
+    assert_eq!(status, StatusCode::INSUFFICIENT_STORAGE, "{body}");
+    assert!(keys > 8 && body.contains("node 1"), "{keys} keys: {body}");
+    let status = node.status().await;
+    assert_eq!(status["ready"], true);
+    assert_eq!(status["reasons"][0]["reason"], "low_disk_space");
+    let (_, value) = node.ask(Method::GET, "kv/0", "").await;
+    assert_eq!(value.len(), VALUE_BYTES);
+
+    for key in 0..keys {
+        node.delete(key).await;
+    }
+    eventually("room", async || node.put(0).await.0 == StatusCode::OK).await;
+}
+
+#[tokio::test]
+async fn overwriting_a_large_value_keeps_the_log_short() {
+    let node = Process::start(PLAIN, &["--groups=1"]).await;
+    let entries = LOG_BYTES / VALUE_BYTES as u64;
+    for _ in 0..entries {
+        assert_eq!(node.put(0).await.0, StatusCode::OK);
+    }
+    let is_purged = async || {
+        let group = &node.status().await["groups"][0];
+        let ends = group["last_log"].as_u64().zip(group["purged"].as_u64());
+        ends.is_some_and(|(last, purged)| last - purged <= entries / 4)
+    };
+    eventually("a purged log", is_purged).await;
+}
+
+#[tokio::test]
+async fn deleting_keys_releases_their_snapshot_and_a_restart_shrinks_the_database() {
+    let flags = ["--groups=1", "--snapshot-every=18", "--keep-entries=0"];
+    let mut node = Process::start(PLAIN, &flags).await;
+    let (data, value) = (node.data(), VALUE_BYTES as u64);
+    let snapshots = || size(&data.join("snapshots"));
+    for key in 0..20 {
+        assert_eq!(node.put(key).await.0, StatusCode::OK);
+    }
+    eventually("a snapshot", async || snapshots() > 12 * value).await;
+    for key in 0..19 {
+        node.delete(key).await;
+    }
+    eventually("a small snapshot", async || snapshots() < 3 * value).await;
+    let is_purged = async || {
+        let group = &node.status().await["groups"][0];
+        group["purged"].as_u64() > Some(30)
+    };
+    eventually("a purged log", is_purged).await;
+
+    node.restart().await;
+    let database = std::fs::metadata(data.join("kv.redb")).unwrap().len();
+    assert!(database <= COMPACTION_BYTES_MIN, "{database}");
+    let (_, kept) = node.ask(Method::GET, "kv/19", "").await;
+    assert_eq!(kept, vec![7; VALUE_BYTES]);
+}
+
+#[tokio::test]
+async fn clients_cannot_use_up_the_file_descriptors_and_idle_ones_are_closed() {
+    let flags = ["--groups=1", "--snapshot-every=1", "--idle-timeout-ms=3000"];
+    let node = Process::start(r#"ulimit -n 128 && exec "$@""#, &flags).await;
+    let mut clients = Vec::new();
+    for _ in 0..128 {
+        clients.push(TcpStream::connect(&node.http).await.unwrap());
+    }
+    // Incomplete headers do not count as a request.
+    clients[0].write_all(b"GET /status HT").await.unwrap();
+    // The snapshot after this write needs a file descriptor.
+    assert_eq!(node.put(0).await.0, StatusCode::OK);
+    let open = std::fs::read_dir(format!("/proc/{}/fd", node.child.id()));
+    assert!(open.unwrap().count() < 100);
+
+    let mut refused = 0;
+    for mut client in clients {
+        let mut response = String::new();
+        let closed = timeout(LONG, client.read_to_string(&mut response)).await;
+        closed.unwrap().unwrap();
+        refused += usize::from(response.contains("limit of connections"));
+    }
+    // 64 descriptors are kept for storage, and the test's HTTP client has one connection.
+    assert!((1..=65).contains(&refused), "{refused}");
+    assert_eq!(node.put(1).await.0, StatusCode::OK);
+}

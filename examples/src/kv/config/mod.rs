@@ -14,11 +14,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quicraft_manager::RaftManagerConfig;
 use quicraft_manager::raft_config::datacenter;
 use quicraft_manager::zones::Zone;
 
+use super::http::ConnectionLimits;
+use super::status::millis;
 use super::store::limits::SHARDS;
-use super::types::KvNode;
+use super::types::{KvNode, RELEASE};
 
 pub use self::address::{AddressError, check_address};
 pub use self::error::ConfigError;
@@ -105,6 +108,13 @@ pub struct Config {
     /// 1,024. Further requests get a 503 response. Each request may hold a value in memory, so this
     /// setting also limits memory use.
     pub max_requests: usize,
+    /// The limits on client connections.
+    pub connections: ConnectionLimits,
+    /// The free disk space in bytes below which new values are refused, or `None` for the manager's
+    /// default.
+    pub disk_reserve_bytes: Option<u64>,
+    /// How long a disk operation may take before the node is not ready. Defaults to 4 s.
+    pub disk_deadline: Duration,
     /// The size of the database cache, in bytes. Defaults to 32 MiB.
     pub cache_bytes: usize,
     /// The number of echo calls per second that this node sends to its peers, for fault-injection
@@ -113,6 +123,9 @@ pub struct Config {
     /// Whether a request to change the membership may instruct this node to crash partway through
     /// the change. This is meant for fault-injection tests. Defaults to `false`.
     pub drill_changes: bool,
+    /// The release number that this node announces. It differs from [`RELEASE`] only in
+    /// fault-injection tests.
+    pub release: u64,
 }
 
 impl Config {
@@ -164,12 +177,16 @@ impl Config {
             ranged("calls-per-second", settings.calls_per_second, 0, 0..=10_000)?;
         Ok(Self {
             calls_per_second,
+            release: settings.drill_release.unwrap_or(RELEASE),
             drill_changes: settings.drill_changes.unwrap_or(false),
             max_requests: usize::try_from(max_requests).unwrap_or(usize::MAX),
             nodes: nodes(node, own, &settings.peers)?,
             groups: ranged("groups", settings.groups, 16, 1..=SHARDS as u64)?,
             raft: raft_times(&settings)?,
             zone: settings.zone.clone(),
+            connections: connection_limits(&settings)?,
+            disk_reserve_bytes: disk_reserve(&settings)?,
+            disk_deadline: disk_deadline(&settings)?,
             data: data_folder(settings.data)?,
             certificates: CertificateFiles {
                 ca: required("ca", settings.ca)?,
@@ -225,6 +242,48 @@ fn ranged(
             max: *range.end(),
         })
     }
+}
+
+fn connection_limits(settings: &Settings) -> Result<ConnectionLimits, ConfigError> {
+    let default = ConnectionLimits::default();
+    let (count, idle) = (default.connections_max as u64, millis(default.idle_timeout));
+    let count = ranged(
+        "max-connections",
+        settings.max_connections,
+        count,
+        1..=1_000_000,
+    )?;
+    let idle = ranged(
+        "idle-timeout-ms",
+        settings.idle_timeout_ms,
+        idle,
+        1..=86_400_000,
+    )?;
+    Ok(ConnectionLimits {
+        connections_max: usize::try_from(count).unwrap_or(usize::MAX),
+        idle_timeout: Duration::from_millis(idle),
+    })
+}
+
+fn disk_reserve(settings: &Settings) -> Result<Option<u64>, ConfigError> {
+    let mib = ranged(
+        "disk-reserve-mib",
+        settings.disk_reserve_mib,
+        0,
+        0..=1 << 30,
+    )?;
+    Ok(settings.disk_reserve_mib.map(|_| mib << 20))
+}
+
+fn disk_deadline(settings: &Settings) -> Result<Duration, ConfigError> {
+    let default = millis(RaftManagerConfig::default().disk_deadline);
+    ranged(
+        "disk-deadline-ms",
+        settings.disk_deadline_ms,
+        default,
+        1..=60_000,
+    )
+    .map(Duration::from_millis)
 }
 
 fn checked(setting: String, address: &str) -> Result<String, ConfigError> {

@@ -98,6 +98,21 @@ pub struct Settings {
     /// Maximum number of concurrent requests that read or write a key [default: 1024]
     #[arg(long, value_name = "NUMBER")]
     pub max_requests: Option<usize>,
+    /// Maximum number of client connections. The limit is at most three quarters of the file
+    /// descriptor limit [default: 10000]
+    #[arg(long, value_name = "NUMBER")]
+    pub max_connections: Option<u64>,
+    /// Time in milliseconds after which an idle client connection is closed [default: 120000]
+    #[arg(long, value_name = "MS")]
+    pub idle_timeout_ms: Option<u64>,
+    /// Free disk space in MiB below which new values are refused [default: 1024, or a third of a
+    /// disk that is smaller than 3 GiB]
+    #[arg(long, value_name = "MIB")]
+    pub disk_reserve_mib: Option<u64>,
+    /// Time in milliseconds that a disk operation may take before the node is not ready and gives
+    /// up its leaderships [default: 4000]
+    #[arg(long, value_name = "MS")]
+    pub disk_deadline_ms: Option<u64>,
     /// Size of the database cache in MiB [default: 32]
     #[arg(long, value_name = "MIB")]
     pub cache_mib: Option<usize>,
@@ -109,6 +124,9 @@ pub struct Settings {
     /// fault-injection tests [default: false]
     #[arg(long, value_name = "BOOL", hide = true, num_args = 0..=1, default_missing_value = "true")]
     pub drill_changes: Option<bool>,
+    /// Release number to announce instead of the real one, for fault-injection tests
+    #[arg(long, value_name = "NUMBER", hide = true)]
+    pub drill_release: Option<u64>,
 }
 
 impl Settings {
@@ -172,8 +190,13 @@ impl Settings {
             keep_entries: self.keep_entries.or(other.keep_entries),
             request_timeout_ms: self.request_timeout_ms.or(other.request_timeout_ms),
             max_requests: self.max_requests.or(other.max_requests),
+            max_connections: self.max_connections.or(other.max_connections),
+            idle_timeout_ms: self.idle_timeout_ms.or(other.idle_timeout_ms),
+            disk_reserve_mib: self.disk_reserve_mib.or(other.disk_reserve_mib),
+            disk_deadline_ms: self.disk_deadline_ms.or(other.disk_deadline_ms),
             cache_mib: self.cache_mib.or(other.cache_mib),
             calls_per_second: self.calls_per_second.or(other.calls_per_second),
+            drill_release: self.drill_release.or(other.drill_release),
             drill_changes: self.drill_changes.or(other.drill_changes),
         }
     }

@@ -221,6 +221,29 @@ fn errors_name_the_missing_or_unknown_setting() {
 }
 
 #[test]
+fn resource_limits_have_defaults_and_ranges() {
+    let default = Config::new(settings()).unwrap();
+    assert_eq!(default.connections, ConnectionLimits::default());
+    assert_eq!(default.disk_reserve_bytes, None);
+    assert_eq!(default.disk_deadline, Duration::from_secs(4));
+    let mut reserved = settings();
+    reserved.disk_reserve_mib = Some(1 << 30);
+    let reserved = Config::new(reserved).unwrap();
+    assert_eq!(reserved.disk_reserve_bytes, Some(1 << 50));
+    for refused in [
+        error(|s| s.disk_reserve_mib = Some((1 << 30) + 1)),
+        error(|s| s.disk_deadline_ms = Some(60_001)),
+        error(|s| s.max_connections = Some(0)),
+        error(|s| s.idle_timeout_ms = Some(0)),
+    ] {
+        assert!(
+            matches!(refused, ConfigError::OutOfRange { .. }),
+            "{refused}"
+        );
+    }
+}
+
+#[test]
 fn an_empty_data_path_is_refused() {
     let empty = error(|s| s.data = Some("".into()));
     assert!(

@@ -64,6 +64,10 @@ pub(super) fn describe(event: &Event) -> Option<Told> {
             return formation(*stage, *done, *total);
         }
         Event::RemovedFromCluster => Told::new(Alarm, "the cluster has removed this node"),
+        Event::HealthChanged { reasons } => match reasons.first() {
+            Some(reason) => Told::new(Alarm, reason.to_string()),
+            None => Told::new(News, "this node has recovered"),
+        },
         // Events added in later versions are described by their name.
         other => Told::new(Detail, other.name().replace('_', " ")),
     };

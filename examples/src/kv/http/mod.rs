@@ -10,6 +10,7 @@
 //! | 413 | The value is too large. |
 //! | 503 with `Retry-After` | The request cannot be served now. Nothing was written. |
 //! | 504 with `"error": "unknown"` | **The write may or may not have happened.** See `reason`. |
+//! | 507 | A node of the key's group is low on disk space. Nothing was written. |
 //! | 500 | The group failed on the leader. A write may or may not have happened. |
 //!
 //! A 503 means that there was no leader before the deadline, or that this node is busy, stopping or
@@ -24,8 +25,10 @@
 //! Every error response has the body `{"error": ..., "group": ..., "leader": ...}`.
 
 mod admin;
+mod connections;
 mod deadline;
 mod elsewhere;
+mod health;
 mod listener;
 mod origin;
 mod overview;
@@ -49,13 +52,15 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use bytes::Bytes;
 use openraft::ReadPolicy;
-use openraft::async_runtime::WatchReceiver as _;
-use quicraft_manager::{FormationState, RequestOptions};
+use quicraft_manager::RequestOptions;
+use quicraft_manager::health::LowDiskSpace;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
+pub use self::connections::ConnectionLimits;
+use self::connections::{Connection, keep_open};
 use self::deadline::deadline_of;
 use self::listener::ClientListener;
 use self::origin::{own_names, own_pages};
@@ -116,14 +121,15 @@ pub fn router(host: Arc<KvHost>, network: Box<dyn Network>) -> Router {
             "/restore/finish",
             post(finish_restore).fallback(wrong_method),
         )
-        .route("/healthz", get(health).fallback(wrong_method))
-        .route("/readyz", get(ready).fallback(wrong_method))
+        .route("/healthz", get(health::live).fallback(wrong_method))
+        .route("/readyz", get(health::ready).fallback(wrong_method))
         .route("/metrics", get(admin::metrics).fallback(wrong_method))
         .merge(operators)
         .fallback(no_such_path)
         .layer(pages)
+        .layer(middleware::from_fn(keep_open))
         // Add the hot route after the layers, because each layer clones and boxes every request.
-        // `Turn` checks the origin instead.
+        // `Turn` checks the origin and keeps the connection open instead.
         .route("/kv/{key}", keys)
         .with_state(front)
 }
@@ -145,12 +151,31 @@ pub async fn serve(
     router: Router,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
+    serve_with_limits(listener, router, ConnectionLimits::default(), stop).await
+}
+
+/// Like [`serve`], but with the given `limits` on client connections instead of the defaults.
+///
+/// # Errors
+///
+/// See [`serve`].
+///
+/// # Cancel safety
+///
+/// See [`serve`].
+pub async fn serve_with_limits(
+    listener: TcpListener,
+    router: Router,
+    limits: ConnectionLimits,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
     let (stopping, mut stopped) = tokio::sync::watch::channel(false);
     let stop_server = async move {
         // An error means that the sender was dropped, which also stops the server.
         drop(stopped.wait_for(|&stop| stop).await);
     };
-    let server = axum::serve(ClientListener::new(listener), router)
+    let service = router.into_make_service_with_connect_info::<Connection>();
+    let server = axum::serve(ClientListener::new(listener, limits), service)
         .with_graceful_shutdown(stop_server)
         .into_future();
     let cut = async {
@@ -275,6 +300,11 @@ async fn write(
         let deadline = deadline_of(request.headers(), front.host.config().request_timeout)?;
         let value = value_of(request, deadline).await;
         let value = value.map_err(|refusal| refusal.of(group))?;
+        // This comes after reading the value, so that the client can keep its connection.
+        let room = front.host.check_space(group);
+        let full =
+            |error: LowDiskSpace| Refusal::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string());
+        room.map_err(|error| full(error).of(group))?;
         propose(&front, group, Command::put(key, value), deadline).await
     };
     // Box the future, because axum moves it through each of its layers.
@@ -359,53 +389,6 @@ async fn finish_restore(State(front): Shared) -> StatusCode {
     front.host.manager().transport().finish_restore();
     tracing::warn!(target: "quicraft::kv", "an operator has finished the restore of this node");
     StatusCode::NO_CONTENT
-}
-
-/// The response to a health check. A node is healthy if all its groups are running, with or without
-/// a leader.
-#[derive(Serialize)]
-struct Health {
-    status: &'static str,
-    groups: usize,
-    groups_with_leader: usize,
-}
-
-async fn health(State(front): Shared) -> Result<Json<Health>, Refusal> {
-    let unhealthy = |error: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error);
-    if front.host.is_stopping() {
-        return Err(unhealthy("this node is stopping".to_owned()));
-    }
-    let mut groups_with_leader = 0;
-    let open = front.host.groups();
-    for (&group, open) in &open {
-        let metrics = open.raft().metrics().borrow_watched().clone();
-        if let Err(error) = metrics.running_state {
-            return Err(unhealthy(error.to_string()).of(group));
-        }
-        groups_with_leader += usize::from(metrics.current_leader.is_some());
-    }
-    let groups = open.len();
-    Ok(Json(Health {
-        status: "ok",
-        groups,
-        groups_with_leader,
-    }))
-}
-
-/// Reports whether the node is ready for clients. The node is ready when it has joined the cluster,
-/// and every group assigned to it is running, is healthy and has a leader.
-async fn ready(State(front): Shared) -> Result<Json<Health>, Refusal> {
-    let unready = |error: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, error);
-    if front.host.family().is_none() {
-        return Err(unready("this node is not in the cluster yet".to_owned()));
-    }
-    let formation = front.host.manager().formation();
-    let mut groups = formation.map_err(|error| admin::changing(&error))?.groups;
-    groups.retain(|_, state| *state != FormationState::Done);
-    if let Some((group, state)) = groups.pop_first() {
-        return Err(unready(format!("group {group}: {state}")));
-    }
-    health(State(front)).await
 }
 
 async fn no_such_path(uri: Uri) -> Refusal {

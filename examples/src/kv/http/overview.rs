@@ -91,17 +91,25 @@ struct Concern {
 }
 
 impl Overview {
+    /// Builds the summary. `health` lists the problems in each node's own health report.
     pub(super) fn new(
         cluster: &str,
         node: u64,
         formed: bool,
         status: &ClusterStatus,
         network: NetworkStatus,
+        health: Vec<(u64, Vec<String>)>,
     ) -> Self {
         let mut groups: Vec<_> = status.groups.iter().collect();
         // Sort by ID, since sorting by name would put `kv/10` before `kv/2`.
         groups.sort_by_key(|group| group.id);
         let nodes = status.nodes.iter();
+        let of_health = health.into_iter().flat_map(|(node, reasons)| {
+            reasons.into_iter().map(move |reason| Concern {
+                what: format!("Node {node} reports that {reason}"),
+                groups: Vec::new(),
+            })
+        });
         Self {
             cluster: cluster.to_owned(),
             node,
@@ -109,7 +117,7 @@ impl Overview {
             nodes: nodes
                 .map(|node| NodeSeen::new(node, &status.nodes, &groups))
                 .collect(),
-            concerns: concerns(&status.nodes, &groups),
+            concerns: of_health.chain(concerns(&status.nodes, &groups)).collect(),
             groups: groups.into_iter().map(GroupSeen::new).collect(),
             links: network.links,
             certificate_ends: network.credentials.ends,

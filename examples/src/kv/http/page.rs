@@ -13,6 +13,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use axum::{Json, Router};
+use futures_util::future::join_all;
 
 use super::admin::{STATUS_TIMEOUT, bad, changing};
 use super::deadline::deadline_of;
@@ -55,7 +56,16 @@ async fn page() -> impl IntoResponse {
 async fn overview(State(front): Shared, headers: HeaderMap) -> Result<Json<Overview>, Refusal> {
     let (config, manager) = (front.host.config(), front.host.manager());
     let formed = manager.formation().map_err(|error| changing(&error))?;
-    let status = manager.status(deadline_of(&headers, STATUS_TIMEOUT)?).await;
+    let deadline = deadline_of(&headers, STATUS_TIMEOUT)?;
+    let cluster = front.host.cluster().state();
+    let health = cluster.admitted().map(|entry| async move {
+        let node = entry.record.node;
+        (
+            node,
+            manager.health_of(node, deadline).await.unwrap_or_default(),
+        )
+    });
+    let (status, health) = tokio::join!(manager.status(deadline), join_all(health));
     let status = status.map_err(|error| changing(&error))?;
     let network = front.network.status();
     Ok(Json(Overview::new(
@@ -64,6 +74,7 @@ async fn overview(State(front): Shared, headers: HeaderMap) -> Result<Json<Overv
         formed.is_done(),
         &status,
         network,
+        health,
     )))
 }
 

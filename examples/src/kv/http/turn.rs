@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Front;
+use super::connections::InFlight;
 use super::origin::foreign_page;
 use super::refusal::Refusal;
 
@@ -19,6 +20,7 @@ use super::refusal::Refusal;
 pub(super) struct Turn {
     front: Arc<Front>,
     _place: OwnedSemaphorePermit,
+    _in_flight: Option<InFlight>,
 }
 
 impl Turn {
@@ -54,6 +56,7 @@ impl FromRequestParts<Arc<Front>> for Turn {
             Ok(place) => Ok(Self {
                 front: Arc::clone(front),
                 _place: place,
+                _in_flight: InFlight::begin(&parts.extensions),
             }),
             Err(_) => Err(unavailable(
                 "this node has reached its limit of concurrent requests",

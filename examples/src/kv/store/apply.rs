@@ -8,6 +8,7 @@ use redb::{Database, ReadOnlyTable, ReadableDatabase as _};
 use super::digest;
 use super::error::StoreError;
 use super::group::Group;
+use super::growth::ROW_BYTES;
 use super::memtable::MemTables;
 use super::schema::{CLUSTER, DATA, data_key, encode};
 use crate::kv::types::{Applied, Command, Entry, StoredMembership};
@@ -35,7 +36,7 @@ impl Applier {
     ///
     /// If `is_awaited` is `true`, a client is waiting, and one response is returned for each entry.
     /// Otherwise, as on a follower, no responses are returned. This saves the database reads that
-    /// determine whether each key existed.
+    /// determine whether each key existed before a put.
     pub(super) fn apply(
         &mut self,
         group: &Arc<Group>,
@@ -46,7 +47,7 @@ impl Applier {
         let mut state = group.state();
         let row = |key: &[u8]| data_key(id, state.generation, key);
         let mut answers = Vec::with_capacity(if is_awaited { entries.len() } else { 0 });
-        let (mut membership, mut new_cluster) = (None, false);
+        let (mut membership, mut new_cluster, mut deleted) = (None, false, 0);
         for entry in entries {
             let index = entry.log_id.index;
             if let Some(applied) = state.applied
@@ -62,10 +63,12 @@ impl Applier {
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(Command::Put { key, value }) => {
-                    answer.existed = self.put(&row(key), Some(value), is_awaited)?;
+                    answer.existed = self.put(&row(key), value, is_awaited)?;
                 }
                 EntryPayload::Normal(Command::Delete { key }) => {
-                    answer.existed = self.put(&row(key), None, is_awaited)?;
+                    let size = self.delete(&row(key))?;
+                    answer.existed = size.is_some();
+                    deleted += size.map_or(0, |size| (key.len() + size) as u64 + ROW_BYTES);
                 }
                 EntryPayload::Normal(Command::Meta(command)) => {
                     answer = Applied::of_meta(group.cluster.apply(command));
@@ -85,32 +88,42 @@ impl Applier {
         }
         group.publish_applied(state, membership);
         self.memtables.note(group);
+        if deleted > 0 {
+            group.growth.deleted(deleted);
+        }
         Ok(answers)
     }
 
-    /// Sets the key `row` to `value`, or deletes the key if `value` is `None`.
+    /// Sets the key `row` to `value`.
     ///
     /// Returns whether the key had a value before. The result is only accurate if `is_awaited` is
     /// `true`, because the database is not consulted otherwise.
-    fn put(
-        &mut self,
-        row: &[u8],
-        value: Option<&[u8]>,
-        is_awaited: bool,
-    ) -> Result<bool, StoreError> {
-        match self.memtables.put(row, value) {
+    fn put(&mut self, row: &[u8], value: &[u8], is_awaited: bool) -> Result<bool, StoreError> {
+        match self.memtables.put(row, Some(value)) {
             Some(existed) => Ok(existed),
-            None => Ok(is_awaited && self.is_stored(row)?),
+            None => Ok(is_awaited && self.stored_size(row)?.is_some()),
         }
     }
 
-    fn is_stored(&mut self, row: &[u8]) -> Result<bool, StoreError> {
+    /// Deletes the key `row`, and returns the size of the value that it had, if any.
+    fn delete(&mut self, row: &[u8]) -> Result<Option<usize>, StoreError> {
+        let size = match self.memtables.get(row) {
+            Some(value) => value.map(|value| value.len()),
+            None => self.stored_size(row)?,
+        };
+        self.memtables.put(row, None);
+        Ok(size)
+    }
+
+    fn stored_size(&mut self, row: &[u8]) -> Result<Option<usize>, StoreError> {
         let stored = match &self.stored {
             Some(stored) => stored,
             None => self.stored.insert(open(&self.db)?),
         };
-        let found = stored.get(row);
-        Ok(found.map_err(StoreError::database("read a key"))?.is_some())
+        let found = stored
+            .get(row)
+            .map_err(StoreError::database("read a key"))?;
+        Ok(found.map(|value| value.value().len()))
     }
 
     /// Drops the cached read-only view of the database. Call this after each database write, so

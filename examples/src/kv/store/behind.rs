@@ -42,6 +42,7 @@ impl Behind {
             if let Err(error) = &written {
                 self.failure.note(error);
             }
+            self.memtables.frozen_is_stored();
             complete_all(flushes, &written);
             written.map(|()| durability)
         };

@@ -40,6 +40,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
     type SnapshotData = tokio::fs::File;
 
     async fn build_snapshot(&mut self) -> Result<GroupSnapshot, io::Error> {
+        self.group.growth.snapshot_begins();
         let _turn = self
             .store
             .builds

@@ -198,6 +198,7 @@ impl Commits {
     /// Updates the in-memory state and the counters after a commit that wrote the buffered rows.
     /// `bytes` is the size of any other operations in that commit.
     fn written(&mut self, durability: Durability, bytes: usize) {
+        self.memtables.frozen_is_stored();
         self.memtables.written();
         self.applier.drop_cached_view();
         if matches!(durability, Durability::Immediate) {

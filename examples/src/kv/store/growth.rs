@@ -11,17 +11,24 @@
 //!
 //! As a result, snapshots write at most one extra byte for each byte that clients write, and the
 //! log grows to about the size of the group's data.
+//!
+//! Deletes are small entries that make much data obsolete. A snapshot is therefore also due when
+//! half of the data in the last snapshot and the log has been deleted.
 
 use std::sync::Mutex;
 
 use tokio::sync::Notify;
 
-use super::limits::LOG_BYTES;
+use super::limits::{DELETED_BYTES_MIN, LOG_BYTES, RELEASED_BYTES_MIN};
 use crate::kv::lock::lock;
 
 /// The number of bytes that a snapshot needs for each key-value pair, in addition to the key and
 /// the value.
-const ROW_BYTES: u64 = 8;
+pub(super) const ROW_BYTES: u64 = 8;
+
+/// When disk space is short, a snapshot is built if it releases the size of the last snapshot and
+/// the log divided by this value.
+const RELEASED_DIVISOR: u64 = 16;
 
 /// Counts the entries and bytes that a group has applied since its last snapshot.
 #[derive(Debug)]
@@ -37,6 +44,12 @@ struct Counted {
     /// The size of the last snapshot in bytes. It is 0 after a restart, so the first snapshot after
     /// a restart is not postponed because of its size.
     snapshot_bytes: u64,
+    /// The size in bytes of the last snapshot and of the entries that it does not cover.
+    held: u64,
+    /// The size in bytes of the entries applied since the last snapshot began.
+    recent: u64,
+    /// The size in bytes of the keys and values deleted since the last snapshot began.
+    deleted: u64,
     /// The number of applied entries that the task in [`Growth::snapshot_due`] is waiting for, or
     /// `None` if no task is waiting.
     awaited: Option<u64>,
@@ -44,7 +57,9 @@ struct Counted {
 
 impl Counted {
     const fn is_due(&self, entries: u64) -> bool {
-        (self.entries >= entries || self.bytes >= LOG_BYTES) && self.bytes >= self.snapshot_bytes
+        let is_long = self.entries >= entries || self.bytes >= LOG_BYTES;
+        let has_shrunk = self.deleted >= DELETED_BYTES_MIN && self.deleted >= self.held / 2;
+        is_long && self.bytes >= self.snapshot_bytes || has_shrunk
     }
 }
 
@@ -70,6 +85,46 @@ impl Growth {
         counted.entries = counted.entries.saturating_add(entries);
         let bytes = bytes.saturating_add(entries.saturating_mul(ROW_BYTES));
         counted.bytes = counted.bytes.saturating_add(bytes);
+        counted.held = counted.held.saturating_add(bytes);
+        counted.recent = counted.recent.saturating_add(bytes);
+        self.notify_if_due(&mut counted);
+    }
+
+    /// Records the sizes in bytes of the `snapshot` and of the applied entries in the `log` that
+    /// the group has when it opens.
+    pub(super) fn opened(&self, snapshot: u64, log: u64) {
+        let mut counted = lock(&self.counted);
+        (counted.bytes, counted.held) = (log, snapshot.saturating_add(log));
+    }
+
+    /// Records that the group has deleted keys and values with a total size of `bytes`.
+    pub(super) fn deleted(&self, bytes: u64) {
+        let mut counted = lock(&self.counted);
+        counted.deleted = counted.deleted.saturating_add(bytes);
+        self.notify_if_due(&mut counted);
+    }
+
+    /// Returns an upper bound on the size of the group's data, in bytes.
+    pub(super) fn data_bytes_max(&self) -> u64 {
+        lock(&self.counted).held
+    }
+
+    /// Returns whether a snapshot of `bytes` bytes should be built although disk space is short.
+    /// That is the case if it is due after `entries` entries, or if it would release space.
+    pub(super) fn is_worthwhile(&self, entries: u64, bytes: u64) -> bool {
+        let counted = lock(&self.counted);
+        let released_min = RELEASED_BYTES_MIN.max(counted.held / RELEASED_DIVISOR);
+        counted.is_due(entries) || counted.held.saturating_sub(bytes) >= released_min
+    }
+
+    /// Records that a snapshot of the current data is about to be built. Deletes that happen during
+    /// the build count towards the next snapshot.
+    pub(super) fn snapshot_begins(&self) {
+        let mut counted = lock(&self.counted);
+        (counted.recent, counted.deleted) = (0, 0);
+    }
+
+    fn notify_if_due(&self, counted: &mut Counted) {
         if counted
             .awaited
             .is_some_and(|awaited| counted.is_due(awaited))
@@ -84,6 +139,7 @@ impl Growth {
     pub(super) fn has_snapshot(&self, bytes: u64) {
         let mut counted = lock(&self.counted);
         (counted.entries, counted.bytes, counted.snapshot_bytes) = (0, 0, bytes);
+        counted.held = bytes.saturating_add(std::mem::take(&mut counted.recent));
     }
 
     /// Waits until the group should build a snapshot. Only one task may wait at a time.
@@ -93,6 +149,8 @@ impl Growth {
     ///
     /// - Their number has reached `entries`, or their total size has reached [`LOG_BYTES`].
     /// - Their total size has reached the size of the last snapshot.
+    ///
+    /// It is also due when half of the data in the last snapshot and the log has been deleted.
     ///
     /// # Cancel safety
     ///
@@ -146,6 +204,33 @@ mod tests {
         growth.has_snapshot(2 * LOG_BYTES);
         growth.applied(1, LOG_BYTES as usize);
         assert!(!is_due(&growth), "the last snapshot was larger");
+    }
+
+    #[test]
+    fn deleting_half_of_the_data_makes_a_snapshot_due() {
+        let growth = Growth::new(0);
+        growth.opened(6 * DELETED_BYTES_MIN, 2 * DELETED_BYTES_MIN);
+        growth.deleted(4 * DELETED_BYTES_MIN - 1);
+        assert!(!is_due(&growth));
+        growth.deleted(1);
+        assert!(is_due(&growth));
+
+        growth.snapshot_begins();
+        growth.deleted(2 * DELETED_BYTES_MIN);
+        growth.has_snapshot(4 * DELETED_BYTES_MIN);
+        assert!(is_due(&growth), "deletes during a build still count");
+        growth.snapshot_begins();
+        growth.has_snapshot(2);
+        growth.deleted(DELETED_BYTES_MIN - 1);
+        assert!(!is_due(&growth));
+    }
+
+    #[test]
+    fn on_a_full_disk_a_snapshot_must_release_space() {
+        let growth = Growth::new(0);
+        growth.opened(0, 32 * RELEASED_BYTES_MIN);
+        assert!(!growth.is_worthwhile(100, 30 * RELEASED_BYTES_MIN + 1));
+        assert!(growth.is_worthwhile(100, 30 * RELEASED_BYTES_MIN));
     }
 
     #[test]

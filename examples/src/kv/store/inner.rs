@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use quicraft_manager::health::DiskWatch;
 use quicraft_manager::log_store::LogStore;
 use quicraft_transport::GroupId;
 use redb::{Database, ReadTransaction, ReadableDatabase as _};
@@ -38,6 +39,7 @@ pub(super) struct Inner {
     /// The file-based storage for the Raft logs of all groups, or `None` if the logs are in the
     /// database.
     pub(super) logs: Option<LogStore>,
+    pub(super) disk: DiskWatch,
     pub(super) sender: mpsc::Sender<Message>,
     /// Limits the total size of the operations in the writer's queue. Each permit stands for 1 KiB.
     pub(super) budget: Arc<Semaphore>,

@@ -62,8 +62,31 @@ pub const LOG_SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
 ///
 /// If the group's last snapshot is larger than `LOG_BYTES`, the size of that snapshot is the
 /// threshold instead. A log therefore grows to `LOG_BYTES` or to the size of the group's data,
-/// whichever is larger.
+/// whichever is larger. A quarter of `LOG_BYTES` may be kept in addition, for lagging followers.
 pub const LOG_BYTES: u64 = 64 * 1024 * 1024;
+
+/// The minimum total size of the deleted keys and values that trigger a snapshot, in bytes. Smaller
+/// amounts are not worth the snapshot's syncs.
+pub const DELETED_BYTES_MIN: u64 = 1024 * 1024;
+
+/// The minimum number of bytes that a snapshot must release if it is built only because the disk is
+/// low on space.
+pub const RELEASED_BYTES_MIN: u64 = 64 * 1024;
+
+/// The size in bytes above which the database file may be compacted at startup.
+pub const COMPACTION_BYTES_MIN: u64 = 16 * 1024 * 1024;
+
+/// The database file is compacted at startup if it is this many times as large as all snapshots and
+/// log entries together. A full database can reach half of this ratio, because redb rounds up the
+/// size of its pages and doubles its file.
+pub const COMPACTION_RATIO: u64 = 8;
+
+/// How often a group checks whether it can build a snapshot, while disk space is short.
+pub const SPACE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The minimum pause between two measurements of a group's data, as a multiple of the time that the
+/// first one took. This keeps the measurements of large groups from occupying the disk.
+pub const MEASURE_PAUSE_FACTOR: u32 = 4;
 
 /// The number of obsolete rows that one commit deletes. Rows become obsolete when a log is purged
 /// or a snapshot is installed.

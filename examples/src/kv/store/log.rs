@@ -12,6 +12,7 @@ use futures_util::future::Either;
 use futures_util::{Stream, TryStreamExt as _};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use quicraft_manager::health::LogSizes;
 use quicraft_manager::log_store::{self, LogStoreError};
 
 use super::in_database::DatabaseLog;
@@ -42,6 +43,14 @@ impl From<DatabaseLog> for GroupLog {
 impl GroupLog {
     pub(super) const fn in_files(log: log_store::GroupLog<TypeConfig>, store: Arc<Inner>) -> Self {
         Self(Place::Files(log, store))
+    }
+
+    /// Returns the sizes of the log's entries, or `None` if the log is in the database.
+    pub fn sizes(&self) -> Option<Arc<dyn LogSizes>> {
+        match &self.0 {
+            Place::Database(_) => None,
+            Place::Files(log, _) => Some(log.sizes()),
+        }
     }
 }
 

@@ -85,6 +85,8 @@ struct Tables {
     /// overwritten still count, because they too have to be applied again after a crash.
     bytes: usize,
     frozen: Option<Arc<Frozen>>,
+    /// The size of the frozen table in bytes, or 0 once its rows are in the database.
+    frozen_bytes: usize,
     /// The last known number of rows in the database.
     stored: u64,
 }
@@ -174,6 +176,18 @@ impl MemTables {
         lock(&self.tables).is_full(self.limit)
     }
 
+    /// Returns an estimate of the disk space that the buffered rows will need, in bytes. redb rounds
+    /// the size of a page up to a power of two, which can double it.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        let tables = lock(&self.tables);
+        2 * (tables.bytes as u64 + tables.frozen_bytes as u64)
+    }
+
+    /// Records that the frozen rows are in the database, and need no further disk space.
+    pub(super) fn frozen_is_stored(&self) {
+        lock(&self.tables).frozen_bytes = 0;
+    }
+
     /// Returns whether everything has been written to the database.
     pub(super) fn is_empty(&self) -> bool {
         let tables = lock(&self.tables);
@@ -193,7 +207,7 @@ impl MemTables {
             rows: std::mem::take(&mut tables.rows),
             machines: groups.map(|(id, group)| (id, group.machine())).collect(),
         });
-        tables.bytes = 0;
+        tables.frozen_bytes = std::mem::take(&mut tables.bytes);
         tables.frozen = Some(Arc::clone(&frozen));
         frozen
     }

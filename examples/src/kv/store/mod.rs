@@ -16,6 +16,7 @@
 //! | `snapshot`, `descriptors` | the snapshot file; retries when file descriptors run out |
 //! | `inner` | shared state: the database, the write queue and the groups |
 //! | `group`, `growth` | a group's in-memory state; when its next snapshot is due |
+//! | `space` | scheduling snapshots according to the free disk space; compaction |
 //! | `writer`, `operation` | the writer thread and the operations that it accepts |
 //! | `apply`, `memtable` | applying entries; applied rows that are not in the database yet |
 //! | `commits`, `behind`, `tables`, `sweep` | committing to the database and removing old rows |
@@ -45,6 +46,7 @@ mod operation;
 mod schema;
 mod snapshot;
 mod snapshot_check;
+mod space;
 mod sweep;
 mod tables;
 mod verified;
@@ -56,6 +58,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quicraft_manager::Meta;
+use quicraft_manager::health::DiskWatch;
 use quicraft_manager::log_store::{LogStore, LogStoreOptions};
 use quicraft_transport::GroupId;
 use redb::StorageBackend;
@@ -71,7 +74,6 @@ use self::limits::{
     CACHE_BYTES, COMMIT_DEADLINE, LOG_CACHE_BYTES, LOG_SEGMENT_BYTES, MEMTABLE_BYTES, QUEUE_BYTES,
     QUEUE_OPERATIONS, SNAPSHOT_BUILDS,
 };
-use self::memtable::MemTables;
 use self::operation::Message;
 use self::verified::open_database;
 use self::writer::Writer;
@@ -188,19 +190,24 @@ impl Store {
             return Err(StoreError::DatabaseMissing { path });
         }
         let failure = Arc::new(Failure::new());
-        let db = open_database(&path, backend, options.cache_bytes, Arc::clone(&failure))?;
+        let disk = logs.as_ref().map(|logs| logs.disk().clone());
+        let disk = disk.unwrap_or_else(|| DiskWatch::new(folder.path()));
+        let mut db = open_database(&path, backend, options.cache_bytes, &failure, &disk)?;
         create_tables(&db)?;
         if folder.has_old_logs() {
             drop_logs(&db)?;
             let noted = folder.note_no_old_logs();
             noted.map_err(|error| StoreError::folder(folder.path(), error))?;
         }
-        let db = Arc::new(db);
         let snapshots = folder.snapshots();
         let found = snapshot::find_all(&snapshots)?;
+        if let Some(logs) = &logs {
+            space::compact(&mut db, &path, found.values(), logs)?;
+        }
+        let db = Arc::new(db);
         let folder = Arc::new(folder);
         let (sender, receiver) = mpsc::channel(QUEUE_OPERATIONS);
-        let memtables = Arc::new(MemTables::new(options.memtable_bytes));
+        let memtables = space::memtables_on(&disk, options.memtable_bytes);
         let commits = Commits::new(
             Arc::clone(&db),
             Arc::clone(&memtables),
@@ -222,6 +229,7 @@ impl Store {
                 db,
                 memtables,
                 logs,
+                disk,
                 sender,
                 budget: Arc::new(Semaphore::new(QUEUE_BYTES / 1024)),
                 groups: Mutex::default(),
@@ -254,6 +262,7 @@ impl Store {
             }
             None => DatabaseLog::new(Arc::clone(&self.inner), Arc::clone(&group)).into(),
         };
+        group.count_stored(&self.inner, log.sizes().as_deref());
         Ok((log, GroupMachine::new(Arc::clone(&self.inner), group)))
     }
 
@@ -366,6 +375,11 @@ impl Store {
             Some(_) => Layout::LogsInFiles,
             None => Layout::LogsInDatabase,
         }
+    }
+
+    /// Returns the watch of the disk that holds the data directory.
+    pub fn disk(&self) -> &DiskWatch {
+        &self.inner.disk
     }
 
     /// Returns the data directory.

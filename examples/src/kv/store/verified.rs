@@ -14,6 +14,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use quicraft_manager::health::DiskWatch;
 use redb::{BackendError, Database, DatabaseError, StorageBackend, StorageError};
 
 use super::error::StoreError;
@@ -28,18 +29,20 @@ const UNKNOWN: u32 = 0;
 
 /// Opens the database on `backend` and verifies its checksums. `path` names the database file in
 /// error messages. Corruption that is detected later, while the database is in use, is reported to
-/// `failure`.
+/// `failure`. Writes and syncs are recorded in `disk`.
 pub(super) fn open_database(
     path: &Path,
     backend: impl StorageBackend,
     cache_bytes: usize,
-    failure: Arc<Failure>,
+    failure: &Arc<Failure>,
+    disk: &DiskWatch,
 ) -> Result<Database, StoreError> {
     let backend = Verified {
         backend,
         sums: Mutex::default(),
         path: path.to_owned(),
-        failure,
+        failure: Arc::clone(failure),
+        disk: disk.clone(),
     };
     let opened = Database::builder()
         .set_cache_size(cache_bytes)
@@ -79,6 +82,7 @@ struct Verified<B> {
     sums: Mutex<Vec<u32>>,
     path: PathBuf,
     failure: Arc<Failure>,
+    disk: DiskWatch,
 }
 
 /// Splits `bytes`, which start at the file position `offset`, into database pages. Returns the page
@@ -128,6 +132,7 @@ impl<B: StorageBackend> StorageBackend for Verified<B> {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let _operation = self.disk.begin("write the database");
         self.backend.write(offset, data)?;
         for (page, sum) in pages(offset, data) {
             self.with_sum(page, |known| *known = sum);
@@ -146,6 +151,7 @@ impl<B: StorageBackend> StorageBackend for Verified<B> {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        let _operation = self.disk.begin("sync the database");
         self.backend.sync_data()
     }
 
@@ -195,6 +201,7 @@ mod tests {
             sums: Mutex::default(),
             path: "kv.redb".into(),
             failure: Arc::new(Failure::new()),
+            disk: DiskWatch::new("data"),
         };
         let (page, length) = (PAGE as u64, 3 * PAGE as u64);
         let read = || file.read(0, &mut [0; 3 * PAGE]);

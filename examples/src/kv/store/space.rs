@@ -1,0 +1,177 @@
+//! Schedules a group's snapshots so that they release disk space and never fill the disk, and
+//! compacts the database.
+//!
+//! A snapshot lets the node delete the previous snapshot and the log, but first needs room for a
+//! copy of the group's data. If the disk lacks that room, the snapshot is postponed, because a
+//! failed snapshot would stop the node.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use quicraft_manager::health::{DiskWatch, LogSizes, SpaceClaim};
+use quicraft_manager::log_store::LogStore;
+use redb::Database;
+use tokio::time::{Instant, sleep};
+
+use super::Store;
+use super::error::StoreError;
+use super::group::Group;
+use super::growth::ROW_BYTES;
+use super::inner::{Inner, blocking};
+use super::limits::{COMPACTION_BYTES_MIN, COMPACTION_RATIO, MEASURE_PAUSE_FACTOR, SPACE_PAUSE};
+use super::memtable::MemTables;
+use super::schema::{DATA, data_end, data_key, user_key};
+use super::snapshot::SnapshotFile;
+use crate::kv::lock::lock;
+use crate::kv::types::TypeConfig;
+
+impl Store {
+    /// Waits until `group` should build a snapshot and the disk has room for it. Hold the returned
+    /// claim until the snapshot is built. Only one task may wait for each group.
+    ///
+    /// A snapshot is due as [`Growth::snapshot_due`](super::Growth::snapshot_due) describes for
+    /// `entries`. While the disk is low on space, it is also due if it would release some space.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`StoreError`] if the store has failed or is closed.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn snapshot_due(&self, group: u64, entries: u64) -> Result<SpaceClaim, StoreError> {
+        let due = self.wait_for_room(&self.inner.group(group)?, entries).await;
+        // Without snapshots the log would grow without bound, so the node must stop.
+        due.inspect_err(|error| self.inner.failure.note(error))
+    }
+
+    async fn wait_for_room(
+        &self,
+        group: &Arc<Group>,
+        entries: u64,
+    ) -> Result<SpaceClaim, StoreError> {
+        let disk = self.disk();
+        let (mut measured, mut has_warned) = (None, false);
+        loop {
+            tokio::select! {
+                () = group.growth.snapshot_due(entries) => {}
+                () = disk.wait_until_low() => {}
+            }
+            let (began, uncovered) = (Instant::now(), group.uncovered());
+            if uncovered.is_empty() {
+                // The latest snapshot already reflects every delete.
+                group.growth.snapshot_begins();
+                sleep(SPACE_PAUSE).await;
+                continue;
+            }
+            if !disk.is_low()
+                && let Some(claim) = disk.claim(group.growth.data_bytes_max()).await
+            {
+                return Ok(claim);
+            }
+            // The estimate includes overwritten values, so the real size may be much smaller.
+            let bytes = match measured {
+                Some((end, bytes)) if end == uncovered.end => bytes,
+                _ => self.data_bytes(group).await?,
+            };
+            measured = Some((uncovered.end, bytes));
+            if group.growth.is_worthwhile(entries, bytes) {
+                if let Some(claim) = disk.claim(bytes).await {
+                    return Ok(claim);
+                }
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(
+                        target: "quicraft::kv", group = group.id, bytes,
+                        "a snapshot is waiting for disk space; delete keys or enlarge the disk"
+                    );
+                }
+            }
+            sleep(SPACE_PAUSE.max(began.elapsed() * MEASURE_PAUSE_FACTOR)).await;
+        }
+    }
+
+    /// Returns the size in bytes of the rows that a snapshot of `group` would hold. This reads all
+    /// of the group's data.
+    async fn data_bytes(&self, group: &Arc<Group>) -> Result<u64, StoreError> {
+        let turn = self.inner.builds.acquire().await;
+        let _turn = turn.map_err(|_| StoreError::Closed)?;
+        self.inner.flush(group, false).await?;
+        let (store, group) = (Arc::clone(&self.inner), Arc::clone(group));
+        blocking(move || measure(&store, &group)).await
+    }
+}
+
+fn measure(store: &Inner, group: &Group) -> Result<u64, StoreError> {
+    let data = store.read()?.open_table(DATA);
+    let data = data.map_err(StoreError::database("open the data"))?;
+    let generation = group.state().generation;
+    let start = data_key(group.id, generation, &[]);
+    let end = data_end(group.id, Some(generation));
+    let rows = data.range(start.as_slice()..end.as_slice());
+    let mut bytes = 0;
+    for row in rows.map_err(StoreError::database("read the data"))? {
+        let (key, value) = row.map_err(StoreError::database("read the data"))?;
+        bytes += (user_key(key.value()).len() + value.value().len()) as u64 + ROW_BYTES;
+    }
+    Ok(bytes)
+}
+
+/// Creates a buffer of `limit` bytes for applied rows, which counts against the space of `disk`.
+pub(super) fn memtables_on(disk: &DiskWatch, limit: usize) -> Arc<MemTables> {
+    let memtables = Arc::new(MemTables::new(limit));
+    let buffer = Arc::downgrade(&memtables);
+    disk.add_buffer(move || buffer.upgrade().map_or(0, |it| it.disk_bytes()));
+    memtables
+}
+
+/// Shrinks the database file at `path` if most of it is unused. redb can do that only while nothing
+/// else uses the database.
+///
+/// The `snapshots` and the `logs` together hold all data, so they give a bound on its size without
+/// reading the database.
+pub(super) fn compact<'a>(
+    db: &mut Database,
+    path: &Path,
+    snapshots: impl Iterator<Item = &'a SnapshotFile>,
+    logs: &LogStore,
+) -> Result<(), StoreError> {
+    let mut data: u64 = snapshots.map(|snapshot| size(&snapshot.path)).sum();
+    for group in logs.groups() {
+        data += logs.group::<TypeConfig>(group)?.sizes().bytes(0..u64::MAX);
+    }
+    let before = size(path);
+    if before > COMPACTION_BYTES_MIN.max(data.saturating_mul(COMPACTION_RATIO)) {
+        db.compact()
+            .map_err(StoreError::database("compact the database"))?;
+        let after = size(path);
+        tracing::info!(target: "quicraft::kv", before, after, "compacted the database");
+    }
+    Ok(())
+}
+
+/// Returns the size of a file in bytes, or 0 if it is unknown.
+fn size(file: impl AsRef<Path>) -> u64 {
+    std::fs::metadata(file).map_or(0, |file| file.len())
+}
+
+impl Group {
+    /// Returns the indexes of the applied entries that the latest snapshot does not cover.
+    fn uncovered(&self) -> std::ops::Range<u64> {
+        let covered = lock(&self.snapshot).as_ref().map(|it| it.meta.last_log_id);
+        let [start, end] = [covered.flatten(), self.state().applied];
+        start.map_or(0, |it| it.index + 1)..end.map_or(0, |it| it.index + 1)
+    }
+
+    /// Counts the snapshot and the applied entries that are on disk when the group opens. `log` is
+    /// `None` if the log is in the database, whose size is then used instead.
+    pub(super) fn count_stored(&self, store: &Inner, log: Option<&dyn LogSizes>) {
+        match log {
+            Some(log) => {
+                let snapshot = lock(&self.snapshot).as_ref().map(|it| it.path.clone());
+                let log = log.bytes(self.uncovered());
+                self.growth.opened(snapshot.map_or(0, size), log);
+            }
+            None => self.growth.opened(size(store.folder.database()), 0),
+        }
+    }
+}
