@@ -1,6 +1,6 @@
 # Prometheus alert rules for nodes that use the manager. A `critical` alert should page someone, and
 # a `warning` can wait until morning. No alert fires during a rolling restart. `make alerts` runs
-# the tests in alerts_test.yml.
+# the tests in alerts_test.yml, and `make alert-faults` causes the faults on real processes.
 #
 # An event counter is created by its first event, so `increase` only detects the second. That is
 # enough here, because all the events that these rules watch for repeat.
@@ -24,6 +24,43 @@ groups:
           severity: critical
         annotations:
           summary: "Groups that have failed and stopped on {{ $labels.instance }}: {{ $value }}."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftDiskFull
+        expr: quicraft_health_reason{reason="low_disk_space"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is low on disk space, so its groups refuse new data."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftDiskNearlyFull
+        expr: quicraft_disk_free_bytes < 2 * quicraft_disk_reserve_bytes
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} will soon refuse new data: {{ $value | humanize1024 }}B are free."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      # The window bridges the restarts that a failed liveness probe causes.
+      - alert: QuicraftDiskStalled
+        expr: max_over_time(quicraft_health_reason{reason="disk_stalled"}[2m]) == 1
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} keeps exceeding its deadline."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
+      - alert: QuicraftNotReady
+        expr: quicraft_ready == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has been unable to serve requests for 10 minutes."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
       - alert: QuicraftEntryUndecodable

@@ -305,3 +305,69 @@ tests:
       - expr: count_over_time(ALERTS{alertstate="firing"}[1h])
         eval_time: 1h
         exp_samples: []
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="low_disk_space"}'
+        values: 0 1x10
+    alert_rule_test:
+      - alertname: QuicraftDiskFull
+        eval_time: 1m
+        exp_alerts: []
+      - alertname: QuicraftDiskFull
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: low_disk_space, severity: critical }
+            exp_annotations:
+              summary: "a is low on disk space, so its groups refuse new data."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_disk_free_bytes{instance="a",path="logs"}'
+        values: 2048x20 1024x20
+      - series: 'quicraft_disk_reserve_bytes{instance="a",path="logs"}'
+        values: 1024x41
+    alert_rule_test:
+      - alertname: QuicraftDiskNearlyFull
+        eval_time: 20m
+        exp_alerts: []
+      - alertname: QuicraftDiskNearlyFull
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: { instance: a, path: logs, severity: warning }
+            exp_annotations:
+              summary: "a will soon refuse new data: 1kiB are free."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="disk_stalled"}'
+        values: 0 1 0x5 1 0 1 0 1 0 1
+    alert_rule_test:
+      - alertname: QuicraftDiskStalled
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuicraftDiskStalled
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: disk_stalled, severity: critical }
+            exp_annotations:
+              summary: "The disk of a keeps exceeding its deadline."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
+      - series: 'quicraft_ready{instance="a"}'
+        values: 1 0x15
+    alert_rule_test:
+      - alertname: QuicraftNotReady
+        eval_time: 10m
+        exp_alerts: []
+      - alertname: QuicraftNotReady
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: "a has been unable to serve requests for 10 minutes."
+              runbook_url: *runbook
