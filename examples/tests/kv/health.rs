@@ -105,6 +105,13 @@ impl Process {
         serde_json::from_slice(&self.ask(Method::GET, "status", "").await.1).unwrap()
     }
 
+    /// Returns whether the log of the first group has been purged down to `entries` entries.
+    async fn keeps_at_most(&self, entries: u64) -> bool {
+        let group = &self.status().await["groups"][0];
+        let ends = group["last_log"].as_u64().zip(group["purged"].as_u64());
+        ends.is_some_and(|(last, purged)| last - purged <= entries)
+    }
+
     fn data(&self) -> PathBuf {
         self.folder.path().join("data")
     }
@@ -169,11 +176,7 @@ async fn overwriting_a_large_value_keeps_the_log_short() {
     for _ in 0..entries {
         assert_eq!(node.put(0).await.0, StatusCode::OK);
     }
-    let is_purged = async || {
-        let group = &node.status().await["groups"][0];
-        let ends = group["last_log"].as_u64().zip(group["purged"].as_u64());
-        ends.is_some_and(|(last, purged)| last - purged <= entries / 4)
-    };
+    let is_purged = async || node.keeps_at_most(entries / 4).await;
     eventually("a purged log", is_purged).await;
 }
 
@@ -190,12 +193,9 @@ async fn deleting_keys_releases_their_snapshot_and_a_restart_shrinks_the_databas
     for key in 0..19 {
         node.delete(key).await;
     }
+    // The purge comes last, and shows that the deletes are durable in the database.
+    eventually("a purged log", async || node.keeps_at_most(1).await).await;
     eventually("a small snapshot", async || snapshots() < 3 * value).await;
-    let is_purged = async || {
-        let group = &node.status().await["groups"][0];
-        group["purged"].as_u64() > Some(30)
-    };
-    eventually("a purged log", is_purged).await;
 
     node.restart().await;
     let database = std::fs::metadata(data.join("kv.redb")).unwrap().len();

@@ -154,7 +154,8 @@ impl Assessor {
         let followers = sample.followers.iter().flatten();
         result.to_probe.extend(followers.map(|it| it.node));
         // The leader may be dead, so find out in time whether the others can elect a new one.
-        if !track.has_evidence_within(facts.grace / 2, now) {
+        // Adaptive timing keeps a link to every voter anyway, so then they are always probed.
+        if sample.has_leader.is_some() || !track.has_evidence_within(facts.grace / 2, now) {
             result.to_probe.extend(&status.voters);
         }
     }
