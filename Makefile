@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-stable readme release pods fire sabotage mutants coverage fuzz alerts manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-stable readme release pods fire sabotage mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -116,6 +116,10 @@ alerts: ## Check and test the alert rules in examples/monitoring (needs promtool
 		promtool check rules examples/monitoring/alerts.yml && \
 			promtool test rules examples/monitoring/alerts_test.yml; \
 	fi
+
+alert-faults: ## Cause the fault behind each alert in real processes (needs prometheus).
+	cargo build --locked -p quicraft-examples -p quicraft-certs --bin kv --bin quicraft-certs
+	tests/alerts/run
 
 manifests: ## Validate the manifests in examples/kubernetes (needs kubernetes-validate).
 	@if ! kubernetes-validate --version >/dev/null 2>&1; then \
