@@ -259,7 +259,6 @@ fn rows_of_nodes() -> Vec<Row> {
         floor: 9,
         nodes: vec![node()],
     };
-    let links = Links::from([(2, Some(Duration::new(5, 6))), (3, None)]);
     let nothing = || (encoded(&()), "");
     vec![
         (
@@ -291,6 +290,12 @@ fn rows_of_nodes() -> Vec<Row> {
             nothing(),
             (encoded(&neighbours), "09 01 04 01 03 613a31 00 00"),
         ),
+    ]
+}
+
+fn rows_of_nodes_since_version_5() -> Vec<Row> {
+    let links = Links::from([(2, Some(Duration::new(5, 6))), (3, None)]);
+    vec![
         (
             "SNAPSHOT",
             7,
@@ -305,6 +310,15 @@ fn rows_of_nodes() -> Vec<Row> {
             8,
             (encoded(&BTreeSet::from([3_u64])), "01 03"),
             (encoded(&links), "02 02 01 05 06 03 00"),
+        ),
+        (
+            "HEALTH",
+            16,
+            (encoded(&()), ""),
+            (
+                encoded(&crate::health::PeerReport::default()),
+                "00 00 00 00",
+            ),
         ),
     ]
 }
@@ -352,7 +366,9 @@ fn every_method_of_a_group_has_golden_bytes() {
 /// Protocol rules M1, M3, M4, M6: every request to a node, and its response, has a fixed encoding.
 #[test]
 fn every_method_of_a_node_has_golden_bytes() {
-    check(&rows_of_nodes(), include_str!("control/wire.rs"));
+    let mut rows = rows_of_nodes();
+    rows.extend(rows_of_nodes_since_version_5());
+    check(&rows, include_str!("control/wire.rs"));
     assert_eq!(CONTROL.get(), u64::MAX);
     all_variants(&[
         (

@@ -125,7 +125,7 @@ impl RaftManager {
     }
 
     /// Returns the response to a peer's health probe.
-    pub(crate) fn probe_response(&self) -> probe::PeerReport {
+    pub(crate) fn probe_response(&self) -> PeerReport {
         self.monitor().peer_report()
     }
 }
