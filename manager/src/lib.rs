@@ -32,6 +32,7 @@
 //! | [`RaftManager::status`], [`RaftManager::events`] | Inspect the cluster and watch it change. |
 //! | [`ShardFamily`] | Map keys to groups. |
 //! | [`SessionTable`], [`ClientSession`] | Apply each command once, even if it is retried. |
+//! | [`RaftManager::health`] | Find out whether this node can serve requests, and if not, why. |
 //! | [`backup`], [`recovery`] | Back up a running cluster, restore it, and recover from a lost majority. |
 //! | [`zones`] | Spread voters across zones, and keep leaders in preferred zones. |
 //! | [`Timing`] | Let timeouts follow the network, and let idle groups sleep. |
