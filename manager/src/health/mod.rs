@@ -43,6 +43,7 @@ pub use self::report::{Health, LowDiskSpace, Reason};
 use crate::{GroupName, NodeAt, RaftManager};
 
 pub(crate) use self::monitor::Monitor;
+pub(crate) use self::probe::PeerReport;
 pub(crate) use self::tasks::monitor_health;
 
 impl RaftManager {
