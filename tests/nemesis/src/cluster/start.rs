@@ -24,11 +24,20 @@ const FIRST_GROUP: u64 = 2;
 
 impl Cluster {
     /// Returns the cluster configuration of `node`. Operators keep the member list up to date when
-    /// they replace a node.
+    /// they replace a node or move one.
     fn cluster_spec(&self, node: u64) -> ClusterSpec {
         let is_alone = self.states.get(&node).is_some_and(|state| state.is_alone);
         let first = (1..=self.plan.nodes).filter(|_| !is_alone);
-        let members: BTreeSet<_> = first.map(|it| self.current(it)).chain([node]).collect();
+        let mut members: BTreeSet<_> = first.map(|it| self.current(it)).chain([node]).collect();
+        if self
+            .states
+            .get(&node)
+            .is_some_and(|it| it.bound != address_of(node))
+        {
+            // A node that has moved may be a copy, so it may refuse to dial peers that it does not
+            // list.
+            members.extend(self.states.keys().map(|&it| self.current(it)));
+        }
         let records = members.iter().map(|&member| self.record(member));
         // A replacement is in the zone of the node that it replaces.
         let first = (1..node).find(|&it| self.current(it) == node);
