@@ -123,8 +123,7 @@ pub struct RaftManagerConfig {
     /// leader, before the node is [not ready](crate::health::Health::is_ready).
     ///
     /// Defaults to 3.5 s, so that a failure is reported within 5 s. While a majority of the group's
-    /// voters responds, twice the time after which a leader counts as dead is added to allow for an
-    /// election.
+    /// voters responds, the time that a failover takes is added.
     pub health_grace: Duration,
     /// How long an operation on a [watched disk](crate::RaftManager::watch_disk) may take before
     /// the node is not ready and transfers its leaderships. The operation itself continues.

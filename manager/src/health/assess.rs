@@ -11,10 +11,6 @@ use super::probe::Response;
 use super::quorum::{Condition, Evidence, Facts, QuorumTrack, quorum_age};
 use crate::{GroupName, GroupSample, GroupStatus};
 
-/// The time to allow for an election, as a multiple of the time after which a leader counts as
-/// dead. Followers wait once for the old leader's lease to end, and once for their own timers.
-const ELECTION_TIMEOUTS: u32 = 2;
-
 /// The state that is kept between two assessments.
 #[derive(Debug)]
 pub(super) struct Assessor {
@@ -206,6 +202,10 @@ fn is_at_rest(sample: &GroupSample) -> bool {
         && followers.all(|it| it.matched == sample.status.last_log_index)
 }
 
+/// Returns the time to allow for an election.
 fn election_time(sample: &GroupSample) -> Duration {
-    sample.dead_after * ELECTION_TIMEOUTS
+    // With fixed timing, followers wait for the old leader's lease to end before their own timers
+    // start. Adaptive timing has no lease.
+    let is_fixed = sample.has_leader.is_none();
+    sample.dead_after * (1 + u32::from(is_fixed))
 }
