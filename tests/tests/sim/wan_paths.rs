@@ -183,17 +183,25 @@ async fn loss_stays_bounded_behind_a_short_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn link_fills_the_path_again_after_a_tcp_upload() {
-    let pair = Pair::on(path(20, 70)).await;
-    pair.send(1, 2);
-    sleep(3 * SECOND).await;
-    pair.change(|path| path.competing_flow = true);
-    let shared = pair.measure(10 * SECOND).await;
-    assert!(shared.competing_share > 0.25, "{shared:?}");
-    pair.change(|path| path.competing_flow = false);
-    sleep(5 * SECOND).await;
-    let alone = pair.measure(3 * SECOND).await;
-    assert!(alone.share > 0.9 && alone.p50 < 90 * MS, "{alone:?}");
+async fn link_and_tcp_share_a_path_whichever_starts_first() {
+    for tcp_starts_first in [true, false] {
+        let pair = Pair::on(path(20, 70)).await;
+        pair.change(|path| path.competing_flow = tcp_starts_first);
+        if tcp_starts_first {
+            sleep(5 * SECOND).await;
+        }
+        pair.send(1, 2);
+        sleep(3 * SECOND).await;
+        pair.change(|path| path.competing_flow = true);
+        let seen = pair.measure(30 * SECOND).await;
+        let smaller = seen.share.min(seen.competing_share);
+        assert!(smaller > 0.25, "{tcp_starts_first}: {seen:?}");
+
+        pair.change(|path| path.competing_flow = false);
+        sleep(5 * SECOND).await;
+        let alone = pair.measure(3 * SECOND).await;
+        assert!(alone.share > 0.9 && alone.p50 < 90 * MS, "{alone:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,15 +12,15 @@ use super::delivery_rate::bytes_in;
 use super::window::{Ack, Window};
 use crate::limits::UDP_PAYLOAD_BYTES_MAX;
 
-/// A window that is reported to quinn in order to disable pacing. quinn does not pace packets if the
-/// window does not fit in 32 bits.
+/// A window that is reported to quinn in order to disable pacing. quinn does not pace packets if
+/// the window does not fit in 32 bits.
 const UNPACED_WINDOW: u64 = 1 << 32;
 
 /// The minimum time without a sent packet after which one packet may exceed the window.
 const SILENCE_MIN: Duration = Duration::from_millis(2);
 
-/// The silence must also last as long as the path takes to carry this many packets, so that the extra
-/// packets cannot build a queue.
+/// The silence must also last as long as the path takes to carry this many packets, so that the
+/// extra packets cannot build a queue.
 const SILENCE_PACKETS: u64 = 4;
 
 /// The maximum number of packets that may exceed the window between two acknowledgements.
@@ -75,9 +75,9 @@ impl Adaptive {
 
     /// Returns whether one packet may be sent although `window` is full.
     ///
-    /// quinn sends no acknowledgements while stream data waits for the window. If both sides send in
-    /// bulk, each would wait for the other. The extra packet also lets a heartbeat pass after the
-    /// window has shrunk, because quinn fills it with the most urgent data.
+    /// quinn sends no acknowledgements while stream data waits for the window. If both sides send
+    /// in bulk, each would wait for the other. The extra packet also lets a heartbeat pass after
+    /// the window has shrunk, because quinn fills it with the most urgent data.
     fn may_exceed(&self, window: u64) -> bool {
         let packet = self.window.packet_bytes();
         let limit = window.max(self.in_flight_at_ack);
@@ -145,6 +145,8 @@ impl Controller for Adaptive {
             window
         } else if !self.is_paced {
             UNPACED_WINDOW
+        } else if self.window.pacing_gain() > 1 {
+            window.saturating_mul(self.window.pacing_gain())
         } else if self.window.is_in_slow_start() {
             window
         } else {

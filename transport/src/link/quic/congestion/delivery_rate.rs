@@ -81,8 +81,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Acknowledges 1,000 bytes in each of 300 ms at a round trip of 100 ms. Returns the sampler and
-    /// the time of the last acknowledgement.
+    /// Acknowledges 1,000 bytes in each of 300 ms at a round trip of 100 ms. Returns the sampler
+    /// and the time of the last acknowledgement.
     fn steady() -> (DeliveryRate, Instant) {
         let (mut rate, start) = (DeliveryRate::default(), tokio::time::Instant::now());
         let start = start.into_std();

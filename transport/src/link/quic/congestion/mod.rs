@@ -9,8 +9,9 @@
 //! 2. **Tracking** sets the window to the measured bandwidth times the base round-trip time, plus a
 //!    few milliseconds of queue. While there is no queue, the window probes for more bandwidth.
 //!    Loss is ignored unless it exceeds about 6%.
-//! 3. **Competing** begins if a long queue remains although the window leaves no room for one. Other
-//!    senders must be filling that queue, so the window follows CUBIC until the queue is gone.
+//! 3. **Competing** begins if a long queue remains although the window leaves no room for one.
+//!    Other senders must be filling that queue, so the window follows CUBIC until the queue is
+//!    gone.
 //!
 //! Every three seconds, a busy sender *drains* its own packets from the queue for one round trip.
 //! The delay that remains shows whether other senders are still there, or whether the route has
@@ -22,6 +23,7 @@
 mod controller;
 mod cubic;
 mod delivery_rate;
+mod pacing;
 mod path;
 mod window;
 

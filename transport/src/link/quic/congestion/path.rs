@@ -1,5 +1,5 @@
-//! What a sender has measured of its network path: the bandwidth, the round-trip time without
-//! queueing, and the jitter.
+//! The estimates of a network path: its bandwidth, its round-trip time without queueing, and its
+//! jitter.
 
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,8 @@ pub(super) struct Round {
     pub(super) lost: u64,
     /// Whether a router marked a packet with ECN.
     pub(super) marked: bool,
+    /// The most bytes that were in flight when an acknowledgement arrived.
+    pub(super) peak_in_flight: u64,
     pub(super) min_rtt: Duration,
     rtt_sum: Duration,
     acks: u32,
@@ -52,6 +54,7 @@ impl Round {
             delivered: 0,
             lost: 0,
             marked: false,
+            peak_in_flight: 0,
             min_rtt: Duration::MAX,
             rtt_sum: Duration::ZERO,
             acks: 0,
@@ -72,8 +75,8 @@ impl Round {
         self.limited_acks > 0
     }
 
-    /// Returns whether the window held the sender back for nearly the whole round. Only such a round
-    /// shows what the path can carry.
+    /// Returns whether the window held the sender back for nearly the whole round. Only such a
+    /// round shows what the path can carry.
     pub(super) const fn was_full(&self) -> bool {
         self.limited_acks >= self.acks - self.acks / 8
     }

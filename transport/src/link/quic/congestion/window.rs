@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::cubic::Cubic;
 use super::delivery_rate::{DeliveryRate, INTERVAL_MIN, bytes_in, per_second};
+use super::pacing::{Limit, PacingGain};
 use super::path::{Path, Round};
 
 /// The minimum window in bytes. It holds more Ethernet packets than share an acknowledgement, so
@@ -42,7 +43,7 @@ const QUEUED_ROUNDS_MAX: u32 = 4;
 /// The number of losses until which a new sender's competing window grows exponentially. This
 /// replaces slow start for a sender that found the queue already filled by others, and would
 /// otherwise need a minute to get its share.
-const HEAD_START_LOSSES: u8 = 2;
+const HEAD_START_LOSSES: u8 = 4;
 
 /// A competing window stops growing when the round trip is this many times its base, so that the
 /// delay is bounded even if the queue never overflows.
@@ -95,8 +96,8 @@ impl Phase {
     };
 }
 
-/// The progress of a drain, in which the sender removes its own packets from the path's queue to see
-/// how much delay remains.
+/// The progress of a drain, in which the sender removes its own packets from the path's queue to
+/// see how much delay remains.
 #[derive(Clone, Copy, Debug)]
 enum Drain {
     /// No drain is in progress. The last one ended at this time.
@@ -116,6 +117,9 @@ pub(super) struct Window {
     round: Round,
     phase: Phase,
     drain: Drain,
+    pacing: PacingGain,
+    /// The window at the start of the current round.
+    round_window: u64,
     /// How many of the [`HEAD_START_LOSSES`] remain. It is 0 once the sender has had the path to
     /// itself.
     head_start: u8,
@@ -142,6 +146,8 @@ impl Window {
                 late: None,
             },
             drain: Drain::Idle(now),
+            pacing: PacingGain::NONE,
+            round_window: initial,
             last_competition: None,
             previous_estimate: 0,
             previous_rate: 0,
@@ -162,8 +168,8 @@ impl Window {
         window.max(self.minimum())
     }
 
-    /// Returns the lower bound of the window. On a very short path, the window must cover the delays
-    /// of thread scheduling, which the base round-trip time does not show.
+    /// Returns the lower bound of the window. On a very short path, the window must cover the
+    /// delays of thread scheduling, which the base round-trip time does not show.
     fn minimum(&self) -> u64 {
         let wanted = if self.is_paced() {
             WINDOW_MIN
@@ -191,6 +197,11 @@ impl Window {
         self.path.is_paced()
     }
 
+    /// Returns the factor by which packets should be paced faster than the window suggests.
+    pub(super) const fn pacing_gain(&self) -> u64 {
+        self.pacing.get()
+    }
+
     pub(super) const fn is_in_slow_start(&self) -> bool {
         matches!(self.phase, Phase::SlowStart { .. })
     }
@@ -205,11 +216,13 @@ impl Window {
         let rate = self.delivery.sample(ack.now, ack.sent, ack.bytes);
         self.path.record_rate(rate);
         self.round.record(rtt, ack.bytes, ack.limited);
+        let in_flight = ack.in_flight.saturating_add(ack.bytes);
+        self.round.peak_in_flight = self.round.peak_in_flight.max(in_flight);
         self.slow_start(ack, rtt);
         let elapsed = ack.now.saturating_duration_since(self.round.start);
         if ack.sent >= self.round.start && elapsed >= INTERVAL_MIN {
             self.end_round(ack.now, per_second(self.round.delivered, elapsed));
-            self.round = Round::new(ack.now);
+            (self.round, self.round_window) = (Round::new(ack.now), self.bytes());
         }
     }
 
@@ -285,13 +298,14 @@ impl Window {
 
     /// Adjusts the window at the end of a round that delivered `rate` bytes per second.
     fn end_round(&mut self, now: Instant, rate: u64) {
-        if self.round.was_full() && matches!(self.drain, Drain::Idle(_)) {
-            self.path.record_jitter(&self.round);
-        }
-        if self.is_in_slow_start() {
-            return;
+        if matches!(self.drain, Drain::Idle(_)) {
+            if self.round.was_full() {
+                self.path.record_jitter(&self.round);
+            }
+            self.pacing.end_round(self.limit(rate));
         }
         match self.drain {
+            _ if self.is_in_slow_start() => {}
             Drain::Sending { before, .. } => self.drain = Drain::Measuring { before },
             Drain::Measuring { before } => self.end_drain(now, before),
             Drain::Idle(since) => {
@@ -303,6 +317,25 @@ impl Window {
             }
         }
         (self.previous_estimate, self.previous_rate) = (self.path.rate(), rate);
+    }
+
+    /// Returns whether `rate` is clearly above that of the previous round. After a pause, the path
+    /// takes a few rounds to fill even if the window is right.
+    const fn is_speeding_up(&self, rate: u64) -> bool {
+        rate > self.previous_rate + self.previous_rate / 32
+    }
+
+    /// Returns what held the sender back in a round that delivered `rate`.
+    fn limit(&self, rate: u64) -> Limit {
+        let left_unused = self.round.peak_in_flight < self.round_window / 8 * 7;
+        let has_queue = self.path.queue_in(self.round.min_rtt) > self.path.queue_target() / 2;
+        if !self.round.was_full() || has_queue && !left_unused {
+            Limit::DataOrPath
+        } else if left_unused && !self.is_speeding_up(rate) {
+            Limit::Pacing
+        } else {
+            Limit::Other
+        }
     }
 
     fn has_long_queue(&self) -> bool {
@@ -360,17 +393,15 @@ impl Window {
             self.head_start = 0;
             let gained = self.path.rate().saturating_sub(self.previous_estimate);
             let pays_off = gained > self.previous_estimate / PROBE_DIVISOR * probe.max(1) / 4;
-            // After a pause, the path takes a few rounds to fill even if the window is right.
-            let is_refilling = rate > self.previous_rate + self.previous_rate / 32;
-            match (pays_off, is_refilling) {
+            match (pays_off, self.is_speeding_up(rate)) {
                 (true, _) => (probe * 2).max(1),
                 (false, true) => probe,
                 (false, false) => probe + 1,
             }
         } else {
             if full && self.round.lost > 0 {
-                // A short queue may be overflowing, so leave other senders the share that they have.
-                // This costs a lone sender nothing, because it fills the path anyway.
+                // A short queue may be overflowing, so leave other senders the share that they
+                // have. This costs a lone sender nothing, because it fills the path anyway.
                 self.path.reset_rate(rate);
             }
             probe / 2
@@ -447,6 +478,8 @@ mod tests {
     struct Sender {
         window: Window,
         now: Instant,
+        /// How much of the window is in flight.
+        used_percent: u64,
     }
 
     impl Sender {
@@ -455,7 +488,11 @@ mod tests {
             let now = tokio::time::Instant::now().into_std();
             let mut window = Window::new(now, INITIAL, 1_400);
             window.phase = Phase::TRACKING;
-            let mut sender = Self { window, now };
+            let mut sender = Self {
+                window,
+                now,
+                used_percent: 100,
+            };
             sender.run(100 * MS, 100);
             sender.run(103 * MS, 500);
             assert!((1_000_000..1_100_000).contains(&sender.window.bytes()));
@@ -470,7 +507,7 @@ mod tests {
                     now: self.now,
                     sent: self.now - rtt,
                     bytes: 10_000,
-                    in_flight: self.window.bytes(),
+                    in_flight: self.window.bytes() * self.used_percent / 100,
                     limited: true,
                 });
             }
@@ -493,6 +530,18 @@ mod tests {
             let window = Sender::tracking().window_after_loss(lost);
             assert_eq!(window < 950_000, is_reduced, "{lost} lost: {window}");
         }
+    }
+
+    #[test]
+    fn pacing_speeds_up_only_while_it_keeps_the_sender_below_its_window() {
+        let mut sender = Sender::tracking();
+        assert_eq!(sender.window.pacing_gain(), 1);
+        sender.used_percent = 50;
+        sender.run(100 * MS, 1_000);
+        assert_eq!(sender.window.pacing_gain(), 16);
+        sender.used_percent = 100;
+        sender.run(104 * MS, 1_000);
+        assert_eq!(sender.window.pacing_gain(), 1);
     }
 
     #[test]
