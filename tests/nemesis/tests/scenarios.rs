@@ -63,8 +63,8 @@ async fn repairs(steps: &[(u64, Step)]) -> Vec<(&'static str, usize)> {
 
 /// The second node keeps its data, because the first one has not been repaired yet.
 #[tokio::test(start_paused = true)]
-async fn node_with_a_truncated_log_is_replaced() {
-    let damage = |node| Step::Damage(node, Damage::Files(FileDamage::Truncated));
+async fn node_without_its_newest_segment_is_replaced() {
+    let damage = |node| Step::Damage(node, Damage::Files(FileDamage::NewestDeleted));
     let steps = [(3, damage(1)), (3, Step::Start(1)), (3, damage(2))];
     assert_eq!(repairs(&steps).await, [("replaced", 1), ("skipped", 1)]);
 }
