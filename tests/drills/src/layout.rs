@@ -58,6 +58,8 @@ pub struct Tuning {
     pub election_min_ms: Option<u64>,
     /// The maximum election timeout, in milliseconds.
     pub election_max_ms: Option<u64>,
+    /// The free disk space below which new values are refused, in MiB.
+    pub disk_reserve_mib: Option<u64>,
 }
 
 impl Tuning {

@@ -47,6 +47,8 @@ impl FireOptions {
         let tuning = Tuning {
             snapshot_every: Some(SNAPSHOT_EVERY),
             keep_entries: Some(KEEP_ENTRIES),
+            // The reserve would stop the writes before one of them could fail on the full disk.
+            disk_reserve_mib: Some(0),
             ..Tuning::default()
         };
         Ok(Layout::new(u64::from(NODES), self.groups)?.tuned(tuning))

@@ -64,6 +64,7 @@ impl SoakOptions {
             heartbeat_ms,
             election_min_ms: heartbeat_ms.map(|it| it * 5),
             election_max_ms: heartbeat_ms.map(|it| it * 10),
+            ..Tuning::default()
         };
         Ok(Layout::new(self.nodes, self.groups)?.tuned(tuning))
     }
