@@ -148,16 +148,21 @@ async fn a_full_disk_refuses_values_until_keys_are_deleted() {
         mount -t tmpfs -o size=128m tmpfs data && exec "$@"' sh "$@""#;
     let node = Process::start(launcher, &["--groups=4"]).await;
     let mut keys = 0;
-    let (status, body) = loop {
-        match node.put(keys).await {
-            (StatusCode::OK, _) => keys += 1,
-            refused => break refused,
+    let status = loop {
+        let (status, body) = node.put(keys).await;
+        if status == StatusCode::OK {
+            keys += 1;
+            continue;
+        }
+        let body = String::from_utf8_lossy(&body);
+        assert_eq!(status, StatusCode::INSUFFICIENT_STORAGE, "{body}");
+        assert!(keys > 8 && body.contains("node 1"), "{keys} keys: {body}");
+        // The first refusals are brief if the node can release space by itself.
+        let status = node.status().await;
+        if !status["reasons"][0].is_null() {
+            break status;
         }
     };
-    let body = String::from_utf8_lossy(&body);
-    assert_eq!(status, StatusCode::INSUFFICIENT_STORAGE, "{body}");
-    assert!(keys > 8 && body.contains("node 1"), "{keys} keys: {body}");
-    let status = node.status().await;
     assert_eq!(status["ready"], true);
     assert_eq!(status["reasons"][0]["reason"], "low_disk_space");
     let (_, value) = node.ask(Method::GET, "kv/0", "").await;
