@@ -82,8 +82,8 @@ bench: ## Benchmark against gRPC, TLS over TCP and quinn; write target/bench/fig
 plots: ## Update the plots and tables in docs/performance.md from the `make bench` results.
 	$(BENCH) plot target/bench
 
-# Takes about 12 minutes on two cores. CASES selects cases, as in `make wan CASES="'values-*' zone"`,
-# and `tests/wan/run --help` lists the cases and the other options.
+# CASES selects cases, as in `make wan CASES="'values-*' zone"`.
+# `tests/wan/run --help` lists the cases and the other options.
 wan: ## Compare kv with etcd across emulated data centres (needs root); write target/wan.
 	cargo build --release --locked -p quicraft-certs
 	cargo build --release --locked -p quicraft-examples --bin kv
