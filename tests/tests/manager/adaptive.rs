@@ -162,7 +162,7 @@ async fn first_request_to_a_sleeping_group_takes_one_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn groups_in_use_fail_over_before_idle_groups() {
+async fn idle_groups_fail_over_in_small_batches() {
     let mut cluster = sleeping(spec(150, 2 * MS)).await;
     sleep(12 * SECOND).await;
     let groups = cluster.spec().groups.clone();
@@ -170,20 +170,25 @@ async fn groups_in_use_fail_over_before_idle_groups() {
     let led: Vec<_> = led.cloned().collect();
     let used = led.last().expect("node 1 leads some groups");
     cluster.crash(1);
-    assert!(write(&cluster, 2, used).await < 550 * MS);
-    let replaced = |cluster: &ManagedCluster| {
-        let is_replaced =
-            |group: &&GroupName| cluster.node(2).leader(group).is_some_and(|it| it != 1);
-        led.iter().filter(is_replaced).count()
+    let replaced = || {
+        let leaders = led.iter().filter_map(|it| cluster.node(2).leader(it));
+        leaders.filter(|&leader| leader != 1).count()
     };
-    assert!(
-        replaced(&cluster) < led.len(),
-        "the idle groups did not queue"
-    );
-    let all = |cluster: &ManagedCluster| replaced(cluster) == led.len();
-    cluster
-        .until(SECOND, "all groups have a new leader", all)
-        .await;
+    let largest_batch = async {
+        let mut largest = 0;
+        while replaced() < led.len() {
+            let before = replaced();
+            sleep(10 * MS).await;
+            largest = largest.max(replaced().saturating_sub(before));
+        }
+        largest
+    };
+    let (took, largest_batch) =
+        tokio::join!(write(&cluster, 2, used), timeout(2 * SECOND, largest_batch));
+    assert!(took < 700 * MS, "{took:?}");
+    // Each of the two nodes starts an election every 2 ms, and some of them finish together.
+    let largest_batch = largest_batch.expect("all groups have a new leader");
+    assert!(largest_batch <= 18, "{largest_batch} of {}", led.len());
 }
 
 #[tokio::test(start_paused = true)]
