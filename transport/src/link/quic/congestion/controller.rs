@@ -145,14 +145,8 @@ impl Controller for Adaptive {
             window
         } else if !self.is_paced {
             UNPACED_WINDOW
-        } else if self.window.pacing_gain() > 1 {
-            window.saturating_mul(self.window.pacing_gain())
-        } else if self.window.is_in_slow_start() {
-            window
         } else {
-            // quinn paces at 5/4 of a window per round trip, so a burst after a pause would be sent
-            // faster than the path can carry it, and would delay the heartbeats that follow.
-            after_a_send.max(window / 5 * 4)
+            after_a_send.max(self.window.for_pacing(window))
         }
     }
 

@@ -5,7 +5,8 @@
 //! meets only the last goal. quinn's BBR never lowers its bandwidth estimate, so it overflows the
 //! queue and starves TCP. The controller in this module works in three phases:
 //!
-//! 1. **Slow start** doubles the window until the round trip rises.
+//! 1. **Slow start** doubles the window until the round trip rises, and slows down at the first sign
+//!    of that.
 //! 2. **Tracking** sets the window to the measured bandwidth times the base round-trip time, plus a
 //!    few milliseconds of queue. While there is no queue, the window probes for more bandwidth.
 //!    Loss is ignored unless it exceeds about 6%.
@@ -25,6 +26,7 @@ mod cubic;
 mod delivery_rate;
 mod pacing;
 mod path;
+mod slow_start;
 mod window;
 
 pub(crate) use controller::AdaptiveFactory;

@@ -1,27 +1,35 @@
-//! Speeds up quinn's pacing on a node whose timers fire late.
+//! Chooses the window that quinn derives its pacing rate from.
 //!
-//! quinn sends at most 2 ms worth of data each time that its task runs. On a busy CPU, the task
-//! runs less often, so the sender never fills its window. The low delivery rate would then be
-//! mistaken for the path's bandwidth.
+//! quinn sends at most 2 ms worth of data each time that its task runs. Timers fire up to a
+//! millisecond late, and much later on a busy CPU, so the sender may never fill its window. The low
+//! delivery rate would then be mistaken for the path's bandwidth.
 
-/// The maximum factor, which allows for a task that runs only every 32 ms.
-const GAIN_MAX: u64 = 16;
+/// The unit of a gain is the congestion window divided by this value.
+const UNIT: u64 = 100;
 
-/// The number of rounds that pacing must hold the sender back before the factor is doubled.
+/// The normal gain. quinn paces at 5/4 of a window per round trip, so without this reduction a burst
+/// after a pause would be sent faster than the path can carry it, and would delay heartbeats.
+const GAIN_MIN: u64 = UNIT / 5 * 4;
+
+/// The maximum gain, which allows for a task that runs only every 32 ms.
+const GAIN_MAX: u64 = 16 * UNIT;
+
+/// The number of rounds that pacing must hold the sender back before the gain is raised.
 const STARVED_ROUNDS_MIN: u32 = 2;
 
-/// What held the sender back during a round.
+/// The factor that limited the sender during a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Limit {
-    /// Pacing kept the sender well below its window, and the delivery rate did not rise.
-    Pacing,
+    /// Pacing let the sender use only `used` bytes of its `window`, and the delivery rate did not
+    /// rise.
+    Pacing { used: u64, window: u64 },
     /// The sender ran out of data, or filled the path.
     DataOrPath,
     /// The sender filled its window but not the path, or was still speeding up.
     Other,
 }
 
-/// The factor by which the pacing rate is raised. The window still limits the bytes in flight.
+/// The factor by which the pacing rate is adjusted. The window still limits the bytes in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PacingGain {
     gain: u64,
@@ -29,24 +37,35 @@ pub(super) struct PacingGain {
 }
 
 impl PacingGain {
-    pub(super) const NONE: Self = Self {
-        gain: 1,
+    pub(super) const NORMAL: Self = Self {
+        gain: GAIN_MIN,
         starved_rounds: 0,
     };
 
-    pub(super) const fn get(self) -> u64 {
-        self.gain
+    /// Returns the window to report to quinn, so that it paces a sender with `window` correctly.
+    pub(super) const fn apply(self, window: u64) -> u64 {
+        (window / UNIT).saturating_mul(self.gain)
     }
 
     pub(super) fn end_round(&mut self, limit: Limit) {
         match limit {
-            Limit::Pacing => {
+            Limit::Pacing { used, window } => {
                 self.starved_rounds = self.starved_rounds.saturating_add(1);
                 if self.starved_rounds >= STARVED_ROUNDS_MIN {
-                    self.gain = (self.gain * 2).min(GAIN_MAX);
+                    // Make up for most of the shortfall, and begin with a small step. The pace can
+                    // rise by more than the gain does, and would then overrun the path.
+                    let needed = (window / 10 * 9).saturating_mul(self.gain) / used.max(1);
+                    let most = if self.gain < UNIT {
+                        UNIT
+                    } else {
+                        2 * self.gain
+                    };
+                    self.gain = needed.clamp(self.gain, most.min(GAIN_MAX));
                 }
             }
-            Limit::DataOrPath => (self.gain, self.starved_rounds) = (self.gain.div_ceil(2), 0),
+            Limit::DataOrPath => {
+                (self.gain, self.starved_rounds) = (GAIN_MIN.max(self.gain / 2), 0);
+            }
             Limit::Other => {}
         }
     }

@@ -81,9 +81,13 @@ impl Round {
         self.limited_acks >= self.acks - self.acks / 8
     }
 
+    pub(super) fn mean_rtt(&self) -> Duration {
+        self.rtt_sum / self.acks.max(1)
+    }
+
     /// Returns how far the mean round-trip time was above the minimum.
     fn spread(&self) -> Duration {
-        (self.rtt_sum / self.acks.max(1)).saturating_sub(self.min_rtt)
+        self.mean_rtt().saturating_sub(self.min_rtt)
     }
 }
 

@@ -7,19 +7,11 @@ use super::cubic::Cubic;
 use super::delivery_rate::{DeliveryRate, INTERVAL_MIN, bytes_in, per_second};
 use super::pacing::{Limit, PacingGain};
 use super::path::{Path, Round};
+use super::slow_start::SlowStart;
 
 /// The minimum window in bytes. It holds more Ethernet packets than share an acknowledgement, so
 /// that the sender never waits for the receiver's acknowledgement timer.
 const WINDOW_MIN: u64 = 24 * 1024;
-
-/// Above this window, slow start grows by a quarter per round trip instead of doubling. Doubling a
-/// large window can lose thousands of packets, and quinn closes a connection if a stream has more
-/// than 1,024 gaps.
-const DOUBLING_WINDOW_MAX: u64 = 4 << 20;
-
-/// The number of consecutive delayed acknowledgements that end slow start. They must also be spread
-/// over some time, because a thread that had to wait for a CPU handles several late ones together.
-const LATE_ACKS_MIN: u32 = 8;
 
 /// Loss without a queue counts as congestion if more than one byte is lost for this many delivered
 /// bytes. A rate limiter, or a router with a very short queue, gives no other signal.
@@ -72,17 +64,16 @@ pub(super) struct Ack {
     pub(super) limited: bool,
 }
 
-/// A run of consecutive delayed acknowledgements.
-#[derive(Clone, Copy, Debug)]
-struct Late {
-    since: Instant,
-    acks: u32,
+impl Ack {
+    pub(super) fn rtt(&self) -> Duration {
+        self.now.saturating_duration_since(self.sent)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     /// The path's bandwidth is not known yet.
-    SlowStart { window: u64, late: Option<Late> },
+    SlowStart(SlowStart),
     /// The window follows the path's capacity, plus `probe / PROBE_DIVISOR` of it.
     Tracking { probe: u64, queued_rounds: u32 },
     /// Other senders keep the path's queue filled.
@@ -129,6 +120,8 @@ pub(super) struct Window {
     previous_estimate: u64,
     /// The delivery rate of the previous round.
     previous_rate: u64,
+    /// The value of `probe` in the previous round.
+    previous_probe: u64,
     /// When the window was last reduced because the path was overloaded. The loss of a packet that
     /// was sent earlier needs no further reduction.
     reduced_at: Option<Instant>,
@@ -141,16 +134,14 @@ impl Window {
             path: Path::new(packet_bytes.into()),
             delivery: DeliveryRate::default(),
             round: Round::new(now),
-            phase: Phase::SlowStart {
-                window: initial,
-                late: None,
-            },
+            phase: Phase::SlowStart(SlowStart::new(initial)),
             drain: Drain::Idle(now),
-            pacing: PacingGain::NONE,
+            pacing: PacingGain::NORMAL,
             round_window: initial,
             last_competition: None,
             previous_estimate: 0,
             previous_rate: 0,
+            previous_probe: 0,
             reduced_at: None,
             head_start: HEAD_START_LOSSES,
         }
@@ -159,7 +150,8 @@ impl Window {
     /// Returns the number of bytes that may be in flight.
     pub(super) fn bytes(&self) -> u64 {
         let window = match (self.drain, self.phase) {
-            (Drain::Sending { window, .. }, _) | (_, Phase::SlowStart { window, .. }) => window,
+            (Drain::Sending { window, .. }, _) => window,
+            (_, Phase::SlowStart(start)) => start.window(),
             (_, Phase::Competing(cubic)) => cubic.window(),
             (_, Phase::Tracking { probe, .. }) => {
                 (self.path.capacity() / PROBE_DIVISOR).saturating_mul(PROBE_DIVISOR + probe)
@@ -197,13 +189,17 @@ impl Window {
         self.path.is_paced()
     }
 
-    /// Returns the factor by which packets should be paced faster than the window suggests.
-    pub(super) const fn pacing_gain(&self) -> u64 {
-        self.pacing.get()
+    /// Returns the window from which quinn should derive its pacing rate, given the real `window`.
+    pub(super) fn for_pacing(&self, window: u64) -> u64 {
+        let paced = self.pacing.apply(window);
+        match self.is_in_slow_start() {
+            true => paced.max(window),
+            false => paced,
+        }
     }
 
-    pub(super) const fn is_in_slow_start(&self) -> bool {
-        matches!(self.phase, Phase::SlowStart { .. })
+    const fn is_in_slow_start(&self) -> bool {
+        matches!(self.phase, Phase::SlowStart(_))
     }
 
     pub(super) fn set_packet_bytes(&mut self, bytes: u16) {
@@ -211,7 +207,7 @@ impl Window {
     }
 
     pub(super) fn acknowledged(&mut self, ack: Ack) {
-        let rtt = ack.now.saturating_duration_since(ack.sent);
+        let rtt = ack.rtt();
         self.path.record_rtt(rtt);
         let rate = self.delivery.sample(ack.now, ack.sent, ack.bytes);
         self.path.record_rate(rate);
@@ -247,10 +243,7 @@ impl Window {
     pub(super) fn collapse(&mut self, now: Instant) {
         self.path.reset_rate(0);
         (self.round, self.drain) = (Round::new(now), Drain::Idle(now));
-        self.phase = Phase::SlowStart {
-            window: self.minimum(),
-            late: None,
-        };
+        self.phase = Phase::SlowStart(SlowStart::new(self.minimum()));
     }
 
     /// Returns whether the current round has lost more than a lossy path explains. On a very short
@@ -265,35 +258,18 @@ impl Window {
 
     /// Grows the window until the round trip rises or the path is overloaded.
     fn slow_start(&mut self, ack: Ack, rtt: Duration) {
-        let Phase::SlowStart { window, late } = self.phase else {
+        let Phase::SlowStart(mut start) = self.phase else {
             return;
         };
-        let allowed = self.path.queue_target().max(self.path.base_rtt() / 8);
-        let queued = self.path.queue_in(rtt) > allowed + self.path.jitter();
-        let is_late = queued && ack.in_flight >= self.initial / 2;
-        let late = is_late.then(|| Late {
-            since: late.map_or(ack.now, |late| late.since),
-            acks: late.map_or(1, |late| late.acks.saturating_add(1)),
-        });
-        let lasts = |late: Late| late.acks >= LATE_ACKS_MIN && ack.now >= late.since + allowed;
-        if late.is_some_and(lasts) || self.is_overloaded() {
+        if start.finds_queue(&self.path, ack, self.initial) || self.is_overloaded() {
             // The samples of the bandwidth lag behind a window that doubles.
             self.path.record_rate(per_second(ack.in_flight / 3, rtt));
             (self.phase, self.reduced_at) = (Phase::TRACKING, Some(ack.now));
             self.drain = Drain::Idle(ack.now);
-            return;
+        } else {
+            start.grow(&self.path, ack);
+            self.phase = Phase::SlowStart(start);
         }
-        // Without this bound, the window would reach three times the capacity before the first
-        // delayed acknowledgement arrives.
-        let is_needed = window < self.path.capacity().saturating_mul(2);
-        let is_used = ack.limited && ack.in_flight.saturating_add(ack.bytes) >= window / 2;
-        let growth = match is_used && is_needed {
-            false => 0,
-            true if window < DOUBLING_WINDOW_MAX => ack.bytes,
-            true => ack.bytes / 4,
-        };
-        let window = window.saturating_add(growth);
-        self.phase = Phase::SlowStart { window, late };
     }
 
     /// Adjusts the window at the end of a round that delivered `rate` bytes per second.
@@ -325,14 +301,20 @@ impl Window {
         rate > self.previous_rate + self.previous_rate / 32
     }
 
-    /// Returns what held the sender back in a round that delivered `rate`.
+    /// Returns whether the current round has stayed well below its window.
+    const fn left_unused(&self) -> bool {
+        self.round.peak_in_flight < self.round_window / 8 * 7
+    }
+
+    /// Returns the factor that limited the sender in a round that delivered `rate`.
     fn limit(&self, rate: u64) -> Limit {
-        let left_unused = self.round.peak_in_flight < self.round_window / 8 * 7;
+        let left_unused = self.left_unused();
         let has_queue = self.path.queue_in(self.round.min_rtt) > self.path.queue_target() / 2;
         if !self.round.was_full() || has_queue && !left_unused {
             Limit::DataOrPath
         } else if left_unused && !self.is_speeding_up(rate) {
-            Limit::Pacing
+            let (used, window) = (self.round.peak_in_flight, self.round_window);
+            Limit::Pacing { used, window }
         } else {
             Limit::Other
         }
@@ -346,7 +328,7 @@ impl Window {
         let full = self.round.was_full();
         let (long_queue, overloaded) = (self.has_long_queue(), self.is_overloaded());
         match &mut self.phase {
-            Phase::SlowStart { .. } => {}
+            Phase::SlowStart(_) => {}
             Phase::Competing(cubic) if long_queue => {
                 if full {
                     self.path.reset_rate(rate);
@@ -389,11 +371,22 @@ impl Window {
     fn track(&mut self, probe: u64, rate: u64) {
         let full = self.round.was_full();
         let has_room = self.path.queue_in(self.round.min_rtt) < self.path.queue_target() / 2;
+        // The effect of an increase shows only in the round after the next.
+        let has_grown = probe > std::mem::replace(&mut self.previous_probe, probe);
         let probe = if full && has_room {
-            self.head_start = 0;
+            // Other senders make the round trip vary, which can be mistaken for jitter.
+            if self.round.min_rtt <= self.path.base_rtt() + self.path.queue_target() {
+                self.head_start = 0;
+            }
             let gained = self.path.rate().saturating_sub(self.previous_estimate);
             let pays_off = gained > self.previous_estimate / PROBE_DIVISOR * probe.max(1) / 4;
-            match (pays_off, self.is_speeding_up(rate)) {
+            // Bursts leave gaps, so the minimum can hide a queue that the mean already shows.
+            let mean_queue = self.path.queue_in(self.round.mean_rtt());
+            let waits = has_grown
+                || probe > 0 && mean_queue > self.path.queue_target()
+                || self.is_speeding_up(rate)
+                || self.left_unused();
+            match (pays_off, waits) {
                 (true, _) => (probe * 2).max(1),
                 (false, true) => probe,
                 (false, false) => probe + 1,
@@ -535,13 +528,13 @@ mod tests {
     #[test]
     fn pacing_speeds_up_only_while_it_keeps_the_sender_below_its_window() {
         let mut sender = Sender::tracking();
-        assert_eq!(sender.window.pacing_gain(), 1);
+        assert_eq!(sender.window.for_pacing(1_000), 800);
         sender.used_percent = 50;
         sender.run(100 * MS, 1_000);
-        assert_eq!(sender.window.pacing_gain(), 16);
+        assert_eq!(sender.window.for_pacing(1_000), 16_000);
         sender.used_percent = 100;
         sender.run(104 * MS, 1_000);
-        assert_eq!(sender.window.pacing_gain(), 1);
+        assert_eq!(sender.window.for_pacing(1_000), 800);
     }
 
     #[test]
