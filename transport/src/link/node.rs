@@ -5,13 +5,13 @@
 //! directory lock.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use quicraft_identity::{CredentialStore, NodeId};
 use tokio::sync::{Semaphore, watch};
@@ -90,7 +90,7 @@ pub(crate) struct LocalNode {
     pub(crate) restore: Restore,
     /// See [`TransportHandle::expected_by`](crate::TransportHandle::expected_by).
     pub(crate) expected_by: watch::Sender<Option<u128>>,
-    services: ArcSwap<Services>,
+    services: RwLock<Services>,
     peers: Mutex<HashMap<NodeId, Arc<PeerState>>>,
     /// The addresses of known peers, which may use the reserved handshake slots.
     known: Mutex<KnownAddresses>,
@@ -131,7 +131,7 @@ impl LocalNode {
             lowest_version: AtomicU16::new(met_versions.lowest()),
             met_versions: Arc::new(met_versions),
             expected_by: watch::Sender::new(None),
-            services: ArcSwap::default(),
+            services: RwLock::default(),
             peers: Mutex::default(),
             known: Mutex::default(),
             next_connection: AtomicU64::new(1),
@@ -190,27 +190,32 @@ impl LocalNode {
     // --- services -------------------------------------------------------------------------------
 
     pub(crate) fn service(&self, group: GroupId) -> Option<Arc<dyn Service>> {
-        self.services.load().get(&group).map(Arc::clone)
+        let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
+        services.get(&group).map(Arc::clone)
     }
 
     /// Adds a service. Returns `false` if the group already has one.
     pub(crate) fn add_service(&self, group: GroupId, service: &Arc<dyn Service>) -> bool {
-        let mut added = false;
-        self.services.rcu(|services| {
-            let mut services = Services::clone(services);
-            added = !services.contains_key(&group);
-            services.entry(group).or_insert_with(|| Arc::clone(service));
-            services
-        });
-        added
+        let mut services = self
+            .services
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        let Entry::Vacant(entry) = services.entry(group) else {
+            return false;
+        };
+        entry.insert(Arc::clone(service));
+        true
     }
 
     pub(crate) fn remove_service(&self, group: GroupId) {
-        self.services.rcu(|services| {
-            let mut services = Services::clone(services);
-            services.remove(&group);
-            services
-        });
+        let mut services = self
+            .services
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        let removed = services.remove(&group);
+        // The service may own further registrations, whose destructors need the lock.
+        drop(services);
+        drop(removed);
     }
 
     // --- peers ----------------------------------------------------------------------------------
