@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::limits::{ELECTION_PAUSE_MAX, ELECTION_STEP};
 use super::{PeerView, Role};
 
-/// How long a follower keeps its leader, unless something changes.
+/// The time for which a follower keeps its leader, unless something changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tenure {
     /// The leader's node confirms that it leads. The follower needs no timer.
@@ -61,7 +61,7 @@ pub(crate) struct Surroundings {
     pub(crate) random: u8,
 }
 
-/// What a follower does next.
+/// A follower's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Campaign {
     /// Nothing, until this time or until something changes.
@@ -73,7 +73,7 @@ pub(crate) enum Campaign {
 }
 
 /// The election attempts that a follower has made since it last had a leader.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Following {
     attempts: u32,
     next_attempt: Option<Instant>,

@@ -46,7 +46,7 @@ impl<A> Replication<A> {
     }
 }
 
-/// What a leader does next.
+/// A leader's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// Whether to send a heartbeat now.
@@ -58,7 +58,7 @@ pub(crate) struct Plan {
 }
 
 /// The state of a leader's timers during one term.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Leading<A> {
     /// The heartbeat interval that followers with fixed timing expect.
     fixed_interval: Duration,

@@ -19,6 +19,8 @@
 //! there are none.
 
 mod detector;
+#[cfg(test)]
+mod explored;
 mod follower;
 mod leader;
 mod limits;

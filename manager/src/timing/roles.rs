@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::limits::{CLOSED_GROUPS_MAX, PEER_ROLES_MAX, ROLES_PER_RESPONSE_MAX};
 
 /// A node's role in one group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Role {
     /// The node does not run the group.
     Absent,
@@ -24,7 +24,7 @@ pub(crate) enum Role {
 }
 
 /// A position in a node's sequence of role changes. This is the body of a probe.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Cursor {
     /// Identifies the sequence. It changes when the node restarts or forgets closed groups.
     edition: u64,
@@ -33,7 +33,7 @@ pub(super) struct Cursor {
 }
 
 /// The response to a probe.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Changes {
     /// The position after these changes.
     cursor: Cursor,
@@ -44,7 +44,7 @@ pub(super) struct Changes {
 }
 
 /// This node's roles.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Hash)]
 pub(super) struct OwnRoles {
     last: Cursor,
     /// The group and the role of each group's latest change, by the number of that change.
@@ -88,6 +88,11 @@ impl OwnRoles {
         self.closed = 0;
     }
 
+    #[cfg(test)]
+    pub(super) const fn cursor(&self) -> Cursor {
+        self.last
+    }
+
     /// Returns the changes after `known`, or as many as fit in one response.
     pub(super) fn since(&self, known: Cursor) -> Changes {
         let is_current = known.edition == self.last.edition;
@@ -108,7 +113,7 @@ impl OwnRoles {
 }
 
 /// This node's copy of a peer's roles.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct PeerRoles {
     cursor: Cursor,
     /// The peer's role in each group that it runs, with the edition that last listed the role.
@@ -198,6 +203,23 @@ mod tests {
         assert_eq!((own.changes.len(), own.latest.len()), (0, 0));
         assert_eq!(copy.apply(own.since(copy.cursor())), [0]);
         assert_eq!(copy.get(0), Role::Absent);
+    }
+
+    #[test]
+    fn roles_beyond_the_limit_count_as_absent() {
+        let known = (1..PEER_ROLES_MAX as u64).map(|group| (group, (0, LEADER)));
+        let mut copy = PeerRoles {
+            roles: known.collect(),
+            ..PeerRoles::default()
+        };
+        let (cursor, complete) = (Cursor::default(), true);
+        let roles = vec![(0, LEADER), (u64::MAX, LEADER)];
+        copy.apply(Changes {
+            cursor,
+            complete,
+            roles,
+        });
+        assert_eq!((copy.get(0), copy.get(u64::MAX)), (LEADER, Role::Absent));
     }
 
     /// Protocol rule M7: the bytes of a probe and of its response.
