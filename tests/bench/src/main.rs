@@ -8,6 +8,7 @@ mod cluster;
 mod etcd;
 mod eviction;
 mod file_machine;
+mod groups;
 mod handshake_flood;
 mod heartbeats;
 mod memory;
@@ -20,6 +21,7 @@ mod rpc;
 mod scale;
 mod snapshot_memory;
 mod snapshot_resume;
+mod stores;
 
 use std::process::ExitCode;
 
@@ -46,7 +48,9 @@ enum Measurement {
     Cluster(cluster::Options),
     /// Compare `kv` with etcd, if installed: throughput, memory, disk usage and restart time.
     Etcd(etcd::Options),
-    /// Run one `kv` node. Used internally by `etcd`.
+    /// Measure `kv` with 1 to 4,096 groups: start-up, idle cost, throughput and failover.
+    Groups(groups::Options),
+    /// Run one `kv` node. Used internally by `etcd` and `groups`.
     #[command(hide = true)]
     Node(Box<NodeArgs>),
     /// Measure how long a link survives its peer's removal, suspension, revocation or expiry.
@@ -100,6 +104,7 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
         Measurement::AddNode(options) => runtime.block_on(add_node::run(options)),
         Measurement::Cluster(options) => comparing()?.block_on(cluster::run(options)),
         Measurement::Etcd(options) => comparing()?.block_on(etcd::run(options)),
+        Measurement::Groups(options) => comparing()?.block_on(groups::run(options)),
         Measurement::Node(options) => {
             drop(runtime);
             return Ok(process::run(*options));

@@ -65,3 +65,17 @@ fn meshes_are_measured() {
         assert_eq!(figure(&report, &format!("/meshes/{number}/links")), links);
     }
 }
+
+#[test]
+fn groups_are_measured() {
+    let report = report(&["groups", "--groups", "2", "--seconds", "0.5", "--etcd", "-"]);
+    for figure in [
+        "ready_s",
+        "idle_cores",
+        "writes_per_second",
+        "failover_s",
+        "restart_s",
+    ] {
+        assert_figure(&report, &format!("/medians/2/{figure}"));
+    }
+}

@@ -206,7 +206,7 @@ fn only_raft_modules_use_openraft_and_bincode() {
 fn certificates_in_their_crate(source: &Source) -> Vec<String> {
     // The simulation needs invalid certificates, and the etcd benchmark needs certificates for
     // etcd. `certs` can issue neither.
-    let others = ["tests/tests/sim/wrong/", "tests/bench/src/etcd/"];
+    let others = ["tests/tests/sim/wrong/", "tests/bench/src/stores/"];
     if others.iter().any(|module| source.path.starts_with(module)) {
         return Vec::new();
     }

@@ -4,12 +4,6 @@
 //! the clients, which run in this process. The order alternates between rounds so that background
 //! load does not favour either store.
 
-mod footprint;
-mod http2;
-mod kv;
-mod load;
-mod server;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,10 +12,10 @@ use serde_json::{Map, Value, json};
 use crate::pair::Failure;
 use crate::peers::PeerFailure;
 use crate::report::{Spread, Table, ratio};
-use footprint::Footprint;
-use kv::KvCluster;
-use load::{Asked, Plan, STORING, Window, store_first, window};
-use server::EtcdCluster;
+use crate::stores::etcd::{EtcdCluster, is_installed};
+use crate::stores::footprint::Footprint;
+use crate::stores::kv::KvCluster;
+use crate::stores::load::{Asked, Plan, STORING, Window, store_first, window};
 
 /// Options of the `etcd` benchmark.
 #[derive(Debug, clap::Args)]
@@ -33,7 +27,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 128)]
     value_bytes: usize,
     /// Number of groups that `kv` shards its keys across. etcd always has one.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
     groups: u64,
     /// Number of keys to store before measuring.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
@@ -87,7 +81,7 @@ impl Figures {
 type All = BTreeMap<(Asked, usize, Who), Figures>;
 
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
-    if !server::is_installed(&options.etcd).await {
+    if !is_installed(&options.etcd).await {
         println!(
             "{} is not installed, skipping the comparison; on Debian, install etcd-server",
             options.etcd
@@ -98,8 +92,7 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
         Duration::try_from_secs_f64(options.seconds)?,
         options.stored,
     );
-    let most = options.clients.iter().copied().max().unwrap_or(1);
-    let mut kv = KvCluster::start(options.groups, options.value_bytes, most).await?;
+    let mut kv = KvCluster::start(options.groups, options.value_bytes).await?;
     let mut etcd = EtcdCluster::start(&options.etcd, options.value_bytes).await?;
     let connected = |error: PeerFailure| -> Failure { error };
     let clients = kv.client(STORING).await.map_err(connected)?;

@@ -13,10 +13,10 @@ use crate::peers::PeerFailure;
 use crate::report::Latencies;
 
 /// Number of clients that load the initial keys.
-pub(super) const STORING: usize = 256;
+pub(crate) const STORING: usize = 256;
 
 /// A client's handle to a key-value store.
-pub(super) trait Store: Clone + Send + Sync + 'static {
+pub(crate) trait Store: Clone + Send + Sync + 'static {
     /// Performs write `number` and waits until it is committed.
     fn write(&self, number: u64) -> impl Future<Output = Result<(), PeerFailure>> + Send;
     /// Performs a linearizable read of the key of write `number`.
@@ -25,13 +25,13 @@ pub(super) trait Store: Clone + Send + Sync + 'static {
 
 /// The kind of request that the clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Asked {
+pub(crate) enum Asked {
     Writes,
     Reads,
 }
 
 impl Asked {
-    pub(super) const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Writes => "writes",
             Self::Reads => "reads",
@@ -41,7 +41,7 @@ impl Asked {
 
 /// The duration of a measurement and the keys that it uses.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     warm_up: Duration,
     measured: Duration,
     /// Number of stored keys, at least 1.
@@ -49,7 +49,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn new(measured: Duration, stored: u64) -> Self {
+    pub(crate) fn new(measured: Duration, stored: u64) -> Self {
         Self {
             warm_up: measured / 5,
             measured,
@@ -60,9 +60,9 @@ impl Plan {
 
 /// The results of one measurement.
 #[derive(Debug)]
-pub(super) struct Window {
-    pub(super) per_second: f64,
-    pub(super) latencies: Latencies,
+pub(crate) struct Window {
+    pub(crate) per_second: f64,
+    pub(crate) latencies: Latencies,
 }
 
 const WARMS_UP: u8 = 0;
@@ -70,7 +70,7 @@ const MEASURES: u8 = 1;
 const IS_OVER: u8 = 2;
 
 /// Writes the first `number` keys.
-pub(super) async fn store_first(store: &impl Store, number: u64) -> Result<(), Failure> {
+pub(crate) async fn store_first(store: &impl Store, number: u64) -> Result<(), Failure> {
     let next = Arc::new(AtomicU64::new(0));
     let mut clients = JoinSet::new();
     for _ in 0..STORING {
@@ -92,7 +92,7 @@ pub(super) async fn store_first(store: &impl Store, number: u64) -> Result<(), F
 }
 
 /// Runs `clients` clients for the planned time. Any failed request fails the measurement.
-pub(super) async fn window(
+pub(crate) async fn window(
     store: impl Store,
     asked: Asked,
     clients: usize,

@@ -32,7 +32,7 @@ const START: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
 /// Returns whether `program` can be run.
-pub(super) async fn is_installed(program: &str) -> bool {
+pub(crate) async fn is_installed(program: &str) -> bool {
     let mut command = Command::new(program);
     command
         .arg("--version")
@@ -48,7 +48,7 @@ struct Member {
 }
 
 /// The running nodes. Dropping this kills them.
-pub(super) struct EtcdCluster {
+pub(crate) struct EtcdCluster {
     program: String,
     folder: tempfile::TempDir,
     members: Vec<Member>,
@@ -57,7 +57,7 @@ pub(super) struct EtcdCluster {
 }
 
 impl EtcdCluster {
-    pub(super) async fn start(program: &str, value_bytes: usize) -> Result<Self, Failure> {
+    pub(crate) async fn start(program: &str, value_bytes: usize) -> Result<Self, Failure> {
         let folder = tempfile::tempdir()?;
         write_certificates(folder.path())?;
         let mut ports = Ports::default();
@@ -131,7 +131,7 @@ impl EtcdCluster {
     }
 
     /// Creates a client for `requests` concurrent requests.
-    pub(super) async fn client(&self, requests: usize) -> Result<EtcdClient, PeerFailure> {
+    pub(crate) async fn client(&self, requests: usize) -> Result<EtcdClient, PeerFailure> {
         let mut nodes = Vec::new();
         for member in &self.members {
             let url = format!("http://127.0.0.1:{}", member.clients);
@@ -143,10 +143,14 @@ impl EtcdCluster {
         })
     }
 
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.children.iter().filter_map(Child::id).collect()
+    }
+
     /// Measures memory and disk usage, then kills and restarts all nodes to measure the restart
     /// time.
-    pub(super) async fn footprint(&mut self) -> Result<Footprint, Failure> {
-        let memory_mib = memory_mib(self.children.iter().filter_map(Child::id))?;
+    pub(crate) async fn footprint(&mut self) -> Result<Footprint, Failure> {
+        let memory_mib = memory_mib(&self.pids())?;
         let disk_mib = disk_mib(self.folder.path())?;
         for mut child in self.children.drain(..) {
             child.kill().await?;
@@ -187,7 +191,7 @@ fn write_certificates(folder: &Path) -> Result<(), Failure> {
 }
 
 #[derive(Clone)]
-pub(super) struct EtcdClient {
+pub(crate) struct EtcdClient {
     nodes: Arc<[Http2]>,
     workload: Workload,
 }
