@@ -376,6 +376,8 @@ pub(super) fn raft_config(config: &Config) -> Result<openraft::Config, HostError
         // openraft's policy counts only entries, not bytes, so `Groups` triggers snapshots instead.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: raft.keep_entries,
+        // openraft's latency statistics are not used, and would grow to 144 KiB per group.
+        log_stage_capacity: Some(1),
         ..openraft::Config::default()
     }
     .validate()
