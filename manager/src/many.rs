@@ -1,11 +1,51 @@
-//! Runs an operation on many groups with bounded concurrency.
+//! Bounds the cost of work that involves many groups.
 
 use std::future::Future;
+use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 
 use crate::manager::GroupResult;
 use crate::{GroupName, OperationError};
+
+/// Scans of fewer groups than this are so short that they need no pause.
+const PACED_GROUPS_MIN: usize = 64;
+
+/// The minimum interval of a periodic scan, for each group.
+const SCAN_INTERVAL_PER_GROUP: Duration = Duration::from_micros(2_500);
+
+/// The data that a scan reads for each group.
+#[derive(Clone, Copy)]
+pub(crate) enum Scan {
+    /// The group's record in the cluster state.
+    Records,
+    /// The status of the local replica.
+    Status,
+}
+
+/// Sleeps after a scan of `groups` groups, for about twenty times the CPU time of the scan.
+///
+/// Every group changes the cluster state when it starts. A task that scanned all groups after each
+/// such change would need quadratic time. With this pause, one scan covers many changes.
+pub(crate) async fn pause_after_scan(scan: Scan, groups: usize) {
+    let per_group = Duration::from_micros(match scan {
+        Scan::Records => 50,
+        Scan::Status => 250,
+    });
+    if groups >= PACED_GROUPS_MIN {
+        tokio::time::sleep(times(per_group, groups)).await;
+    }
+}
+
+/// Returns the interval of a periodic scan of `groups` groups, which is at least `min`. The interval
+/// grows with the number of groups, so that the cost of the scans does not.
+pub(crate) fn scan_interval(min: Duration, groups: usize) -> Duration {
+    min.max(times(SCAN_INTERVAL_PER_GROUP, groups))
+}
+
+fn times(duration: Duration, count: usize) -> Duration {
+    duration.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
+}
 
 /// Runs `operation` on each of `groups`, at most `concurrency` at a time, and returns the results
 /// in the same order. A failure in one group does not affect the others.
@@ -27,4 +67,24 @@ where
         }
     });
     running.buffered(concurrency).collect().await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_scans_of_many_groups_are_paced() {
+        let started = Instant::now();
+        pause_after_scan(Scan::Status, PACED_GROUPS_MIN - 1).await;
+        assert_eq!(started.elapsed(), Duration::ZERO);
+        pause_after_scan(Scan::Status, PACED_GROUPS_MIN).await;
+        assert_eq!(started.elapsed(), Duration::from_millis(16));
+
+        let min = Duration::from_secs(2);
+        assert_eq!(scan_interval(min, 800), min);
+        assert_eq!(scan_interval(min, 4_000), 5 * min);
+    }
 }

@@ -18,11 +18,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quicraft_transport::GroupId;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Cluster;
 use crate::control::wire::Close;
 use crate::group::{GroupGoal, GroupStep, Left};
+use crate::many::scan_interval;
 use crate::meta::{MetaState, NodeStanding};
 use crate::{GroupName, OperationError};
 
@@ -43,10 +44,7 @@ impl Cluster {
     /// Periodically deletes the local replicas of groups that removed this node while the node was
     /// unreachable. Runs until the cluster stops.
     pub(super) async fn end_left(self: Arc<Self>) {
-        let mut looks = interval(self.config().ask_timeout);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !self.stop.is_cancelled() {
-            looks.tick().await;
             let state = self.meta.state();
             for (id, group) in self.notes.stored() {
                 // Check only groups in which this node has no role according to its applied state.
@@ -57,6 +55,9 @@ impl Cluster {
                     drop(self.close_group(&Close { group, id }, self.ask_by()).await);
                 }
             }
+            let interval = scan_interval(self.config().ask_timeout, state.groups.len());
+            drop(state);
+            sleep(interval).await;
         }
     }
 

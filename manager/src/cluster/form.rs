@@ -48,6 +48,7 @@ impl Cluster {
                     }
                 }
             }
+            drop(state);
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return; },
                 // The leader may have changed.

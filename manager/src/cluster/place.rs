@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Cluster;
 use crate::group::{GroupGoal, GroupOperations, GroupStep};
+use crate::many::{Scan, pause_after_scan};
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeRecord};
 use crate::{GroupName, OperationError};
 
@@ -88,6 +89,10 @@ impl Cluster {
                 drop(forgotten.await);
                 founded = self.found_own(&state, &mut since).await;
             }
+            let groups = state.groups.len();
+            // The next change would have to copy a state that is still in use.
+            drop(state);
+            pause_after_scan(Scan::Records, groups).await;
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return; },
                 // A group has opened and may need bootstrapping, or has failed to open and needs a

@@ -9,6 +9,7 @@ use super::error::ClusterError;
 use super::{Cluster, Phase};
 use crate::GroupName;
 use crate::lock::lock;
+use crate::many::{Scan, pause_after_scan};
 use crate::meta::{GroupRecord, MetaState, NodeStanding};
 
 /// The formation progress of one node or group.
@@ -96,7 +97,7 @@ impl Cluster {
         }
     }
 
-    fn node_state(&self, state: &MetaState, node: u64) -> FormationState {
+    pub(crate) fn node_state(&self, state: &MetaState, node: u64) -> FormationState {
         match &*self.phase.borrow() {
             Phase::Failed(error) if node == self.me() => {
                 return FormationState::Failed(error.to_string());
@@ -128,10 +129,14 @@ impl Cluster {
         if group.role(self.me()).is_none() {
             return FormationState::Done;
         }
+        let is_behind = self.is_behind_in(group.id);
+        if !is_behind && self.manager.table().is_resting(name) {
+            return FormationState::Done;
+        }
         let Ok(open) = self.manager.operations(name) else {
             return self.pending(name, "it is not open here yet");
         };
-        if self.is_behind_in(group.id) {
+        if is_behind {
             return self.pending(name, "this node was restored and has not caught up yet");
         }
         let status = open.status();
@@ -161,6 +166,7 @@ impl Cluster {
                 if report.is_done() {
                     return Ok(report);
                 }
+                pause_after_scan(Scan::Status, report.groups.len()).await;
                 tokio::select! {
                     _ = changes.changed() => {}
                     // Poll as well, because a leader can become known without a state change.

@@ -108,6 +108,7 @@ impl Cluster {
             }
             self.current
                 .store(current && state.uid != 0, Ordering::Release);
+            drop(state);
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return; },
                 () = group.applied(floor), if !current => current = true,

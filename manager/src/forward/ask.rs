@@ -64,16 +64,21 @@ const LAST_WORD: Duration = Duration::from_secs(1);
 
 impl GroupClient {
     /// Sends a request to the leader, and returns the responding node's ID and its response.
+    /// A request that succeeds counts in the metrics only if its response `is_measured`.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
+        is_measured: fn(&T) -> bool,
     ) -> Result<(u64, T), RequestError> {
         let measure = self.origin.meter.begin(question.method);
         let answered = match self.origin.admit() {
             Ok(_place) => self.answered(question).await,
             Err(error) => Err(error),
         };
-        measure.end(answered.as_ref().err());
+        match &answered {
+            Ok((_, response)) if !is_measured(response) => measure.discard(),
+            answered => measure.end(answered.as_ref().err()),
+        }
         answered
     }
 

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::ask::{Nowhere, Question};
 use super::{Guide, MemberError, Origin, encoded, method};
 use crate::{
-    Changed, GroupGoal, GroupName, GroupProgress, GroupRefusal, OperationError, RequestError,
-    Transferred,
+    Changed, GroupGoal, GroupName, GroupProgress, GroupRefusal, GroupStep, OperationError,
+    RequestError, Transferred,
 };
 
 /// An untyped handle for administering a group from any node, including nodes that do not host it.
@@ -82,7 +82,12 @@ impl GroupClient {
             let group = self.name().clone();
             return Err(OperationError::InvalidNode { group, source });
         }
-        self.accepted(self.request(method::CHANGE, &goal, deadline).await?)
+        // Adding a node checks every group, which must not give each idle group a time series.
+        let is_step = |it: &Result<Changed, _>| !matches!(it, Ok(it) if it.step == GroupStep::Done);
+        self.accepted(
+            self.request(method::CHANGE, &goal, deadline, is_step)
+                .await?,
+        )
     }
 
     /// Returns the group's membership and replication progress, as seen by its leader. See
@@ -97,7 +102,10 @@ impl GroupClient {
     ///
     /// This method is cancel safe.
     pub async fn progress(&self, deadline: Instant) -> Result<GroupProgress, OperationError> {
-        Ok(self.request(method::PROGRESS, &(), deadline).await?.1)
+        Ok(self
+            .request(method::PROGRESS, &(), deadline, |_| true)
+            .await?
+            .1)
     }
 
     /// Transfers leadership to the voter `to`. See
@@ -116,7 +124,10 @@ impl GroupClient {
         to: u64,
         deadline: Instant,
     ) -> Result<Transferred, OperationError> {
-        self.accepted(self.request(method::TRANSFER, &to, deadline).await?)
+        self.accepted(
+            self.request(method::TRANSFER, &to, deadline, |_| true)
+                .await?,
+        )
     }
 
     /// Sends a request to the leader, and returns the leader's ID and its response.
@@ -125,6 +136,7 @@ impl GroupClient {
         method: u16,
         what: &(impl Serialize + Sync),
         deadline: Instant,
+        is_measured: fn(&T) -> bool,
     ) -> Result<(u64, T), RequestError> {
         let question = Question {
             method,
@@ -134,7 +146,7 @@ impl GroupClient {
             here: None::<Nowhere>,
             body: &|_| encoded(what).map_err(|error| MemberError::Unsendable(error.to_string())),
         };
-        self.ask(&question).await
+        self.ask(&question, is_measured).await
     }
 
     fn accepted<T>(

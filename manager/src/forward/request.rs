@@ -147,6 +147,6 @@ impl GroupClient {
             here,
             body: &|_| Ok(Bytes::copy_from_slice(&[byte])),
         };
-        self.ask(&question).await
+        self.ask(&question, |_| true).await
     }
 }

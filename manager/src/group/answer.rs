@@ -41,7 +41,6 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns the log entry that a state machine must have applied before it serves a linearizable
     /// read. Fails unless the local Raft is the leader.
     pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
-        self.record_request();
         let policy = match policy {
             ReadPolicy::LeaseRead if !self.is_lease_granted() => ReadPolicy::ReadIndex,
             policy => policy,

@@ -60,7 +60,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Each election here begins with a pre-vote, so it does not disturb an existing leader. The
     /// delay between elections doubles each time, so that on any network the responses eventually
     /// arrive before the next election.
+    ///
+    /// Adaptive timing needs none of this. It retries as soon as the voters report that they run the
+    /// group, and limits the rate of elections when thousands of groups start together.
     pub(super) async fn elect_first(&self) {
+        if self.is_adaptive() {
+            return;
+        }
         let silence = self.silence();
         let end = Instant::now() + silence;
         let mut backoff = Backoff::new(self.origin.config.retry_min, silence);

@@ -37,7 +37,7 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) raft: Raft<C, SM>,
     /// A receiver for the Raft metrics. It is cached because creating a receiver writes to memory
     /// that all proposals share.
-    pub(super) now: WatchReceiverOf<C, RaftMetrics<C>>,
+    pub(crate) now: WatchReceiverOf<C, RaftMetrics<C>>,
     pub(super) server_now: WatchReceiverOf<C, RaftServerMetrics<C>>,
     pub(super) ids: NodeIds<C::NodeId>,
     pub(super) standard: StandardMembership<C>,

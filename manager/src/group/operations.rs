@@ -7,6 +7,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::metrics::RaftMetrics;
 use openraft::storage::RaftStateMachine;
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig};
 use quicraft_transport::GroupId;
@@ -63,6 +64,12 @@ pub trait GroupOperations: Any + Send + Sync {
     /// Returns the group's status together with values that change frequently. On the leader, the
     /// result also includes the replication progress of each follower. Does not block.
     fn sample(&self) -> GroupSample;
+    /// If the group is [sleeping](crate::Timing::Adaptive), returns a future that completes when
+    /// that may have changed. Until then, there is no need to sample the group again. Returns `None`
+    /// if the group is awake or has a problem.
+    fn until_disturbed(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
     /// Returns a stream that yields an item whenever the group's term, leader or membership
     /// changes.
     ///
@@ -235,6 +242,10 @@ where
         watch::sample(&self.inner.raft)
     }
 
+    fn until_disturbed(&self) -> Option<BoxFuture<'static, ()>> {
+        self.inner.raft.until_disturbed()
+    }
+
     fn moves(&self) -> BoxStream<'static, ()> {
         watch::moves(&self.inner.raft)
     }
@@ -308,7 +319,10 @@ where
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     pub(crate) fn status(&self) -> GroupStatus {
-        let metrics = self.metrics().borrow_watched().clone();
+        self.status_from(&self.now.borrow_watched())
+    }
+
+    pub(crate) fn status_from(&self, metrics: &RaftMetrics<C>) -> GroupStatus {
         let (voters, learners) = self.split(metrics.membership_config.membership());
         let failure = metrics.running_state.as_ref().err();
         GroupStatus {
@@ -322,7 +336,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
             last_log_index: metrics.last_log_index,
             applied_index: metrics.last_applied.index(),
             snapshot_index: metrics.snapshot.index(),
-            since_quorum: self.since_quorum(&metrics),
+            since_quorum: self.since_quorum(metrics),
         }
     }
 }

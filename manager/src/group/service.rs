@@ -90,7 +90,10 @@ where
                 let answer = Answer::from(written).encode_in(encoder, answer_bytes_max(config));
                 return answer.map_err(unanswerable);
             }
-            method::READ_POINT => Answer::from(self.read_point(policy_of(&body)?).await).encode(),
+            method::READ_POINT => {
+                self.record_request();
+                Answer::from(self.read_point(policy_of(&body)?).await).encode()
+            }
             method::CHANGE => {
                 or_refusal(self.change(decoded(&body)?, deadline).boxed().await).encode()
             }

@@ -60,7 +60,14 @@ impl Assessor {
         node == self.me || self.responses.get(&node).is_some_and(|it| !it.is_stalled())
     }
 
-    /// Assesses the groups in `samples`, which are sorted by name. `pending` holds the groups whose
+    /// Returns the IDs of the groups that a peer leads and that are not at rest there.
+    pub(super) fn awake_elsewhere(&self) -> Vec<u64> {
+        let reports = self.responses.values().flat_map(|it| &it.report);
+        reports.flat_map(|it| it.led.keys()).copied().collect()
+    }
+
+    /// Assesses the groups in `samples`, which are sorted by name. Groups that are at rest are left
+    /// out, and count as serving. `pending` holds the groups whose
     /// formation is incomplete, each with the cause.
     ///
     /// If the node `was_ready`, new and pending groups get a grace period, so that creating a group
@@ -70,6 +77,7 @@ impl Assessor {
         samples: &[GroupSample],
         mut pending: BTreeMap<GroupName, String>,
         was_ready: bool,
+        has_rested: impl Fn(&GroupName) -> bool,
         now: Instant,
     ) -> Assessment {
         let grace = self.grace;
@@ -88,7 +96,10 @@ impl Assessor {
                 continue;
             }
             let track = tracks.remove(&id);
-            let mut track = track.unwrap_or_else(|| QuorumTrack::new(first, now));
+            let mut track = track.unwrap_or_else(|| match has_rested(name) {
+                true => QuorumTrack::after_rest(now.checked_sub(sample.dead_after), now),
+                false => QuorumTrack::new(first, now),
+            });
             self.update(sample, &mut track, &mut result, now);
             self.classify(&sample.status, track.condition, &mut result);
             if matches!(track.condition, Condition::NoQuorum | Condition::CatchingUp) {
@@ -125,7 +136,7 @@ impl Assessor {
         let committed = sample.committed;
         let own = own.map(|at| Evidence { at, committed });
         result.asleep += usize::from(sample.asleep);
-        if !is_at_rest(sample) {
+        if !sample.is_leader_at_rest() {
             result.led.extend(own.map(|own| (status.id.get(), own)));
         }
         let leaders = status.voters.iter().chain(&status.leader);
@@ -150,8 +161,7 @@ impl Assessor {
         let followers = sample.followers.iter().flatten();
         result.to_probe.extend(followers.map(|it| it.node));
         // The leader may be dead, so find out in time whether the others can elect a new one.
-        // Adaptive timing keeps a link to every voter anyway, so then they are always probed.
-        if sample.has_leader.is_some() || !track.has_evidence_within(facts.grace / 2, now) {
+        if !track.has_evidence_within(facts.grace / 2, now) {
             result.to_probe.extend(&status.voters);
         }
     }
@@ -192,14 +202,6 @@ impl Assessor {
             }
         }
     }
-}
-
-/// Returns whether this node leads a sleeping group in which every follower has the whole log.
-fn is_at_rest(sample: &GroupSample) -> bool {
-    let mut followers = sample.followers.iter().flatten();
-    sample.asleep
-        && sample.has_leader == Some(true)
-        && followers.all(|it| it.matched == sample.status.last_log_index)
 }
 
 /// Returns the time to allow for an election.

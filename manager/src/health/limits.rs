@@ -6,8 +6,8 @@ use std::time::Duration;
 /// default [`health_grace`](crate::RaftManagerConfig::health_grace), so losing one has no effect.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a node that has joined its cluster checks its membership again: 2 s. The check reads
-/// the status of every group, which would double the cost of each assessment.
+/// How often a node that has joined its cluster checks that all its groups are formed: 2 s, or
+/// less often on a node with more than 800 groups, because the check visits every group.
 pub const FORMATION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a disk operation may take before the node is no longer live: 60 s. A network volume

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quicraft_transport::{LinkState, NodeId, TransportHandle};
+use quicraft_transport::{GroupId, LinkState, NodeId, TransportHandle};
 use tokio::time::Instant;
 
 use super::assess::{Assessment, Assessor};
@@ -15,7 +15,8 @@ use super::limits::FORMATION_INTERVAL;
 use super::probe::{PeerReport, Response};
 use super::report::{Health, Reason};
 use crate::lock::lock;
-use crate::{Event, FormationState, GroupName, GroupSample, NodeStanding, RaftManager};
+use crate::many::scan_interval;
+use crate::{Event, FormationState, GroupName, NodeStanding, RaftManager};
 
 /// The health state of one node.
 #[derive(Debug)]
@@ -110,21 +111,32 @@ impl Monitor {
 
     /// Builds a new report, and updates the gauges and the log from it.
     pub(super) fn assess(&self, manager: &RaftManager) -> Health {
-        let samples = manager.running().into_iter().map(|group| group.sample());
+        let table = manager.table();
+        // A follower whose Raft is stuck seems to be at rest. Only its leader knows better.
+        let awake = lock(&self.state).assessor.awake_elsewhere();
+        let groups = table.active_and(awake.into_iter().map(GroupId::new));
+        let samples = groups.into_iter().map(|group| group.sample());
         let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
+        let counts = table.counts();
+        let of_node = match manager.is_stopping() {
+            true => Some(Reason::Stopping),
+            false => membership(manager, samples.len() + counts.resting),
+        };
+        let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = lock(&self.state).formed_at;
-        let formed_at = formed_at.filter(|at| at.elapsed() < FORMATION_INTERVAL);
-        let (of_node, pending) = match formed_at {
-            _ if manager.is_stopping() => (Some(Reason::Stopping), BTreeMap::new()),
-            Some(_) => (None, BTreeMap::new()),
-            None => membership(manager, &samples),
+        let formed_at = formed_at.filter(|at| at.elapsed() < interval);
+        let pending = match (&of_node, formed_at) {
+            (None, None) => pending_groups(manager),
+            _ => BTreeMap::new(),
         };
         let mut state = lock(&self.state);
         let is_formed = of_node.is_none() && pending.is_empty();
         state.formed_at = is_formed.then(|| formed_at.unwrap_or_else(Instant::now));
-        let was_ready = state.was_ready;
+        let (was_ready, has_rested) = (state.was_ready, |name: &GroupName| table.has_rested(name));
         let assessor = &mut state.assessor;
-        let groups = assessor.assess(&samples, pending, was_ready, Instant::now());
+        let mut groups = assessor.assess(&samples, pending, was_ready, has_rested, Instant::now());
+        groups.asleep += counts.resting_led;
+        groups.to_probe.extend(manager.probed_peers());
 
         let deadline = manager.config().disk_deadline;
         let of_disks = state.disks.iter().flat_map(|disk| disk.reasons(deadline));
@@ -215,34 +227,35 @@ pub(super) fn is_stalled(health: &Health) -> bool {
     reasons.any(|reason| matches!(reason, Reason::DiskStalled { .. }))
 }
 
-/// Returns the reason why this node as a whole cannot serve, if there is one. Also returns the
-/// groups whose formation is incomplete, each with the cause.
-fn membership(
-    manager: &RaftManager,
-    samples: &[GroupSample],
-) -> (Option<Reason>, BTreeMap<GroupName, String>) {
+/// Returns the reason why this node as a whole cannot serve, if there is one. `running` is the number
+/// of its groups.
+fn membership(manager: &RaftManager, running: usize) -> Option<Reason> {
     let starting = |detail: String| Reason::Starting { detail };
     let excluded = |detail: String| Reason::Excluded { detail };
     let Ok(cluster) = manager.cluster() else {
-        let idle = || starting("no group is running".to_owned());
-        return (samples.is_empty().then(idle), BTreeMap::new());
+        return (running == 0).then(|| starting("no group is running".to_owned()));
     };
-    let (me, mut formation) = (manager.transport().node_id().get(), cluster.report());
-    let standing = cluster.meta().state().standing(me);
-    let reason = match (formation.nodes.remove(&me), standing) {
-        (Some(FormationState::Failed(cause)), _) => Some(excluded(cause)),
+    let (me, state) = (cluster.me(), cluster.meta().state());
+    match (cluster.node_state(&state, me), state.standing(me)) {
+        (FormationState::Failed(cause), _) => Some(excluded(cause)),
         (_, Some(NodeStanding::Removed)) => Some(excluded("it was removed".to_owned())),
         (_, Some(NodeStanding::Leaving)) => Some(excluded("it is being removed".to_owned())),
-        (Some(FormationState::Pending(cause)), _) => Some(starting(cause)),
-        (Some(FormationState::Done), _) => None,
-        (None, _) => Some(starting("it is not in the cluster".to_owned())),
-    };
-    let groups = formation.groups.into_iter();
+        (FormationState::Pending(cause), _) => Some(starting(cause)),
+        (FormationState::Done, _) => None,
+    }
+}
+
+/// Returns the groups whose formation is incomplete, each with the cause.
+fn pending_groups(manager: &RaftManager) -> BTreeMap<GroupName, String> {
+    let groups = manager
+        .cluster()
+        .into_iter()
+        .flat_map(|it| it.report().groups);
     let pending = groups.filter_map(|(name, state)| match state {
         FormationState::Done => None,
         FormationState::Pending(cause) | FormationState::Failed(cause) => Some((name, cause)),
     });
-    (reason, pending.collect())
+    pending.collect()
 }
 
 /// Describes why `node` does not respond, including any refusal of this node.

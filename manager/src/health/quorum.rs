@@ -73,6 +73,14 @@ impl QuorumTrack {
         }
     }
 
+    /// Creates the track of a group that was at rest, and so had a quorum, until `quorum_at`.
+    pub(super) const fn after_rest(quorum_at: Option<Instant>, now: Instant) -> Self {
+        Self {
+            quorum_at,
+            ..Self::new(Condition::Serving, now)
+        }
+    }
+
     /// Returns whether the latest evidence is at most `age` old.
     pub(super) fn has_evidence_within(&self, age: Duration, now: Instant) -> bool {
         self.quorum_at.is_some_and(|at| now - at <= age)

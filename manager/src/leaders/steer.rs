@@ -70,7 +70,7 @@ impl RaftManager {
             led.retain(|status| !steering.failed.contains_key(&status.name));
             steering.observe(&led);
             if !led.is_empty() {
-                self.steer(&led, &mut steering).await;
+                self.steer(&meta.state(), &led, &mut steering).await;
             }
         }
     }
@@ -79,6 +79,9 @@ impl RaftManager {
     fn improvable(&self, state: &MetaState) -> Vec<GroupStatus> {
         let me = self.transport().node_id().get();
         let is_cut = self.links().values().any(Option::is_none);
+        if !is_cut && state.zones.is_none() {
+            return Vec::new();
+        }
         let zone = |name: &GroupName, node| Rank::of(state, &Connectivity::default(), name, node);
         let groups = state.groups.iter().filter(|(name, group)| {
             let is_preferred = |&node: &u64| zone(name, node) < zone(name, me);
@@ -92,11 +95,16 @@ impl RaftManager {
     }
 
     /// Transfers the leadership of those groups in `led` that have a better leader.
-    async fn steer(&self, led: &[GroupStatus], steering: &mut Steering) {
+    async fn steer(&self, state: &MetaState, led: &[GroupStatus], steering: &mut Steering) {
         let deadline = Instant::now() + self.config().transfer_timeout;
         let voters: BTreeSet<u64> = led.iter().flat_map(|it| it.voters.clone()).collect();
         let links = self.connectivity(voters, deadline).await;
-        let groups = led.iter().filter_map(|it| self.seen_group(&it.name).ok());
+        let rank = |group: &GroupStatus, node| Rank::of(state, &links, &group.name, node);
+        let me = self.transport().node_id().get();
+        // A dead peer makes no voter better than another, and must not cause work in every group.
+        let led = led.iter();
+        let led = led.filter(|it| it.voters.iter().any(|&node| rank(it, node) < rank(it, me)));
+        let groups = led.filter_map(|it| self.seen_group(&it.name).ok());
         let looked = self.look(groups.collect(), deadline).await;
         let seen = looked.iter().filter_map(|one| one.result.as_ref().ok());
         let movable = seen

@@ -1,9 +1,8 @@
 //! The manager, which owns a node's groups of any type and runs operations across them.
 
-mod place;
+mod table;
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use futures_util::future::BoxFuture;
@@ -23,7 +22,8 @@ use crate::many::each_group;
 use crate::timing::{PROBES, Probes, Timing};
 use crate::watch::{Event, NodeReport, Watched, Watcher};
 use crate::{ClusterNode, GroupName, Meta, OperationError, StartGroupError};
-use place::Place;
+
+pub(crate) use table::{GroupCounts, GroupTable};
 
 /// Runs any number of Raft groups, with any type configs, on one transport.
 ///
@@ -43,7 +43,7 @@ pub struct RaftManager {
 struct Shared {
     transport: TransportHandle,
     config: Arc<RaftManagerConfig>,
-    groups: Mutex<Groups>,
+    groups: GroupTable,
     cluster: Mutex<Option<Arc<Cluster>>>,
     watcher: Watcher,
     /// The probes of adaptive timing, which peers can reach until the manager shuts down.
@@ -57,29 +57,6 @@ pub(crate) struct WeakManager(Weak<Shared>);
 impl WeakManager {
     pub(crate) fn upgrade(&self) -> Option<RaftManager> {
         self.0.upgrade().map(|shared| RaftManager { shared })
-    }
-}
-
-#[derive(Default)]
-struct Groups {
-    by_name: BTreeMap<GroupName, Slot>,
-    stopping: bool,
-}
-
-/// The state of one group in the manager's map: starting or running. A starting group already
-/// reserves its name and ID.
-enum Slot {
-    Starting(GroupId),
-    /// A running group, and the client that reaches its leader.
-    Running(Arc<dyn GroupOperations>, GroupClient),
-}
-
-impl Slot {
-    fn id(&self) -> GroupId {
-        match self {
-            Self::Starting(id) => *id,
-            Self::Running(group, _) => group.id(),
-        }
     }
 }
 
@@ -126,7 +103,7 @@ impl RaftManager {
             monitor: Monitor::new(transport.node_id().get(), config.health_grace),
             transport,
             config: Arc::new(config),
-            groups: Mutex::default(),
+            groups: GroupTable::default(),
             cluster: Mutex::default(),
         });
         // Start the watcher last: its task exits if it runs before `shared` exists.
@@ -150,9 +127,19 @@ impl RaftManager {
         &self.shared.monitor
     }
 
+    pub(crate) fn table(&self) -> &GroupTable {
+        &self.shared.groups
+    }
+
+    /// Returns the peers that adaptive timing probes.
+    pub(crate) fn probed_peers(&self) -> Vec<u64> {
+        let probes = lock(&self.shared.probes);
+        probes.as_ref().map_or_else(Vec::new, |it| it.0.peers())
+    }
+
     /// Returns whether the manager has begun to shut down.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.shared.groups().stopping
+        self.shared.groups.is_stopping()
     }
 
     /// Subscribes to future events about this node's groups and about the cluster as this node sees
@@ -217,7 +204,7 @@ impl RaftManager {
         &self,
         start: impl FnOnce() -> Result<Arc<Cluster>, ClusterError>,
     ) -> Result<(), ClusterError> {
-        if self.shared.groups().stopping {
+        if self.shared.groups.is_stopping() {
             return Err(ClusterError::ShuttingDown);
         }
         let mut slot = self.shared.cluster();
@@ -278,7 +265,7 @@ impl RaftManager {
         SM: RaftStateMachine<C, SnapshotData = S::Data>,
         S: SnapshotIo + Clone,
     {
-        let place = self.reserve(&spec.name, spec.id)?;
+        let reservation = self.shared.groups.reserve(&spec.name, spec.id)?;
         let config = Arc::clone(&self.shared.config);
         let cluster = self.cluster().ok();
         let (transport, id) = (&self.shared.transport, spec.id.get());
@@ -291,8 +278,9 @@ impl RaftManager {
             .as_ref()
             .map(|it| Arc::clone(&it.0));
         let group = Group::start(transport, config, spec, ids, in_cluster, probes).await?;
-        let client = group.inner.client.clone();
-        if let Err(stopping) = place.fill(Arc::new(group.clone()), client) {
+        let operations: Arc<dyn GroupOperations> = Arc::new(group.clone());
+        let watched = Arc::downgrade(&operations);
+        if let Err(stopping) = reservation.fill((operations, group.inner.client.clone())) {
             drop(group.shutdown().await);
             return Err(stopping);
         }
@@ -300,7 +288,7 @@ impl RaftManager {
             group: group.name().clone(),
             id: group.id(),
         });
-        self.shared.watcher.wake();
+        self.shared.watcher.add(watched);
         if let Some(cluster) = cluster {
             cluster.bring_back(group.clone());
         }
@@ -322,7 +310,7 @@ impl RaftManager {
         let handle = self.shared.transport.clone();
         let (shared, named) = (Arc::downgrade(&self.shared), name.clone());
         let hosted = move || {
-            let (_, client) = shared.upgrade()?.hosted(&named)?;
+            let (_, client) = shared.upgrade()?.groups.get(&named)?;
             // Use the other members if the local replica no longer accepts requests.
             let serves = !client.origin.is_closed() && client.origin.accepts().is_ok();
             (client.id() == id && serves).then_some(client)
@@ -351,27 +339,6 @@ impl RaftManager {
         RemoteGroup::new(self.group_client(name, id, members))
     }
 
-    fn reserve(&self, name: &GroupName, id: GroupId) -> Result<Place<'_>, StartGroupError> {
-        let mut groups = self.shared.groups();
-        let group = name.clone();
-        if groups.stopping {
-            return Err(StartGroupError::ShuttingDown { group });
-        }
-        if groups.by_name.contains_key(name) {
-            return Err(StartGroupError::NameTaken { group });
-        }
-        let holder = groups.by_name.iter().find(|(_, slot)| slot.id() == id);
-        if let Some((holder, _)) = holder {
-            let holder = holder.clone();
-            return Err(StartGroupError::IdTaken { group, id, holder });
-        }
-        groups.by_name.insert(group.clone(), Slot::Starting(id));
-        Ok(Place {
-            manager: self,
-            name: Some(group),
-        })
-    }
-
     /// Stops a group on this node only: makes it unreachable for peers, then shuts down its Raft.
     /// Its stored data is not deleted.
     ///
@@ -392,7 +359,7 @@ impl RaftManager {
         let group = self.operations(name)?;
         // The ID stays reserved until the Raft has shut down.
         let result = group.shutdown().await;
-        self.shared.groups().by_name.remove(name);
+        self.shared.groups.remove(name);
         self.raise(Event::GroupClosed {
             group: name.clone(),
         });
@@ -422,7 +389,7 @@ impl RaftManager {
         &self,
         name: &GroupName,
     ) -> Result<(Arc<dyn GroupOperations>, GroupClient), OperationError> {
-        let hosted = self.shared.hosted(name);
+        let hosted = self.shared.groups.get(name);
         hosted.ok_or_else(|| OperationError::UnknownGroup {
             group: name.clone(),
         })
@@ -476,7 +443,7 @@ impl RaftManager {
 
     /// Prevents new groups from starting, and returns the running ones.
     pub(crate) fn begin_stopping(&self) -> Vec<Arc<dyn GroupOperations>> {
-        self.shared.groups().stopping = true;
+        self.shared.groups.stop();
         self.running()
     }
 
@@ -493,7 +460,7 @@ impl RaftManager {
     /// and metrics.
     pub(crate) fn forget<'a>(&self, names: impl Iterator<Item = &'a GroupName>) {
         for name in names {
-            self.shared.groups().by_name.remove(name);
+            self.shared.groups.remove(name);
             self.raise(Event::GroupClosed {
                 group: name.clone(),
             });
@@ -506,35 +473,19 @@ impl RaftManager {
 
     /// Returns the groups running on this node, sorted by name.
     pub(crate) fn running(&self) -> Vec<Arc<dyn GroupOperations>> {
-        self.shared.running()
+        self.shared.groups.running()
     }
 }
 
 impl Shared {
-    fn groups(&self) -> MutexGuard<'_, Groups> {
-        lock(&self.groups)
-    }
-
     fn cluster(&self) -> MutexGuard<'_, Option<Arc<Cluster>>> {
         lock(&self.cluster)
-    }
-
-    fn hosted(&self, name: &GroupName) -> Option<(Arc<dyn GroupOperations>, GroupClient)> {
-        match self.groups().by_name.get(name)? {
-            Slot::Running(group, client) => Some((Arc::clone(group), client.clone())),
-            Slot::Starting(_) => None,
-        }
     }
 }
 
 impl Watched for Shared {
-    fn running(&self) -> Vec<Arc<dyn GroupOperations>> {
-        let groups = self.groups();
-        let running = groups.by_name.values().filter_map(|slot| match slot {
-            Slot::Running(group, _) => Some(Arc::clone(group)),
-            Slot::Starting(_) => None,
-        });
-        running.collect()
+    fn groups(&self) -> &GroupTable {
+        &self.groups
     }
 
     fn formation(&self) -> Option<FormationReport> {

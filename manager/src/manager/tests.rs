@@ -1,13 +1,14 @@
 //! Tests the lifetime of the tasks that a manager spawns.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
-use openraft_memstore::new_mem_store;
+use openraft_memstore::{ClientRequest, new_mem_store};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use quicraft_transport::openraft_010::MemorySnapshots;
 use quicraft_transport::{Roster, Transport};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::raft_config;
@@ -63,4 +64,48 @@ async fn a_manager_is_watched_until_it_is_dropped() {
     while shared.upgrade().is_some() {
         tokio::task::yield_now().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sleeping_group_is_not_polled_until_it_is_used() {
+    let transport = transport();
+    let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive()).unwrap();
+    let (log, machine) = new_mem_store();
+    let (name, id) = (GroupName::parse("orders/0").unwrap(), GroupId::new(7));
+    let settings = Arc::new(raft_config::lan());
+    let spec = GroupSpec::new(
+        name.clone(),
+        id,
+        settings,
+        log,
+        machine,
+        MemorySnapshots::new(),
+    );
+    let group = manager.start_group(spec).await.unwrap();
+    let members = BTreeMap::from([(1, ())]);
+    group.raft().initialize(members).await.unwrap();
+    let counts = |all, resting| GroupCounts {
+        all,
+        resting,
+        resting_led: resting,
+    };
+    for serial in 0..2 {
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(manager.table().counts(), counts(1, 1));
+        assert!(manager.table().active().is_empty() && manager.health().is_ready());
+        assert_eq!(manager.report().groups.len(), 1);
+
+        let (client, status) = ("client".to_owned(), String::new());
+        let request = ClientRequest {
+            client,
+            serial,
+            status,
+        };
+        group.raft().client_write(request).await.unwrap();
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(manager.table().counts(), counts(1, 0));
+    }
+    sleep(Duration::from_secs(5)).await;
+    manager.stop_group(&name).await.unwrap();
+    assert_eq!(manager.table().counts(), counts(0, 0));
 }

@@ -45,7 +45,7 @@ pub(crate) struct Probes {
     next_election: Mutex<Instant>,
 }
 
-/// What the probes have shown about one peer. The peer is probed until this value is dropped.
+/// The liveness and roles of one peer. The peer is probed until this value is dropped.
 pub(crate) struct PeerProbe(Mutex<Probed>);
 
 struct Probed {
@@ -78,6 +78,13 @@ impl Probes {
         let probes = peers.values().filter_map(Weak::upgrade);
         let timeouts = probes.map(|probe| lock(&probe.0).detector.timeout());
         timeouts.fold(self.timeout_min, Duration::max)
+    }
+
+    /// Returns the nodes that are being probed.
+    pub(crate) fn peers(&self) -> Vec<u64> {
+        let peers = lock(&self.peers);
+        let probed = peers.iter().filter(|(_, probe)| probe.strong_count() > 0);
+        probed.map(|(&node, _)| node).collect()
     }
 
     /// Adds a group, whose `signals` are then notified of changes in its peers.
@@ -114,7 +121,7 @@ impl Probes {
         probe
     }
 
-    /// Returns what the probes have shown about `node`. A node that has not been probed yet counts
+    /// Returns the liveness of `node` and its role in `group`. A node that has not been probed yet counts
     /// as alive.
     pub(crate) fn view(&self, node: u64, group: GroupId) -> PeerView {
         match self.peer(node) {

@@ -1,5 +1,6 @@
 //! Lets requests, messages and probes wake the task that runs a group's timers.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// What has recently happened in one group. Requests and messages update this on every call, so it
+/// The recent activity of one group. Requests and messages update this on every call, so it
 /// uses no locks.
 #[derive(Debug)]
 pub(crate) struct Signals {
@@ -21,6 +22,9 @@ pub(crate) struct Signals {
     peer_changes: AtomicU64,
     /// Whether the next request has to wake the task.
     wakes_on_request: AtomicBool,
+    /// Whether any task may be waiting for `disturbance`.
+    is_observed: AtomicBool,
+    disturbance: Arc<Notify>,
 }
 
 impl Signals {
@@ -32,12 +36,15 @@ impl Signals {
             heard: AtomicU64::new(0),
             peer_changes: AtomicU64::new(0),
             wakes_on_request: AtomicBool::new(false),
+            is_observed: AtomicBool::new(false),
+            disturbance: Arc::default(),
         }
     }
 
     /// Records a proposal or a read.
     pub(crate) fn record_request(&self) {
         self.stamp(&self.requested);
+        self.disturb();
         if self.wakes_on_request.load(SeqCst) && self.wakes_on_request.swap(false, SeqCst) {
             self.wake();
         }
@@ -46,12 +53,33 @@ impl Signals {
     /// Records a message from a leader.
     pub(crate) fn record_message(&self) {
         self.stamp(&self.heard);
+        self.disturb();
+    }
+
+    /// Completes the futures that [`Self::disturbed`] has returned.
+    pub(crate) fn disturb(&self) {
+        if self.is_observed.load(SeqCst) && self.is_observed.swap(false, SeqCst) {
+            self.disturbance.notify_waiters();
+        }
+    }
+
+    /// Returns a future that completes after the next request, message or call to [`Self::disturb`].
+    pub(crate) fn disturbed(&self) -> impl Future<Output = ()> + use<> {
+        let disturbed = Arc::clone(&self.disturbance).notified_owned();
+        self.is_observed.store(true, SeqCst);
+        disturbed
     }
 
     /// Records that the liveness or the role of a peer has changed.
     pub(super) fn record_peer_change(&self) {
         self.peer_changes.fetch_add(1, Relaxed);
         self.wake();
+    }
+
+    /// Returns the time of the last message from a leader, or else the time at which the group was
+    /// opened.
+    pub(crate) fn last_heard(&self) -> Instant {
+        self.last_message().unwrap_or(self.opened)
     }
 
     pub(crate) fn last_request(&self) -> Option<Instant> {

@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use quicraft_identity::internal::LogLimit;
 use quicraft_transport::{GroupId, NodeId};
 use tokio::sync::broadcast;
+use tokio::time::Instant;
 use tracing::Level;
 use tracing::field::display;
 
@@ -234,6 +236,15 @@ impl Event {
         }
     }
 
+    /// Returns whether the event is logged by default, although one cause can raise it in every
+    /// group.
+    const fn occurs_per_group(&self) -> bool {
+        matches!(
+            self,
+            Self::MembershipChanged { .. } | Self::PeerDead { .. } | Self::PeerAlive { .. }
+        )
+    }
+
     /// Returns the level at which to log the event, and a flag that selects the log target: `true`
     /// for `quicraft::raft`, and `false` for `quicraft::cluster`.
     const fn line(&self) -> (Level, bool) {
@@ -270,16 +281,24 @@ impl Event {
 }
 
 /// Publishes events to the log, the metrics and all subscribers. Clones share the same subscribers.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Events {
     node: NodeId,
     sender: broadcast::Sender<Event>,
+    created: Instant,
+    /// Limits the log lines of events that can occur in thousands of groups at the same time.
+    group_lines: LogLimit,
 }
 
 impl Events {
     pub(crate) fn new(node: NodeId) -> Self {
         let (sender, _) = broadcast::channel(EVENTS_KEPT_MAX);
-        Self { node, sender }
+        Self {
+            node,
+            sender,
+            created: Instant::now(),
+            group_lines: LogLimit::default(),
+        }
     }
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Event> {
@@ -301,15 +320,22 @@ impl Events {
     fn log(&self, event: &Event) {
         let (node, name) = (self.node.get(), event.name());
         let (group, peer) = (event.group().map(display), event.peer());
-        let (level, is_of_raft) = event.line();
+        let (mut level, is_of_raft) = event.line();
+        let mut suppressed = None;
+        if event.occurs_per_group() {
+            match self.group_lines.admit(self.created.elapsed().as_secs()) {
+                Some(count) => suppressed = (count > 0).then_some(count),
+                None => level = Level::DEBUG,
+            }
+        }
         let message = EventMessage(event);
         // This is a macro because a log line's level and target must be constant at the call site.
         macro_rules! line {
             ($level:ident) => {
                 if is_of_raft {
-                    tracing::$level!(target: "quicraft::raft", node, peer, group, event = name, "{message}");
+                    tracing::$level!(target: "quicraft::raft", node, peer, group, event = name, suppressed, "{message}");
                 } else {
-                    tracing::$level!(target: "quicraft::cluster", node, peer, group, event = name, "{message}");
+                    tracing::$level!(target: "quicraft::cluster", node, peer, group, event = name, suppressed, "{message}");
                 }
             };
         }

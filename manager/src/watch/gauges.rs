@@ -10,12 +10,24 @@ use quicraft_transport::link::LaneStatus;
 
 use super::report::GroupReport;
 use crate::GroupName;
+use crate::manager::GroupCounts;
+
+/// The number of elections that an unused group may have without getting metrics. Starting a group
+/// may take a few.
+const UNUSED_ELECTIONS_MAX: u64 = 3;
+
+/// The time for which a follower of an unused group may lag or be silent without the group getting
+/// metrics.
+const UNUSED_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// The metrics of one group.
 #[derive(Debug)]
 pub(crate) struct GroupGauges {
     group: String,
-    elections: Counter,
+    /// `None` until the group has metrics.
+    elections: Option<Counter>,
+    /// The elections that happened before the group had metrics.
+    uncounted_elections: u64,
     followers: BTreeMap<u64, FollowerGauges>,
 }
 
@@ -52,19 +64,30 @@ impl Drop for FollowerGauges {
 
 impl GroupGauges {
     pub(crate) fn new(group: &GroupName) -> Self {
-        let group = group.to_string();
         Self {
-            elections: metrics::counter!("quicraft_elections_total", "group" => group.clone()),
-            group,
+            group: group.to_string(),
+            elections: None,
+            uncounted_elections: 0,
             followers: BTreeMap::new(),
         }
     }
 
-    pub(crate) fn set(&mut self, elections: u64, report: &GroupReport) {
-        if elections > 0 {
-            self.elections.increment(elections);
-        }
+    /// Updates the metrics. A group that `is_unused` gets no metrics until it has a problem, so that
+    /// the number of series does not grow with idle groups.
+    pub(crate) fn set(&mut self, elections: u64, report: &GroupReport, is_unused: bool) {
         let followers = report.followers.as_deref().unwrap_or_default();
+        self.uncounted_elections += elections;
+        let has_problem = self.uncounted_elections > UNUSED_ELECTIONS_MAX
+            || followers.iter().any(|it| it.lag > UNUSED_LAG_MAX);
+        if self.elections.is_none() && is_unused && !has_problem {
+            return;
+        }
+        let register =
+            || metrics::counter!("quicraft_elections_total", "group" => self.group.clone());
+        let counter = self.elections.get_or_insert_with(register);
+        if self.uncounted_elections > 0 {
+            counter.increment(std::mem::take(&mut self.uncounted_elections));
+        }
         for follower in followers {
             let gauges = self.followers.entry(follower.node);
             let gauges = gauges.or_insert_with(|| FollowerGauges::new(&self.group, follower.node));
@@ -104,12 +127,18 @@ impl NodeGauges {
             .set(lowest.map_or(f64::NAN, |release| release as f64));
     }
 
-    pub(crate) fn set<'a>(&self, groups: impl Iterator<Item = &'a GroupReport> + Clone) {
+    /// Updates the gauges. `active` are the reports of the groups that are not resting.
+    pub(crate) fn set<'a>(
+        &self,
+        counts: GroupCounts,
+        active: impl Iterator<Item = &'a GroupReport> + Clone,
+    ) {
         let count = |which: fn(&GroupReport) -> bool| {
-            groups.clone().filter(|&group| which(group)).count() as f64
+            active.clone().filter(|&group| which(group)).count() as f64
         };
-        self.groups.set(count(|_| true));
-        self.led.set(count(|group| group.followers.is_some()));
+        self.groups.set(counts.all as f64);
+        let led = count(|group| group.followers.is_some());
+        self.led.set(led + counts.resting_led as f64);
         self.failed
             .set(count(|group| group.status.failure.is_some()));
     }

@@ -59,7 +59,7 @@ impl CommandMeter {
             meter: self,
             operation: known.unwrap_or_default(),
             start: Instant::now(),
-            outcome: "dropped",
+            outcome: Some("dropped"),
         }
     }
 
@@ -77,21 +77,28 @@ pub(crate) struct Measure<'a> {
     meter: &'a CommandMeter,
     operation: usize,
     start: Instant,
-    outcome: &'static str,
+    /// `None` if the request is not recorded.
+    outcome: Option<&'static str>,
 }
 
 impl Measure<'_> {
     /// Ends the measurement with the request's outcome.
     pub(crate) fn end(mut self, error: Option<&RequestError>) {
-        self.outcome = error.map_or(DONE, outcome);
+        self.outcome = Some(error.map_or(DONE, outcome));
+    }
+
+    /// Ends the measurement without recording it.
+    pub(crate) fn discard(mut self) {
+        self.outcome = None;
     }
 }
 
 impl Drop for Measure<'_> {
     fn drop(&mut self) {
         let (meter, (_, operation)) = (self.meter, OPERATIONS[self.operation]);
-        if self.outcome != DONE {
-            meter.counter(operation, self.outcome).increment(1);
+        let Some(outcome) = self.outcome else { return };
+        if outcome != DONE {
+            meter.counter(operation, outcome).increment(1);
             return;
         }
         let (seconds, counter) = meter.done[self.operation].get_or_init(|| {

@@ -1,6 +1,6 @@
 //! Observes this node's groups and links, and produces events, metrics and reports.
 //!
-//! This module makes no decisions: removing it would affect only what can be observed.
+//! This module does not affect replication. It only decides which groups need to be polled.
 
 mod assemble;
 mod cluster_status;

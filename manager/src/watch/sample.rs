@@ -33,10 +33,36 @@ pub struct GroupSample {
     pub has_leader: Option<bool>,
     /// Whether this node leads the group and has stopped its heartbeats, because the group is idle.
     pub asleep: bool,
+    /// Whether this node has seen no proposal or read for the group since it opened the group. Only
+    /// set with [adaptive timing](crate::Timing::Adaptive).
+    pub unused: bool,
     /// How long a follower may be silent before it counts as dead.
     pub dead_after: Duration,
     /// All other voters and learners, sorted by node ID. Only set on the leader.
     pub followers: Option<Vec<FollowerSample>>,
+}
+
+impl GroupSample {
+    /// Returns whether this node leads a sleeping group in which every follower has the whole log.
+    pub(crate) fn is_leader_at_rest(&self) -> bool {
+        let mut followers = self.followers.iter().flatten();
+        self.asleep
+            && self.has_leader == Some(true)
+            && followers.all(|it| it.matched == self.status.last_log_index)
+    }
+
+    /// Returns whether `me`, which took the sample, is a member that has a working leader and has
+    /// nothing left to replicate or apply.
+    pub(crate) fn is_at_rest(&self, me: u64) -> bool {
+        let status = &self.status;
+        let is_member = status.voters.contains(&me) || status.learners.contains(&me);
+        let is_led = match self.followers {
+            Some(_) => self.is_leader_at_rest(),
+            None => self.has_leader == Some(true),
+        };
+        let has_applied_all = status.applied_index == status.last_log_index;
+        is_member && is_led && has_applied_all && status.failure.is_none()
+    }
 }
 
 /// A voter or learner, as seen by its group's leader.
@@ -58,9 +84,7 @@ where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
 {
-    let (me, status) = (raft.origin.me(), raft.status());
-    let receiver = raft.metrics();
-    let metrics = receiver.borrow_watched();
+    let (me, metrics) = (raft.origin.me(), raft.now.borrow_watched());
     // The last metrics of a stopped Raft are stale.
     let leads = metrics.replication.is_some() && metrics.running_state.is_ok();
     let followers = leads.then(|| {
@@ -68,13 +92,14 @@ where
         members.filter(|member| member.node != me).collect()
     });
     GroupSample {
-        status,
+        status: raft.status_from(&metrics),
         term: metrics.current_term.as_u64(),
         committed: metrics.local_committed.index(),
         closing: raft.origin.is_closed(),
         config: Arc::clone(raft.config()),
         has_leader: raft.has_leader(),
         asleep: raft.is_asleep(),
+        unused: raft.is_unused(),
         dead_after: raft.silence(),
         followers,
     }

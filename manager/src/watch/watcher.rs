@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::ptr::addr_eq;
+use std::slice::from_ref;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::{BoxStream, SelectAll};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll};
+use futures_util::{FutureExt as _, StreamExt as _};
 use quicraft_transport::TransportHandle;
 use tokio::sync::Notify;
 use tokio::sync::watch::Receiver;
@@ -17,19 +19,21 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::event::{Event, Events};
 use super::formation::{FormationStage, FormationTrack};
 use super::gauges::{GroupGauges, NodeGauges};
-use super::group_track::GroupTrack;
+use super::group_track::{GroupTrack, Seen};
 use super::host::Host;
 use super::link_watch::LinkWatch;
 use super::report::{LinkReport, NodeReport};
 use super::standings::standing_changes;
 use crate::cluster::FormationReport;
+use crate::lock::lock;
+use crate::manager::GroupTable;
+use crate::many::{Scan, pause_after_scan};
 use crate::raft_config::TimingWarning;
-use crate::{GroupName, GroupOperations, Meta, MetaState};
+use crate::{GroupName, GroupOperations, GroupSample, Meta, MetaState};
 
 /// The parts of a manager that the watcher reads.
 pub(crate) trait Watched: Send + Sync {
-    /// Returns this node's groups, sorted by name.
-    fn running(&self) -> Vec<Arc<dyn GroupOperations>>;
+    fn groups(&self) -> &GroupTable;
     /// Returns the progress of cluster formation, if a cluster was started on this node.
     fn formation(&self) -> Option<FormationReport>;
     /// Returns the lowest application release in the cluster, if it is known.
@@ -52,7 +56,9 @@ struct Watch {
     events: Events,
     host: OnceLock<Host>,
     meta: OnceLock<Meta>,
-    /// Notified when groups are added or removed.
+    /// The groups that have started, but whose changes the watcher has not subscribed to yet.
+    added: Mutex<Vec<Weak<dyn GroupOperations>>>,
+    /// Notified when a group is added.
     wake: Notify,
     known: Mutex<Known>,
 }
@@ -73,9 +79,6 @@ struct KnownGroup {
     config: Arc<openraft::Config>,
     track: GroupTrack,
     gauges: GroupGauges,
-    /// Whether the watcher task has subscribed to the group's changes. This can be `false` if the
-    /// group was first sampled for a status report.
-    followed: bool,
 }
 
 impl Watcher {
@@ -87,6 +90,7 @@ impl Watcher {
             events: Events::new(transport.node_id()),
             host: OnceLock::new(),
             meta: OnceLock::new(),
+            added: Mutex::default(),
             wake: Notify::new(),
             known: Mutex::new(Known {
                 groups: BTreeMap::new(),
@@ -134,8 +138,9 @@ impl Watcher {
         &self.watch.events
     }
 
-    /// Makes the watcher sample new groups now, rather than on its next tick.
-    pub(crate) fn wake(&self) {
+    /// Starts watching a group that has just started.
+    pub(crate) fn add(&self, group: Weak<dyn GroupOperations>) {
+        lock(&self.watch.added).push(group);
         self.watch.wake.notify_one();
     }
 
@@ -154,7 +159,7 @@ impl Watcher {
     /// Stops the watcher's tasks, and resets the metrics of all groups to unknown values.
     pub(crate) fn stop(&self) {
         self.tasks().abort_all();
-        self.watch.look_at_all(&[]);
+        self.watch.look_at_active(&GroupTable::default());
     }
 }
 
@@ -162,24 +167,25 @@ async fn look_at_groups(watch: Arc<Watch>, every: Duration) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut moves: SelectAll<BoxStream<'static, GroupName>> = SelectAll::new();
+    let mut disturbed = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
             _ = ticks.tick() => {
                 let Some(watched) = watch.watched() else { return };
-                let groups = watched.running();
-                moves.extend(watch.look_at_new(&groups));
-                watch.look_at_all(&groups);
+                disturbed.extend(watch.let_rest(watched.groups()));
+                watch.look_at_active(watched.groups());
                 // A formed cluster stays formed until the `meta` state changes.
                 if watch.known().formation.stage() != FormationStage::Formed {
                     watch.look_at_formation(&*watched);
                 }
                 watch.look_at_release(&*watched);
             }
-            () = watch.wake.notified() => {
+            Some(group) = disturbed.next() => {
                 let Some(watched) = watch.watched() else { return };
-                moves.extend(watch.look_at_new(&watched.running()));
+                watched.groups().wake(&group);
             }
+            () = watch.wake.notified() => moves.extend(watch.look_at_added()),
             Some(group) = moves.next() => watch.look_again(&group),
         }
     }
@@ -198,6 +204,8 @@ async fn look_at_cluster(watch: Arc<Watch>, mut changes: Receiver<Arc<MetaState>
             return;
         };
         watch.look_at_formation(&*watched);
+        drop(watched);
+        pause_after_scan(Scan::Status, known.groups.len()).await;
     }
 }
 
@@ -211,18 +219,12 @@ impl Watch {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Samples the groups that the watcher has not seen before. Returns a stream of change
-    /// notifications for each group that the watcher has not subscribed to yet.
-    fn look_at_new(
-        &self,
-        groups: &[Arc<dyn GroupOperations>],
-    ) -> Vec<BoxStream<'static, GroupName>> {
-        let mut known = self.known();
-        let new = groups.iter().filter(|group| !known.has(group)).cloned();
-        let new: Vec<_> = new.collect();
-        known.look(&new, &self.events);
-        let unfollowed = groups.iter().filter(|group| known.follow(group.name()));
-        let moves = unfollowed.map(|group| {
+    /// Samples the groups that were added, and returns a stream of change notifications for each.
+    fn look_at_added(&self) -> Vec<BoxStream<'static, GroupName>> {
+        let added = std::mem::take(&mut *lock(&self.added));
+        let added: Vec<_> = added.iter().filter_map(Weak::upgrade).collect();
+        self.known().look(&added, &self.events);
+        let moves = added.iter().map(|group| {
             let name = group.name().clone();
             group.moves().map(move |()| name.clone()).boxed()
         });
@@ -238,27 +240,44 @@ impl Watch {
         }
     }
 
-    /// Samples all groups and links, and forgets groups that no longer exist.
-    fn look_at_all(&self, groups: &[Arc<dyn GroupOperations>]) -> Vec<LinkReport> {
+    /// Lets the active groups that have fallen asleep rest. Returns a future for each of them, which
+    /// yields the group's name when the group has to become active again.
+    fn let_rest(&self, table: &GroupTable) -> Vec<BoxFuture<'static, GroupName>> {
+        let resting = table.active().into_iter().filter_map(|group| {
+            let (disturbed, name) = (group.until_disturbed()?, group.name().clone());
+            let mut known = self.known();
+            known.look(from_ref(&group), &self.events);
+            let report = known.groups.get(&name)?.track.report()?;
+            table.rest(&group, report.followers.is_some());
+            Some(disturbed.map(|()| name).boxed())
+        });
+        resting.collect()
+    }
+
+    /// Samples the active groups and all links, and forgets groups that no longer exist.
+    fn look_at_active(&self, table: &GroupTable) -> Vec<LinkReport> {
         let links = self.transport.status();
         let mut known = self.known();
-        known.look(groups, &self.events);
-        // `groups` is sorted by name.
-        let is_here = |name: &GroupName| {
-            let found = groups.binary_search_by(|group| group.name().cmp(name));
-            found.is_ok()
-        };
-        known.groups.retain(|name, _| is_here(name));
+        let (active, counts) = (table.active(), table.counts());
+        known.look(&active, &self.events);
+        if known.groups.len() > counts.all {
+            known.groups.retain(|name, _| table.is_running(name));
+        }
         let Known {
             groups,
             links: watched,
             gauges,
             ..
         } = &mut *known;
-        gauges.set(groups.values().filter_map(|group| group.track.report()));
+        let active = active.iter().filter_map(|group| groups.get(group.name()));
+        let active: Vec<_> = active.collect();
+        gauges.set(
+            counts,
+            active.iter().filter_map(|group| group.track.report()),
+        );
         let me = self.transport.node_id().get();
         let timing = watched.observe(&links, |peer, round_trip| {
-            judge(groups, me, peer, round_trip)
+            judge(&active, me, peer, round_trip)
         });
         for event in timing {
             self.events.raise(event);
@@ -286,7 +305,8 @@ impl Watch {
     }
 
     fn report(&self, watched: &dyn Watched) -> NodeReport {
-        let links = self.look_at_all(&watched.running());
+        let links = self.look_at_active(watched.groups());
+        self.known().look(&watched.groups().resting(), &self.events);
         let formation = self.look_at_formation(watched);
         let node = self.transport.node_id().get();
         let meta = self.meta.get().map(Meta::state);
@@ -316,7 +336,7 @@ impl Watch {
 /// If several groups are affected, the warning is for the group with the shortest heartbeat
 /// interval.
 fn judge(
-    groups: &BTreeMap<GroupName, KnownGroup>,
+    groups: &[&KnownGroup],
     me: u64,
     peer: u64,
     round_trip: Duration,
@@ -328,28 +348,40 @@ fn judge(
             voters.contains(&me) && voters.contains(&peer)
         })
     };
-    let shared = groups.values().filter(votes);
+    let shared = groups.iter().copied().filter(votes);
     let unsafe_for = shared.filter_map(|group| TimingWarning::of(peer, &group.config, round_trip));
     unsafe_for.min_by_key(|warning| warning.heartbeat)
 }
 
-impl Known {
-    /// Returns whether the watcher already tracks this group. An earlier group with the same name
-    /// does not count.
-    fn has(&self, group: &Arc<dyn GroupOperations>) -> bool {
+impl KnownGroup {
+    fn new(group: &Arc<dyn GroupOperations>, sample: &GroupSample) -> Self {
+        Self {
+            group: Arc::downgrade(group),
+            config: Arc::clone(&sample.config),
+            track: GroupTrack::default(),
+            gauges: GroupGauges::new(group.name()),
+        }
+    }
+
+    /// Returns whether this is `group`, and not an earlier group with the same name.
+    fn is(&self, group: &Arc<dyn GroupOperations>) -> bool {
         // The weak reference keeps the allocation alive, so no other group can have the same
         // address.
-        let is = |known: &KnownGroup| addr_eq(known.group.as_ptr(), Arc::as_ptr(group));
-        self.groups.get(group.name()).is_some_and(is)
+        addr_eq(self.group.as_ptr(), Arc::as_ptr(group))
     }
 
-    /// Records that the watcher has subscribed to a group's changes. Returns `true` if the watcher
-    /// had not subscribed before.
-    fn follow(&mut self, name: &GroupName) -> bool {
-        let known = self.groups.get_mut(name);
-        known.is_some_and(|known| !std::mem::replace(&mut known.followed, true))
+    /// Returns the changes since the previous sample, and updates the group's metrics.
+    fn observe(&mut self, sample: GroupSample) -> Seen {
+        let is_unused = sample.unused;
+        let seen = self.track.observe(sample, Instant::now());
+        if let Some(report) = self.track.report() {
+            self.gauges.set(seen.elections, report, is_unused);
+        }
+        seen
     }
+}
 
+impl Known {
     /// Samples `groups` and emits events for their changes.
     fn look(&mut self, groups: &[Arc<dyn GroupOperations>], events: &Events) {
         // Collect by follower, so that one event covers all affected groups.
@@ -357,23 +389,15 @@ impl Known {
         let mut back: BTreeMap<u64, Vec<GroupName>> = BTreeMap::new();
         for group in groups {
             let (name, sample) = (group.name(), group.sample());
-            if !self.has(group) {
-                let known = KnownGroup {
-                    group: Arc::downgrade(group),
-                    config: Arc::clone(&sample.config),
-                    track: GroupTrack::default(),
-                    gauges: GroupGauges::new(name),
-                    followed: false,
-                };
-                self.groups.insert(name.clone(), known);
-            }
-            let Some(known) = self.groups.get_mut(name) else {
-                continue;
+            let seen = match self.groups.get_mut(name).filter(|known| known.is(group)) {
+                Some(known) => known.observe(sample),
+                None => {
+                    let mut known = KnownGroup::new(group, &sample);
+                    let seen = known.observe(sample);
+                    self.groups.insert(name.clone(), known);
+                    seen
+                }
             };
-            let seen = known.track.observe(sample, Instant::now());
-            if let Some(report) = known.track.report() {
-                known.gauges.set(seen.elections, report);
-            }
             for event in seen.events {
                 events.raise(event);
             }

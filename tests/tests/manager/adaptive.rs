@@ -14,6 +14,8 @@ use quicraft_transport::TransportConfig;
 use quicraft_transport::openraft_010::RaftTiming;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::recorded::Recorded;
+
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Describes three nodes with the settings that `kv` has by default.
@@ -343,4 +345,17 @@ async fn error_names_the_fixed_timeout_that_is_too_short() {
         .to_string();
     assert!(text.contains("heartbeat_interval is 75ms"), "{text}");
     assert!(text.contains("or use adaptive timing"), "{text}");
+}
+
+/// Series of a group's metrics remain for as long as the process runs.
+#[tokio::test(start_paused = true)]
+async fn group_has_no_metrics_until_it_is_used() {
+    let (recorded, _guard) = Recorded::here();
+    let cluster = sleeping(spec(2, 2 * MS)).await;
+    let [leader, follower, _] = roles(&cluster, &orders(0));
+    write(&cluster, leader, &orders(0)).await;
+    sleep(5 * SECOND).await;
+    let lag = format!("quicraft_replication_lag_entries{{group=orders/0,peer={follower}}}");
+    assert_eq!(recorded.values(&lag).last(), Some(&0.0));
+    assert_eq!(recorded.with_label("group=orders/1"), [""; 0]);
 }

@@ -71,6 +71,8 @@ async fn leader_and_follower_without_a_majority_are_not_ready_until_it_returns()
 async fn lose_the_majority(timing: Timing) {
     let mut cluster = ready(1..=5, timing).await;
     lead_all(&cluster, 1).await;
+    // With adaptive timing, the groups fall asleep and are no longer polled.
+    stay_ready(&cluster, &[1, 2], PROMPTLY).await;
     (3..=5).for_each(|node| cluster.crash(node));
     let all_lost = |it: &ManagedCluster| {
         let lost = |node| health(it, node).groups_without_leader.len() == GROUPS as usize + 1;

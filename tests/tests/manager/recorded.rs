@@ -84,6 +84,13 @@ impl Recorded {
         self.values(series).last().copied().unwrap_or_default()
     }
 
+    /// Returns the series that have the label, given as `label=value`.
+    pub(crate) fn with_label(&self, label: &str) -> Vec<String> {
+        let all = self.series.lock().expect("the lock is not poisoned");
+        let has_label = |series: &&String| series.split(['{', ',', '}']).any(|it| it == label);
+        all.keys().filter(has_label).cloned().collect()
+    }
+
     /// Returns the metric name and label names of every recorded series.
     pub(crate) fn labels(&self) -> BTreeSet<(String, Vec<String>)> {
         self.labels

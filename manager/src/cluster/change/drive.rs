@@ -233,14 +233,20 @@ impl<'a> Change<'a> {
         while Instant::now() < self.options.deadline {
             // Read the state on every iteration, because the goal may have changed.
             let state = self.founded(group).await?;
-            let next = match goal(&state, self.node, towards, group) {
+            let goal = goal(&state, self.node, towards, group);
+            let removed_from = removed_from(&state, self.node, group);
+            // The next change would have to copy a state that is still in use.
+            drop(state);
+            let next = match goal {
                 Some(goal) => self.step(group, goal, towards).await,
                 // The group has been deleted, so it has no members.
                 None => Ok(None),
             };
             match next {
                 Ok(None) => {
-                    self.notify_removed(&state, group, &mut steps).await;
+                    if let Some(id) = removed_from {
+                        self.notify_removed(group, id, &mut steps).await;
+                    }
                     let took = started.elapsed();
                     return Ok(GroupChange { steps, took });
                 }
@@ -336,27 +342,19 @@ impl<'a> Change<'a> {
     ///
     /// The notification is not retried. The group no longer depends on the node, and a node that
     /// was offline discovers the removal by itself.
-    async fn notify_removed(
-        &self,
-        state: &MetaState,
-        group: &GroupName,
-        steps: &mut Vec<ChangeStep>,
-    ) {
+    async fn notify_removed(&self, group: &GroupName, id: u64, steps: &mut Vec<ChangeStep>) {
         let (cluster, node) = (self.cluster, self.node);
-        let Some(record) = state.groups.get(group) else {
-            return;
-        };
         // An earlier driver may have crashed between removing the node and notifying it. Only a
         // completed removal from the cluster rules that out.
         let out = steps.contains(&ChangeStep::Remove);
-        let settled = state.standing(node) == Some(NodeStanding::Removed) && !out;
-        if record.role(node).is_some() || *group == cluster.meta_name || settled {
+        let settled = cluster.meta.state().standing(node) == Some(NodeStanding::Removed) && !out;
+        if *group == cluster.meta_name || settled {
             return;
         }
         self.at(Some(group), ChangeStep::Close, false).await;
         let close = Close {
             group: group.clone(),
-            id: record.id,
+            id,
         };
         let deadline = at_most(self.options.deadline, cluster.config().ask_timeout);
         let told = if node == cluster.me() {
@@ -388,4 +386,10 @@ fn goal(state: &MetaState, node: u64, towards: Towards, group: &GroupName) -> Op
         Towards::NoVote => noted.and(Some(GroupRole::Learner)),
     };
     Some(GroupGoal::new(record, role))
+}
+
+/// Returns the ID of `group`, if the group exists and `node` should not be a member of it.
+fn removed_from(state: &MetaState, node: u64, group: &GroupName) -> Option<u64> {
+    let record = state.groups.get(group)?;
+    record.role(node).is_none().then_some(record.id)
 }

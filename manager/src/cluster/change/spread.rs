@@ -15,6 +15,7 @@ use super::{ChangeOptions, ChangeStep};
 use crate::GroupName;
 use crate::cluster::{Cluster, ClusterError, MetaGroup, at_most};
 use crate::forward::reaches;
+use crate::many::{Scan, pause_after_scan};
 use crate::meta::{GroupRole, MetaCommand, NodeStanding};
 use crate::zones::spread::{Step, plan};
 use crate::zones::{SpreadRole, ZoneCommand};
@@ -52,6 +53,7 @@ impl Cluster {
                 );
                 self.pause().await;
             }
+            pause_after_scan(Scan::Records, state.groups.len()).await;
             // Poll as well, because the plan also depends on which nodes are reachable.
             drop(timeout(self.config().ask_timeout, changes.changed()).await);
         }

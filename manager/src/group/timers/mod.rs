@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
@@ -23,7 +25,7 @@ use crate::forward::{MemberError, encoded};
 use crate::lock::lock;
 use crate::raft_config::TimingWarning;
 use crate::timing::{HEARTBEAT_INTERVAL, Probes, Signals, Tenure};
-use crate::{RequestError, shard_hash};
+use crate::{RequestError, shard_hash, watch};
 
 /// The timing state of a group that uses adaptive timing.
 pub(super) struct Timers {
@@ -32,9 +34,10 @@ pub(super) struct Timers {
     signals: Arc<Signals>,
     /// The application's openraft config, whose timeouts apply towards nodes with fixed timing.
     fixed: Config,
-    opened: Instant,
     /// Whether this node is the leader but cannot commit.
     resigned: AtomicBool,
+    /// Whether the probes confirm this node's leader, or all of its followers if it leads.
+    confirmed: AtomicBool,
     /// When this leader last woke up. `None` while it sleeps.
     awake_since: Mutex<Option<Instant>>,
     /// When this leader was first seen to be transferring its leadership.
@@ -43,15 +46,14 @@ pub(super) struct Timers {
 
 impl Timers {
     pub(super) fn new(group: GroupId, probes: Arc<Probes>, fixed: Config) -> Self {
-        let opened = Instant::now();
         Self {
             group,
             probes,
             signals: Arc::new(Signals::new()),
             fixed,
-            opened,
             resigned: AtomicBool::new(false),
-            awake_since: Mutex::new(Some(opened)),
+            confirmed: AtomicBool::new(false),
+            awake_since: Mutex::new(Some(Instant::now())),
             transferring_since: Mutex::default(),
         }
     }
@@ -74,10 +76,9 @@ impl Timers {
     }
 
     fn tenure(&self, leader: u64, vote: u64) -> Tenure {
-        let heard = self.signals.last_message().unwrap_or(self.opened);
         let fixed_timeout = Duration::from_millis(self.fixed.election_timeout_max);
         let view = self.probes.view(leader, self.group);
-        Tenure::of(&view, vote, heard, fixed_timeout)
+        Tenure::of(&view, vote, self.signals.last_heard(), fixed_timeout)
     }
 
     fn is_resigned(&self) -> bool {
@@ -106,6 +107,31 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         timers.is_some_and(|timers| lock(&timers.awake_since).is_none())
     }
 
+    /// Implements [`GroupOperations::until_disturbed`](crate::GroupOperations::until_disturbed).
+    pub(super) fn until_disturbed(&self) -> Option<BoxFuture<'static, ()>> {
+        let timers = self.timers.as_ref()?;
+        // Subscribe first, so that a change during the checks is not missed.
+        let (mut metrics, disturbed) = (self.metrics(), timers.signals.disturbed());
+        drop(metrics.borrow_and_update());
+        // A follower cannot see that it is behind, but its leader would still send heartbeats.
+        let is_quiet = timers.signals.last_heard().elapsed() > timers.silence();
+        let is_confirmed = timers.confirmed.load(Ordering::SeqCst);
+        let rests = is_quiet && is_confirmed && watch::sample(self).is_at_rest(self.origin.me());
+        let disturbed = async move {
+            tokio::select! {
+                _ = metrics.changed() => {}
+                () = disturbed => {}
+            }
+        };
+        rests.then(|| disturbed.boxed())
+    }
+
+    /// Returns whether the group uses adaptive timing and has had no proposal or read on this node.
+    pub(crate) fn is_unused(&self) -> bool {
+        let timers = self.timers.as_ref();
+        timers.is_some_and(|timers| timers.signals.last_request().is_none())
+    }
+
     /// Records a proposal or a read, which wakes the group.
     pub(super) fn record_request(&self) {
         if let Some(timers) = &self.timers {
@@ -132,11 +158,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Refuses a write that this leader could not commit. With fixed timing, openraft does so when
     /// its lease has expired.
     pub(super) fn check_quorum(&self) -> Result<(), MemberError> {
-        if self.timers.as_deref().is_some_and(Timers::is_resigned) {
-            let text = "it is the leader, but a majority of the voters does not respond";
-            return Err(MemberError::NotNow(text.to_owned()));
-        }
-        Ok(())
+        let Some(timers) = self.timers.as_ref().filter(|timers| timers.is_resigned()) else {
+            return Ok(());
+        };
+        let text = match *lock(&timers.transferring_since) {
+            Some(_) => "it has begun to transfer leadership, but no other node has taken over yet",
+            None => "it is the leader, but a majority of the voters does not respond",
+        };
+        Err(MemberError::NotNow(text.to_owned()))
     }
 
     /// Adds the likely cause to a timeout, if the group's fixed timeouts are too short for the path

@@ -139,6 +139,8 @@ impl Task {
             }
         } else {
             let tenure = leader.map_or(Tenure::Over, |it| self.timers.tenure(it, vote));
+            let is_confirmed = tenure == Tenure::Confirmed;
+            self.timers.confirmed.store(is_confirmed, Ordering::SeqCst);
             let voters: Vec<_> = voters.collect();
             let facts = self.surroundings(raft, &voters, leader, tenure);
             // Give a running election time to finish. Without other voters, only this node runs any.
@@ -175,6 +177,7 @@ impl Task {
         if std::mem::replace(&mut self.announced, role) != role {
             timers.probes.announce(timers.group, &timers.signals, role);
         }
+        timers.signals.disturb();
     }
 
     /// Decides what the leader does next, and whether it can commit.
@@ -217,6 +220,8 @@ impl Task {
             followers: followers.collect(),
         };
         drop(metrics);
+        let is_confirmed = group.followers.iter().all(|it| it.view.is_present());
+        timers.confirmed.store(is_confirmed, Ordering::SeqCst);
         let fixed_interval = Duration::from_millis(timers.fixed.heartbeat_interval);
         let start = || Leading::new(now, fixed_interval);
         let plan = self.leading.get_or_insert_with(start).step(now, &group);

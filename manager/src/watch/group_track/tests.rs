@@ -23,6 +23,7 @@ fn sample(term: u64, leader: Option<u64>) -> GroupSample {
     GroupSample {
         has_leader: None,
         asleep: false,
+        unused: false,
         dead_after: Duration::from_secs(2),
         status: GroupStatus {
             name: name(),
