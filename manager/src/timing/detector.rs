@@ -44,6 +44,10 @@ impl Detector {
 
     /// Records a response that arrived `round_trip` after its probe was sent.
     pub(super) fn responded(&mut self, round_trip: Duration) {
+        // A probe that has waited out a partition or a pause says nothing about the path, but the
+        // election timers that it would lengthen are not shortened again. One response can therefore
+        // only triple the timeout. On a path that really is slow, the next responses raise it further.
+        let round_trip = round_trip.min(self.timeout() / 2);
         self.silent_ticks = 0;
         self.round_trip -= self.round_trip / 8;
         self.observe(round_trip);
@@ -83,7 +87,7 @@ mod tests {
 
     fn with_round_trip(millis: u32) -> Detector {
         let mut detector = Detector::new(450 * MS);
-        detector.responded(millis * MS);
+        (0..3).for_each(|_| detector.responded(millis * MS));
         detector
     }
 
@@ -117,6 +121,13 @@ mod tests {
     }
 
     #[test]
+    fn response_that_waited_out_a_partition_does_not_count_as_a_round_trip() {
+        let mut detector = with_round_trip(1);
+        detector.responded(7_000 * MS);
+        assert_eq!(detector.timeout(), 1_500 * MS);
+    }
+
+    #[test]
     fn only_a_response_revives_a_failed_peer() {
         let mut detector = with_round_trip(1);
         (0..3).for_each(|_| detector.tick(None));
@@ -129,7 +140,7 @@ mod tests {
     #[test]
     fn timeout_is_bounded() {
         let mut detector = with_round_trip(1);
-        detector.responded(Duration::MAX);
+        (0..4).for_each(|_| detector.responded(Duration::MAX));
         assert_eq!(detector.timeout(), 30_150 * MS);
     }
 }
