@@ -141,6 +141,29 @@ where
         deadline: Instant,
         command: impl FnOnce(CommandId) -> C::D,
     ) -> Result<Proposed<C>, RequestError> {
+        self.propose_acknowledging(deadline, |id, _| command(id))
+            .await
+    }
+
+    /// Proposes a command like [`ClientSession::propose`], and also passes the sequence number of
+    /// the session's oldest command in flight to the closure `command`.
+    ///
+    /// Include that number in the command, and have the state machine pass it to
+    /// [`SessionTable::acknowledge`](super::SessionTable::acknowledge). The table then keeps only
+    /// the responses that the session still needs, so a large window costs no memory.
+    ///
+    /// # Errors
+    ///
+    /// See [`ClientSession::propose`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`ClientSession::propose`].
+    pub async fn propose_acknowledging(
+        &self,
+        deadline: Instant,
+        command: impl FnOnce(CommandId, u64) -> C::D,
+    ) -> Result<Proposed<C>, RequestError> {
         let Some(number) = self.numbers.take() else {
             return Err(RequestError::Overloaded {
                 group: self.group.clone(),
@@ -153,6 +176,6 @@ where
             sequence: number.sequence(),
         };
         let options = RequestOptions::until(deadline).idempotent();
-        (self.propose)(command(id), options).await
+        (self.propose)(command(id, number.oldest()), options).await
     }
 }

@@ -26,6 +26,8 @@ struct State {
 pub(super) struct Number<'a> {
     numbers: &'a Numbers,
     sequence: u64,
+    /// The oldest number that was in flight when this one was allocated, which may be this one.
+    oldest: u64,
 }
 
 impl Numbers {
@@ -53,6 +55,7 @@ impl Numbers {
         Some(Number {
             numbers: self,
             sequence,
+            oldest,
         })
     }
 
@@ -65,6 +68,10 @@ impl Numbers {
 impl Number<'_> {
     pub(super) const fn sequence(&self) -> u64 {
         self.sequence
+    }
+
+    pub(super) const fn oldest(&self) -> u64 {
+        self.oldest
     }
 }
 

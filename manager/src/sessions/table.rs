@@ -64,8 +64,20 @@ pub struct SessionTable<R> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Client<R> {
     last_use: u64,
+    /// The end of the window of sequence numbers that are not stale.
     highest: u64,
     answers: BTreeMap<u64, R>,
+}
+
+impl<R> Client<R> {
+    /// Moves the end of the window forward to `highest`, and drops the responses that leave it.
+    fn advance(&mut self, highest: u64, limits: SessionLimits) {
+        self.highest = self.highest.max(highest);
+        let stale = self.highest.saturating_sub(u64::from(limits.window));
+        while let Some(first) = self.answers.first_entry().filter(|it| *it.key() <= stale) {
+            first.remove();
+        }
+    }
 }
 
 /// The serialized form of a table.
@@ -180,11 +192,20 @@ impl<R> SessionTable<R> {
         self.uses.remove(&(client.last_use, id.client));
         self.uses.insert((log_index, id.client));
         client.last_use = log_index;
-        client.highest = client.highest.max(id.sequence);
         client.answers.insert(id.sequence, answer);
-        let window = u64::from(self.limits.window);
-        let oldest = client.highest.saturating_sub(window) + 1;
-        client.answers = client.answers.split_off(&oldest);
+        client.advance(id.sequence, self.limits);
+    }
+
+    /// Discards the responses to a client's commands before the sequence number `oldest`, because
+    /// the client no longer waits for them. Those commands count as stale from now on.
+    ///
+    /// Call this after applying the command that carried `oldest`. See
+    /// [`ClientSession::propose_acknowledging`](super::ClientSession::propose_acknowledging).
+    pub fn acknowledge(&mut self, client: u128, oldest: u64) {
+        if let Some(client) = self.clients.get_mut(&client) {
+            let window = u64::from(self.limits.window);
+            client.advance(oldest.saturating_add(window).saturating_sub(1), self.limits);
+        }
     }
 
     /// Evicts the least recently used clients until there is room for a new one.

@@ -214,3 +214,23 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn acknowledged_commands_become_stale_and_later_ones_are_still_deduplicated() {
+    let mut table = SessionTable::new(SessionLimits::new(1, 8));
+    let id = |sequence| CommandId {
+        client: 7,
+        opened: 0,
+        sequence,
+    };
+    for sequence in [1, 3] {
+        table.record(id(sequence), sequence, sequence);
+    }
+    table.acknowledge(7, 3);
+    // An acknowledgement that arrives late must not move the window back.
+    table.acknowledge(7, 1);
+    assert_eq!(table.judge(id(1), 4), Delivery::Stale);
+    assert_eq!(table.judge(id(2), 5), Delivery::Stale);
+    assert_eq!(table.judge(id(3), 6), Delivery::Repeated(&3));
+    assert_eq!(table.judge(id(4), 7), Delivery::Fresh);
+}
