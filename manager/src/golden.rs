@@ -25,7 +25,7 @@ use crate::control::wire::{Act, CONTROL, Close, Identity, Links, Neighbours, Sea
 use crate::forward::Answer;
 use crate::group::{ActionOutcome, Changed, GroupProgress, Transferred};
 use crate::meta::{GroupRecord, NodeEntry};
-use crate::raft_config::{Advice, TimingWarning, UnsafeTiming};
+use crate::raft_config::{TimingWarning, UnsafeTiming};
 use crate::watch::{FollowerReport, GroupReport, HostFacts, LinkReport, NodeReport};
 use crate::zones::{GroupZones, SpreadRole, ZoneCommand, ZonePolicy, Zones};
 use crate::{
@@ -781,18 +781,20 @@ fn report() -> NodeReport {
         host: host(),
         groups: vec![group],
         links: vec![link],
-        timing: vec![TimingWarning {
-            peer: 2,
-            round_trip: Duration::new(0, 1),
-            heartbeat: Duration::new(0, 2),
-            why: heartbeat(),
-            advice: Advice {
-                heartbeat: Duration::new(0, 3),
-                election_min: Duration::new(0, 4),
-                election_max: Duration::new(0, 5),
-            },
-        }],
+        timing: vec![timing_warning()],
     }
+}
+
+/// The warning's type belongs to the transport, so its fields are set after it has been created.
+fn timing_warning() -> TimingWarning {
+    let mut warning =
+        TimingWarning::of(2, &crate::raft_config::lan(), Duration::from_secs(1)).unwrap();
+    let [round_trip, interval, advised, min, max] = [1, 2, 3, 4, 5].map(Duration::from_nanos);
+    (warning.round_trip, warning.heartbeat) = (round_trip, interval);
+    warning.why = heartbeat();
+    let advice = &mut warning.advice;
+    (advice.heartbeat, advice.election_min, advice.election_max) = (advised, min, max);
+    warning
 }
 
 fn host() -> HostFacts {

@@ -39,10 +39,11 @@
 //! | [`raft_config`] | Get openraft presets for local and wide-area networks. |
 //!
 //! The cluster's own state is replicated by a group called `meta`, on the application's storage.
-//! The application embeds [`Meta`] in that group's state machine.
+//! `Meta::open` provides that storage. Alternatively, the application embeds [`Meta`] in a state
+//! machine of its own.
 //!
-//! `examples/src/bin/counter.rs` in the repository is a complete application with three nodes and a
-//! hundred groups, in 140 lines. `docs/guide.md` explains how to get there from an existing Raft.
+//! `docs/guide.md` in the repository explains how to move an existing Raft to the manager. A new
+//! application can use the `quicraft` crate, which needs only a state machine.
 //!
 //! # Running a group
 //!
@@ -103,7 +104,9 @@
 //!
 //! # Features
 //!
-//! - `log-store`: enables the `log_store` module, a durable log for all groups of a node.
+//! - `log-store`: enables ready-made storage. The `log_store` module is a durable log for all
+//!   groups of a node. The `storage` module adds snapshots and state machines, which
+//!   `StoredGroup::open` and `Meta::open` connect to the manager.
 //!
 //! The features of `quicraft-transport` select the cryptography provider.
 
@@ -119,18 +122,17 @@ mod group_name;
 pub mod health;
 mod leaders;
 mod lock;
-#[cfg(feature = "log-store")]
-pub mod log_store;
 mod manager;
 mod many;
 mod meta;
-pub mod raft_config;
 pub mod recovery;
 mod renamed;
 mod sessions;
 mod shard_family;
 mod shard_hash;
 mod stopping;
+#[cfg(feature = "log-store")]
+mod stored_group;
 mod timing;
 mod watch;
 mod wide_id;
@@ -159,12 +161,17 @@ pub use meta::{
     META_VOTERS_MAX, Meta, MetaCommand, MetaRefusal, MetaReply, MetaState, NewGroup, NodeEntry,
     NodeRecord, NodeStanding,
 };
+#[cfg(feature = "log-store")]
+pub use quicraft_storage::{self as storage, log_store};
+pub use quicraft_transport::openraft_010::raft_config;
 #[expect(deprecated, reason = "this exports the deprecated name")]
 pub use renamed::FarGroup;
 pub use sessions::{ClientSession, CommandId, Delivery, SessionLimits, SessionTable, StaleCommand};
 pub use shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
 pub use shard_hash::shard_hash;
 pub use stopping::GroupStopped;
+#[cfg(feature = "log-store")]
+pub use stored_group::{MetaTypes, StoredGroup};
 pub use timing::Timing;
 pub use watch::{
     ClusterStatus, EVENTS_KEPT_MAX, Event, FollowerReport, FollowerSample, FormationStage,

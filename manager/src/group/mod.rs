@@ -11,6 +11,8 @@ mod leading;
 mod leases;
 mod lent;
 mod local_raft;
+#[cfg(test)]
+mod log_size_tests;
 mod operations;
 mod plan;
 mod purging;

@@ -2,7 +2,7 @@
 
 use metrics::Gauge;
 
-use super::disk::DiskWatch;
+use super::DiskWatch;
 use super::report::{Health, Reason};
 
 /// The gauges of the health report.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use quicraft_storage::limits::{FILL_RATE_MAX, RESERVE_BYTES, SPACE_INTERVAL_MIN};
+
 /// How often a node assesses its health and probes its peers: 500 ms. Several probes fit into the
 /// default [`health_grace`](crate::RaftManagerConfig::health_grace), so losing one has no effect.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -13,17 +15,6 @@ pub const FORMATION_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a disk operation may take before the node is no longer live: 60 s. A network volume
 /// that fails over usually recovers sooner, and a restart would only lengthen that outage.
 pub const DISK_STALL_MAX: Duration = Duration::from_secs(60);
-
-/// The default reserve of free space on a disk of 3 GiB or more: 1 GiB. A smaller disk reserves a
-/// third of its size. The reserve holds the writes that are in flight, deletes and snapshots.
-pub const RESERVE_BYTES: u64 = 1 << 30;
-
-/// The assumed highest rate at which a disk fills, in bytes per second: 1 GiB. Free space is
-/// measured again before writes at this rate could reach the reserve.
-pub const FILL_RATE_MAX: u64 = 1 << 30;
-
-/// The shortest interval between two measurements of free space: 20 ms.
-pub const SPACE_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// The smallest number of file descriptors that are kept for storage and peers: 64.
 pub const DESCRIPTORS_KEPT_MIN: usize = 64;

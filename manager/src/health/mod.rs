@@ -22,10 +22,8 @@
 //! elsewhere.
 
 mod assess;
-mod disk;
 mod gauges;
 pub mod limits;
-mod log_sizes;
 mod monitor;
 mod probe;
 mod quorum;
@@ -37,8 +35,8 @@ use std::collections::BTreeSet;
 use sysinfo::System;
 use tokio::time::Instant;
 
-pub use self::disk::{DiskOperation, DiskSpace, DiskWatch, SpaceClaim};
-pub use self::log_sizes::LogSizes;
+pub use quicraft_storage::{DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim};
+
 pub use self::report::{Health, LowDiskSpace, Reason};
 use crate::{GroupName, NodeAt, RaftManager};
 

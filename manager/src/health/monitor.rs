@@ -8,8 +8,8 @@ use std::time::Duration;
 use quicraft_transport::{GroupId, LinkState, NodeId, TransportHandle};
 use tokio::time::Instant;
 
+use super::DiskWatch;
 use super::assess::{Assessment, Assessor};
-use super::disk::DiskWatch;
 use super::gauges::HealthGauges;
 use super::limits::FORMATION_INTERVAL;
 use super::probe::{PeerReport, Response};
@@ -139,7 +139,10 @@ impl Monitor {
         groups.to_probe.extend(manager.probed_peers());
 
         let deadline = manager.config().disk_deadline;
-        let of_disks = state.disks.iter().flat_map(|disk| disk.reasons(deadline));
+        let of_disks = state
+            .disks
+            .iter()
+            .flat_map(|disk| Reason::of_disk(disk, deadline));
         let mut reasons: Vec<_> = of_disks.collect();
         match of_node {
             // The state of the groups is only a consequence of these reasons.

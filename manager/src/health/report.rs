@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::DiskWatch;
 use super::limits::{DISK_STALL_MAX, GROUPS_NAMED_MAX};
 use crate::{GroupName, NodeAt};
 
@@ -108,6 +109,23 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// Returns the problems of a disk. `deadline` is the time that one operation may take.
+    pub(super) fn of_disk(disk: &DiskWatch, deadline: Duration) -> impl Iterator<Item = Self> {
+        let stalled = disk.stalled(deadline);
+        let stalled = stalled.map(|(operation, waited)| Self::DiskStalled {
+            path: disk.path().to_owned(),
+            operation,
+            waited,
+        });
+        let low = disk.level().filter(|_| disk.is_low());
+        let low = low.map(|level| Self::LowDiskSpace {
+            path: disk.path().to_owned(),
+            free: level.free,
+            needed: level.needed(true),
+        });
+        stalled.into_iter().chain(low)
+    }
+
     /// Every value that [`Reason::label`] returns.
     pub(super) const LABELS: [&str; 9] = [
         "starting",

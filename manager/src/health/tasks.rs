@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::disk::DiskWatch;
+use super::DiskWatch;
 use super::gauges::DiskGauges;
 use super::limits::PROBE_INTERVAL;
 use super::monitor::is_stalled;

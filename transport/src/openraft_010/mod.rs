@@ -75,6 +75,8 @@ pub(crate) mod heartbeat;
 #[cfg(feature = "openraft-010")]
 mod network;
 #[cfg(feature = "openraft-010")]
+pub mod raft_config;
+#[cfg(feature = "openraft-010")]
 mod wire;
 
 #[cfg(feature = "openraft-010")]
@@ -96,7 +98,7 @@ pub use crate::raft_common::node_ids::NodeIds;
 #[cfg(any(feature = "openraft-010", feature = "openraft-09"))]
 pub use crate::raft_common::{
     codec::{BincodeCodec, Codec, CodecError, RaftCodec},
-    host_value::{ValueEncoder, ValueForm, decode_value, encode_value, written_form},
+    host_value::{LargeValue, ValueEncoder, ValueForm, decode_value, encode_value, written_form},
     snapshot::{
         FileSnapshotReader, FileSnapshotSink, FileSnapshots, HashedPrefix, LeftPart, MemoryData,
         MemorySnapshotSink, MemorySnapshots, SnapshotIo, SnapshotSink,

@@ -12,7 +12,7 @@ mod image;
 mod log;
 mod power;
 #[expect(dead_code, reason = "only the log store's tests use some methods")]
-#[path = "../../../../manager/src/log_store/disk/simulated.rs"]
+#[path = "../../../../storage/src/disk/simulated.rs"]
 mod simulated;
 mod storage;
 mod volume;

@@ -12,6 +12,7 @@
 
 mod digest;
 mod encoding;
+mod large;
 mod named;
 mod tree;
 
@@ -20,6 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::encoding::Encoding;
+pub use self::large::LargeValue;
 use super::codec::CodecError;
 use crate::TransportHandle;
 use crate::frame::PROTOCOL_VERSION;

@@ -1,0 +1,89 @@
+//! Implements the disk traits for a directory in the real file system.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{Disk, DiskFile, at};
+
+/// Creates a directory and any missing parents durably.
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
+    let ancestors = path.ancestors();
+    let missing = ancestors.take_while(|it| !it.as_os_str().is_empty() && !it.is_dir());
+    let missing: Vec<_> = missing.collect();
+    fs::create_dir_all(path)?;
+    for created in missing {
+        let parent = created.parent().filter(|it| !it.as_os_str().is_empty());
+        parent.unwrap_or_else(|| Path::new(".")).to_owned().sync()?;
+    }
+    Ok(())
+}
+
+impl Disk for PathBuf {
+    fn path(&self, name: &str) -> PathBuf {
+        self.join(name)
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(self)? {
+            // Skip names that are not valid Unicode. The store never creates any.
+            names.extend(entry?.file_name().into_string());
+        }
+        Ok(names)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(true);
+        Ok(Arc::new(options.open(self.join(name))?))
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        let mut options = OpenOptions::new();
+        let path = self.join(name);
+        // Fall back to read-only, because a directory being inspected may be on a read-only disk.
+        let file = options.read(true).write(true).open(&path);
+        Ok(Arc::new(file.or_else(|_| File::open(&path))?))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.join(from), self.join(to))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.join(name))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        // A directory can be synced only on systems that can open it as a file.
+        if cfg!(unix) {
+            File::open(self)?.sync_all()?;
+        }
+        Ok(())
+    }
+}
+
+impl DiskFile for File {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.len())
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        at::read(self, offset, buffer)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        at::write(self, offset, bytes)
+    }
+
+    fn cut(&self, size: u64) -> io::Result<()> {
+        self.set_len(size)
+    }
+
+    /// Syncs the data but not the file's timestamps, which the store does not use.
+    fn sync(&self) -> io::Result<()> {
+        self.sync_data()
+    }
+}

@@ -1,0 +1,332 @@
+//! Tracks the free space of one disk, and the operations that are running on it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{fmt, io};
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::limits::{FILL_RATE_MAX, RESERVE_BYTES, SPACE_INTERVAL_MAX, SPACE_INTERVAL_MIN};
+use crate::lock::lock;
+
+/// The size and the free space of a disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskSpace {
+    /// The number of bytes that this process can still write.
+    pub free: u64,
+    /// The size of the disk, in bytes.
+    pub total: u64,
+}
+
+impl DiskSpace {
+    /// Describes a disk of `total` bytes, of which `free` bytes are free.
+    pub const fn new(free: u64, total: u64) -> Self {
+        Self { free, total }
+    }
+}
+
+/// Tracks the free space of one disk, and the operations that are running on it. May be cloned to
+/// obtain another handle to the same state.
+///
+/// Pass the watch to the manager's `RaftManager::watch_disk`, or call [`DiskWatch::update`]
+/// yourself. The log store has its own watch, which a state machine on the same disk can share.
+#[derive(Clone)]
+pub struct DiskWatch(Arc<Shared>);
+
+struct Shared {
+    path: PathBuf,
+    measure: Box<dyn Fn() -> io::Result<DiskSpace> + Send + Sync>,
+    buffers: Mutex<Vec<Box<dyn Fn() -> u64 + Send>>>,
+    is_low: watch::Sender<bool>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The running operations and their start times, oldest first.
+    operations: BTreeMap<u64, (&'static str, Instant)>,
+    next_operation: u64,
+    /// The latest measurement, if there is one.
+    level: Option<DiskLevel>,
+    /// The total size of all claims, in bytes.
+    claimed: u64,
+}
+
+/// The free space of a disk and its reserve, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskLevel {
+    /// The free space.
+    pub free: u64,
+    /// The free space below which new data is refused.
+    pub reserve: u64,
+}
+
+impl DiskLevel {
+    fn new(space: DiskSpace, reserve: Option<u64>) -> Self {
+        Self {
+            free: space.free,
+            reserve: reserve.unwrap_or_else(|| RESERVE_BYTES.min(space.total / 3)),
+        }
+    }
+
+    /// Returns the free space that writes need. Refused writes resume only at an eighth above the
+    /// reserve, so that they do not stop and start with every measurement.
+    pub const fn needed(self, is_low: bool) -> u64 {
+        let margin = if is_low { self.reserve / 8 } else { 0 };
+        self.reserve.saturating_add(margin)
+    }
+
+    /// Returns how long the next measurement can wait.
+    fn interval(self, is_low: bool) -> Duration {
+        let room = self.free.abs_diff(self.needed(is_low));
+        let to_fill = Duration::from_millis(room / (FILL_RATE_MAX / 1_000));
+        to_fill.clamp(SPACE_INTERVAL_MIN, SPACE_INTERVAL_MAX)
+    }
+
+    /// Returns whether a file of `bytes` bytes may be written.
+    ///
+    /// A large file must leave half of the reserve free. A small file needs a smaller margin,
+    /// because otherwise a nearly full disk could never write the snapshots that free it.
+    fn has_room_for(self, bytes: u64) -> bool {
+        let margin = (self.reserve / 2).min(bytes.saturating_mul(4));
+        self.free >= bytes.saturating_add(margin)
+    }
+}
+
+impl fmt::Debug for DiskWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("DiskWatch").field(&self.0.path).finish()
+    }
+}
+
+impl DiskWatch {
+    /// Creates a watch for the file system that holds the directory `path`.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        let path = path.into();
+        Self::measured_by(path.clone(), move || {
+            let stats = fs4::statvfs(&path)?;
+            Ok(DiskSpace::new(stats.available_space(), stats.total_space()))
+        })
+    }
+
+    /// Creates a watch that gets the disk's space from `measure`, for example to apply a quota.
+    /// `measure` may block. `path` is used only in messages and metrics.
+    pub fn measured_by(
+        path: impl Into<PathBuf>,
+        measure: impl Fn() -> io::Result<DiskSpace> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(Shared {
+            path: path.into(),
+            measure: Box::new(measure),
+            buffers: Mutex::default(),
+            is_low: watch::Sender::new(false),
+            state: Mutex::default(),
+        }))
+    }
+
+    /// Returns the directory that is being watched.
+    pub fn path(&self) -> &Path {
+        &self.0.path
+    }
+
+    /// Counts a write buffer against the free space. `bytes` returns the disk space that the
+    /// buffer's current contents will need.
+    ///
+    /// Without this, a state machine that writes in large batches could use up the whole reserve
+    /// after new data is already being refused.
+    pub fn add_buffer(&self, bytes: impl Fn() -> u64 + Send + 'static) {
+        lock(&self.0.buffers).push(Box::new(bytes));
+    }
+
+    /// Records the start of a disk operation, which ends when the returned guard is dropped.
+    /// `operation` completes the phrase "trying to", as in "sync the database".
+    ///
+    /// Use this for operations that normally take well under a second.
+    pub fn begin(&self, operation: &'static str) -> DiskOperation {
+        let mut state = lock(&self.0.state);
+        let number = state.next_operation;
+        state.next_operation += 1;
+        state.operations.insert(number, (operation, Instant::now()));
+        let disk = self.clone();
+        DiskOperation { disk, number }
+    }
+
+    /// Returns whether the disk is low on space, so that new data is refused.
+    pub fn is_low(&self) -> bool {
+        *self.0.is_low.borrow()
+    }
+
+    /// Waits until the disk is low on space.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn wait_until_low(&self) {
+        // `self` owns the sender, so the channel cannot close.
+        drop(self.0.is_low.subscribe().wait_for(|&is_low| is_low).await);
+    }
+
+    /// Claims space for a file of `bytes` bytes, such as a snapshot. Returns `None` if the file
+    /// might fill the disk. Hold the claim until the file is written.
+    ///
+    /// A claim may use the reserve. It succeeds if the free space cannot be measured.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn claim(&self, bytes: u64) -> Option<SpaceClaim> {
+        // A file that is completed during the measurement may be missing from the result.
+        let claimed = lock(&self.0.state).claimed;
+        let free = self.measure().await.map_or(u64::MAX, |space| space.free);
+        let mut state = lock(&self.0.state);
+        let level = DiskLevel {
+            free: free.saturating_sub(claimed.max(state.claimed)),
+            reserve: state.level.map_or(0, |level| level.reserve),
+        };
+        level.has_room_for(bytes).then(|| {
+            state.claimed += bytes;
+            let disk = self.clone();
+            SpaceClaim { disk, bytes }
+        })
+    }
+
+    async fn measure(&self) -> io::Result<DiskSpace> {
+        let shared = Arc::clone(&self.0);
+        let measure = move || {
+            // The buffers come first, so that data which is written meanwhile is not missed.
+            let buffered: u64 = lock(&shared.buffers).iter().map(|bytes| bytes()).sum();
+            let space = (shared.measure)()?;
+            Ok(DiskSpace::new(
+                space.free.saturating_sub(buffered),
+                space.total,
+            ))
+        };
+        tokio::task::spawn_blocking(measure).await?
+    }
+
+    /// Measures the free space, and returns how long the next measurement can wait. `reserve` is
+    /// the configured reserve in bytes, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Returns the I/O error if the free space cannot be measured.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn update(&self, reserve: Option<u64>) -> io::Result<Duration> {
+        let level = DiskLevel::new(self.measure().await?, reserve);
+        lock(&self.0.state).level = Some(level);
+        let is_low = level.free < level.needed(self.is_low());
+        let set = |known: &mut bool| std::mem::replace(known, is_low) != is_low;
+        self.0.is_low.send_if_modified(set);
+        Ok(level.interval(is_low))
+    }
+
+    /// Returns whether `other` is a clone of this watch.
+    pub fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Returns the result of the latest [update](Self::update), if there was one.
+    pub fn level(&self) -> Option<DiskLevel> {
+        lock(&self.0.state).level
+    }
+
+    /// Returns the oldest running operation and its age, if that is more than `deadline`.
+    pub fn stalled(&self, deadline: Duration) -> Option<(&'static str, Duration)> {
+        let (operation, began) = *lock(&self.0.state).operations.values().next()?;
+        Some((operation, began.elapsed())).filter(|&(_, age)| age > deadline)
+    }
+}
+
+/// A running disk operation. Dropping the guard records the end of the operation.
+#[derive(Debug)]
+#[must_use = "the operation ends when the guard is dropped"]
+pub struct DiskOperation {
+    disk: DiskWatch,
+    number: u64,
+}
+
+impl Drop for DiskOperation {
+    fn drop(&mut self) {
+        lock(&self.disk.0.state).operations.remove(&self.number);
+    }
+}
+
+/// Disk space that is set aside for a file. Dropping the claim releases the space to other claims.
+#[derive(Debug)]
+#[must_use = "the space is released when the claim is dropped"]
+pub struct SpaceClaim {
+    disk: DiskWatch,
+    bytes: u64,
+}
+
+impl Drop for SpaceClaim {
+    fn drop(&mut self) {
+        lock(&self.disk.0.state).claimed -= self.bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use super::*;
+
+    fn disk(free: u64) -> (DiskWatch, Arc<AtomicU64>) {
+        let free = Arc::new(AtomicU64::new(free));
+        let shared = Arc::clone(&free);
+        let measure = move || Ok(DiskSpace::new(shared.load(Ordering::Relaxed), 2_400));
+        (DiskWatch::measured_by("data", measure), free)
+    }
+
+    #[tokio::test]
+    async fn disk_is_low_below_the_reserve_and_recovers_with_a_margin() {
+        let (disk, free) = disk(0);
+        for (bytes, is_low) in [(800, false), (799, true), (899, true), (900, false)] {
+            free.store(bytes, Ordering::Relaxed);
+            disk.update(None).await.unwrap();
+            assert_eq!(disk.is_low(), is_low, "{bytes}");
+        }
+        disk.add_buffer(|| 101);
+        disk.update(None).await.unwrap();
+        assert!(disk.is_low(), "buffered data counts as written");
+        let large = DiskSpace::new(0, 1 << 40);
+        assert_eq!(DiskLevel::new(large, None).reserve, RESERVE_BYTES);
+        assert_eq!(DiskLevel::new(large, Some(7)).reserve, 7);
+    }
+
+    #[tokio::test]
+    async fn claims_share_the_free_space() {
+        let (disk, free) = disk(1_000);
+        disk.update(None).await.unwrap();
+        assert!(disk.claim(601).await.is_none(), "half the reserve stays");
+        let first = disk.claim(600).await.unwrap();
+        assert!(disk.claim(100).await.is_none());
+        drop(first);
+        assert!(disk.claim(100).await.is_some());
+        free.store(50, Ordering::Relaxed);
+        assert!(disk.claim(11).await.is_none());
+        assert!(disk.claim(10).await.is_some(), "a small file still fits");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn oldest_operation_is_reported_once_it_exceeds_the_deadline() {
+        let (disk, deadline) = (disk(0).0, Duration::from_secs(4));
+        let first = disk.begin("sync");
+        tokio::time::advance(deadline).await;
+        let _second = disk.begin("write");
+        assert_eq!(disk.stalled(deadline), None);
+        tokio::time::advance(Duration::from_millis(1)).await;
+        let age = deadline + Duration::from_millis(1);
+        assert_eq!(disk.stalled(deadline), Some(("sync", age)));
+        drop(first);
+        assert_eq!(disk.stalled(deadline), None);
+    }
+}

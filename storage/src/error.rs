@@ -1,0 +1,94 @@
+//! The errors of [`Storage`](crate::Storage) and its state machines.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quicraft_transport::GroupId;
+
+use crate::log_store::LogStoreError;
+
+/// The remedy for lost data. The old node ID must not be reused, because other nodes rely on its
+/// votes and entries.
+pub(crate) const REPLACE: &str =
+    "replace this node with one that has a new node ID and an empty directory (replace_node)";
+
+/// An error from a node's storage or from one of its state machines.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StorageError {
+    /// The log store failed.
+    #[error(transparent)]
+    Log(#[from] LogStoreError),
+    /// A file system operation failed, or a snapshot file is damaged.
+    #[error("cannot {action} {}", path.display())]
+    Io {
+        /// The operation that failed.
+        action: &'static str,
+        /// The affected file or directory.
+        path: PathBuf,
+        /// The I/O error. Its kind is [`io::ErrorKind::InvalidData`] if the file is damaged.
+        #[source]
+        source: Arc<io::Error>,
+    },
+    /// A snapshot was deleted or replaced with an older one, although the log depends on it.
+    #[error(
+        "{} is missing or outdated, and the log no longer has the entries up to {purged}: {REPLACE}",
+        path.display()
+    )]
+    MissingSnapshot {
+        /// The path of the group's snapshot.
+        path: PathBuf,
+        /// The index of the last entry that was purged from the log.
+        purged: u64,
+    },
+    /// [`State::apply`](crate::State::apply) failed or panicked, so the group has stopped.
+    #[error("the state machine of group {group} cannot apply entry {index}")]
+    Apply {
+        /// The group's ID.
+        group: GroupId,
+        /// The index of the log entry.
+        index: u64,
+        /// The state machine's error, or the message of the panic.
+        #[source]
+        source: Arc<io::Error>,
+    },
+    /// A snapshot could not be loaded, so the group has stopped or cannot start.
+    #[error("the state machine cannot load the snapshot {}", path.display())]
+    Restore {
+        /// The path of the group's snapshot.
+        path: PathBuf,
+        /// The error of the file or the state machine.
+        #[source]
+        source: Arc<io::Error>,
+    },
+}
+
+impl StorageError {
+    /// Returns a function that wraps an I/O error with the operation and the path.
+    pub(crate) fn io(
+        action: &'static str,
+        path: impl Into<PathBuf>,
+    ) -> impl FnOnce(io::Error) -> Self {
+        let path = path.into();
+        move |source| Self::Io {
+            action,
+            path,
+            source: Arc::new(source),
+        }
+    }
+
+    /// Returns the error message, followed by the messages of all its sources.
+    pub(crate) fn in_full(&self) -> String {
+        let first = std::error::Error::source(self);
+        let sources = std::iter::successors(first, |&source| source.source());
+        sources.fold(self.to_string(), |text, source| format!("{text}: {source}"))
+    }
+}
+
+/// openraft keeps only the message of an error, so the message includes the sources.
+impl From<StorageError> for io::Error {
+    fn from(error: StorageError) -> Self {
+        Self::other(error.in_full())
+    }
+}

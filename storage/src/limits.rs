@@ -1,0 +1,25 @@
+//! The limits of snapshots, state machines and disk watches. The log store has
+//! [its own limits](crate::log_store::limits).
+
+use std::time::Duration;
+
+/// The default reserve of free space on a disk of 3 GiB or more: 1 GiB. A smaller disk reserves a
+/// third of its size. The reserve holds the writes that are in flight, deletes and snapshots.
+pub const RESERVE_BYTES: u64 = 1 << 30;
+
+/// The assumed highest rate at which a disk fills, in bytes per second: 1 GiB. Free space is
+/// measured again before writes at this rate could reach the reserve.
+pub const FILL_RATE_MAX: u64 = 1 << 30;
+
+/// The shortest interval between two measurements of free space: 20 ms.
+pub const SPACE_INTERVAL_MIN: Duration = Duration::from_millis(20);
+
+/// The longest interval between two measurements of free space: 500 ms.
+pub const SPACE_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// The number of bytes after which a snapshot that is being written is synced: 16 MiB. One large
+/// sync at the end would delay the log's syncs on the same disk.
+pub const SNAPSHOT_SYNC_BYTES: u64 = 16 << 20;
+
+/// The maximum number of entries that a state machine applies before it lets reads run: 256.
+pub const APPLY_ENTRIES_MAX: usize = 256;

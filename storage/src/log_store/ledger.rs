@@ -1,0 +1,265 @@
+//! Writes the pending records of all groups in one batch, and keeps the in-memory index consistent
+//! with the disk.
+//!
+//! This code runs on the writer thread, or is called directly by tests. It also compacts the
+//! directory: when too much of the stored data is obsolete, each write copies some live entries
+//! from the oldest segment to the newest. The copies come first in the batch, because later records
+//! in the batch may remove those entries.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quicraft_transport::GroupId;
+
+use super::error::LogStoreError;
+use super::format::{Kind, Record};
+use super::index::{Place, Usage};
+use super::journal::Journal;
+use super::limits::{CARRY_BYTES, SEGMENT_BYTES_MIN};
+use super::options::LogStoreOptions;
+use super::queue::{Done, Queued, entry_bytes};
+use super::recover;
+use super::segment::name;
+use super::shared::{Group, Shared, lock};
+use super::watermark::Watermark;
+use crate::DiskWatch;
+use crate::disk::Disk;
+
+/// Once this many segments are no longer needed, a new segment is started early so that they can be
+/// deleted.
+///
+/// The value must be more than one, because starting a new segment can leave the previous segment
+/// unneeded in turn.
+const IDLE_SEGMENTS: usize = 2;
+
+/// The divisor of the segment size while the disk is low on space. Obsolete data is tolerated in
+/// multiples of the segment size, so smaller segments release it.
+const LOW_SPACE_DIVISOR: u64 = 16;
+
+/// The part of the store's state that only the writer thread uses.
+#[derive(Debug)]
+pub(super) struct Ledger {
+    pub(super) shared: Arc<Shared>,
+    pub(super) watch: DiskWatch,
+    journal: Journal,
+    watermark: Watermark,
+    usage: Usage,
+    options: LogStoreOptions,
+    /// The entries that still have to be copied before the oldest segment can be deleted.
+    carry: Vec<(GroupId, u64)>,
+    /// The groups that have cached entries that can be evicted. The key is the sequence number of
+    /// the append that added the group's oldest cached entry.
+    evictable: BTreeMap<u64, Arc<Group>>,
+}
+
+impl Ledger {
+    /// Opens a directory for writing.
+    pub(super) fn open(
+        disk: &Arc<dyn Disk>,
+        options: LogStoreOptions,
+    ) -> Result<Self, LogStoreError> {
+        let mut recovered = recover::read(&**disk)?;
+        if options.must_exist && recovered.segments.is_empty() {
+            let folder = disk.path("");
+            return Err(LogStoreError::MissingLog { folder });
+        }
+        let journal = recovered.resume(disk, options.ahead_bytes())?;
+        let mut ledger = Self {
+            shared: Arc::new(Shared::new(recovered.groups, recovered.segments)),
+            watermark: Watermark::open(&**disk, journal.synced())?,
+            watch: DiskWatch::new(disk.path("")),
+            journal,
+            usage: recovered.usage,
+            options,
+            carry: Vec::new(),
+            evictable: BTreeMap::new(),
+        };
+        ledger.choose_carry();
+        Ok(ledger)
+    }
+
+    /// Returns whether compaction still has entries to copy or segments to delete. If so, the
+    /// writer should keep writing even when its queue is empty.
+    pub(super) fn is_carrying(&self) -> bool {
+        !self.carry.is_empty() || self.has_idle_segments()
+    }
+
+    /// Returns whether enough segments are no longer needed to start a new segment early.
+    fn has_idle_segments(&self) -> bool {
+        self.usage.idle(self.current()) >= IDLE_SEGMENTS
+            || self.watch.is_low() && self.usage.idle_bytes(self.current()) >= self.segment_bytes()
+    }
+
+    fn segment_bytes(&self) -> u64 {
+        match self.watch.is_low() {
+            true => (self.options.segment_bytes / LOW_SPACE_DIVISOR).max(SEGMENT_BYTES_MIN),
+            false => self.options.segment_bytes,
+        }
+    }
+
+    /// Writes all of `work`. No further write is allowed after an error, because the state of the
+    /// disk is unknown.
+    pub(super) fn write(&mut self, work: &[Queued]) -> Result<(), LogStoreError> {
+        // A reader may have found a damaged entry.
+        if let Some(error) = self.shared.failure.get() {
+            return Err(error.clone());
+        }
+        let _operation = self.watch.begin("write the log");
+        if self.journal.size() as u64 >= self.segment_bytes() || self.has_idle_segments() {
+            self.roll()?;
+        }
+        let was_carrying = !self.carry.is_empty();
+        let bytes = work.iter().map(|queued| entry_bytes(&queued.records)).sum();
+        let carried = self.carry(CARRY_BYTES.max(bytes))?;
+        let work = || carried.iter().chain(work);
+        let records = work().flat_map(|queued| &queued.records);
+        let places: Vec<_> = records.map(|record| self.journal.put(record)).collect();
+        self.journal.write()?;
+        if work().any(Queued::is_durable) {
+            self.journal.sync()?;
+            self.shared.syncs.fetch_add(1, Ordering::Relaxed);
+        }
+        self.usage.written(self.current(), self.journal.size());
+        let mut places = places.into_iter();
+        for queued in work() {
+            self.apply(queued, &mut places);
+        }
+        self.evict();
+        // No write may follow a purge, for example if writes are refused for lack of space.
+        let frees = |record: &Record| matches!(record.kind, Kind::Purge | Kind::Delete);
+        let has_freed = work().any(|queued| queued.records.iter().any(frees));
+        if (was_carrying || has_freed) && self.carry.is_empty() {
+            self.choose_carry();
+        }
+        Ok(())
+    }
+
+    /// Writes the log's synced position to the watermark file, so that recovery can detect a log
+    /// that has lost synced data at its end.
+    pub(super) fn raise_watermark(&mut self) -> Result<(), LogStoreError> {
+        let _operation = self.watch.begin("write the log's watermark");
+        self.watermark.raise(self.journal.synced())
+    }
+
+    /// Syncs the last write and the watermark before the store closes.
+    pub(super) fn finish(&mut self) -> Result<(), LogStoreError> {
+        self.journal.sync()?;
+        self.journal.mark()?;
+        self.journal.sync()?;
+        self.raise_watermark()?;
+        self.watermark.sync()
+    }
+
+    /// Returns the number of the newest segment.
+    fn current(&self) -> u32 {
+        self.journal.current.header.number
+    }
+
+    fn apply(&mut self, queued: &Queued, places: &mut impl Iterator<Item = Place>) {
+        let mut state = lock(&queued.group.state);
+        for (record, place) in queued.records.iter().zip(places) {
+            state.written.apply(record, place, &mut self.usage);
+        }
+        state.tail.written(queued.append);
+        if let Some(oldest) = state.tail.oldest()
+            && !state.is_evictable
+        {
+            state.is_evictable = true;
+            self.evictable.insert(oldest, Arc::clone(&queued.group));
+        }
+        drop(state);
+        if queued.records.iter().any(|it| it.kind == Kind::Delete) {
+            let id = queued.group.id;
+            lock(&self.shared.groups).remove(&id);
+            self.evictable.retain(|_, group| group.id != id);
+        }
+    }
+
+    /// Evicts the oldest written entries until the cache is within its limit.
+    fn evict(&mut self) {
+        let (held, most) = (&self.shared.held, self.options.cache_bytes);
+        while held.load(Ordering::Relaxed) > most
+            && let Some((_, group)) = self.evictable.pop_first()
+        {
+            let mut state = lock(&group.state);
+            state.tail.evict(held, most);
+            let oldest = state.tail.oldest();
+            state.is_evictable = oldest.is_some();
+            drop(state);
+            if let Some(oldest) = oldest {
+                self.evictable.insert(oldest, group);
+            }
+        }
+    }
+
+    /// Starts a new segment, and deletes the old ones that have no live entries.
+    fn roll(&mut self) -> Result<(), LogStoreError> {
+        let oldest = self.usage.oldest(self.current().saturating_add(1));
+        let mut state = Vec::new();
+        for group in lock(&self.shared.groups).values() {
+            state.extend(lock(&group.state).written.state().cloned());
+        }
+        self.journal.roll(oldest, &state)?;
+        let mut segments = lock(&self.shared.segments);
+        let kept = segments.split_off(&oldest);
+        let gone = std::mem::replace(&mut *segments, kept);
+        segments.insert(self.current(), Arc::clone(&self.journal.current));
+        drop(segments);
+        for (&number, segment) in &gone {
+            if let Err(error) = self.journal.disk.remove(&name(number)) {
+                // Deletion is retried the next time the directory is opened.
+                tracing::warn!(
+                    target: "quicraft::log_store",
+                    file = %segment.path.display(), %error, "cannot delete an old segment"
+                );
+            }
+        }
+        self.usage.forget_before(oldest);
+        self.choose_carry();
+        Ok(())
+    }
+
+    /// Decides whether the oldest segment should be compacted, and if so, stores the list of its
+    /// live entries in `self.carry`.
+    fn choose_carry(&mut self) {
+        self.carry.clear();
+        if let Some(segment) = self.usage.to_carry(self.current(), self.segment_bytes()) {
+            for (&id, group) in &*lock(&self.shared.groups) {
+                let places = &lock(&group.state).written.places;
+                let entries = places.in_segment(segment);
+                self.carry.extend(entries.map(|index| (id, index)));
+            }
+        }
+    }
+
+    /// Reads entries that need to be copied forward, until their total size reaches `bytes`.
+    ///
+    /// An unreadable entry fails the store. Otherwise neither its segment nor any later one could
+    /// be deleted, and the disk would fill up.
+    fn carry(&mut self, bytes: usize) -> Result<Vec<Queued>, LogStoreError> {
+        let (mut carried, mut read) = (Vec::new(), 0);
+        while read < bytes
+            && let Some((id, index)) = self.carry.pop()
+        {
+            // The group or the entry may have been removed since.
+            let Some(group) = self.shared.group(id) else {
+                continue;
+            };
+            let stored = group.stored(&lock(&group.state).written, &self.shared, index);
+            let Ok(stored) = stored else {
+                continue;
+            };
+            let record = Record::new(Kind::Entry, id, index, stored.load(id)?);
+            read += record.size();
+            carried.push(Queued {
+                group,
+                records: vec![record],
+                append: 0,
+                done: Done::tell(drop),
+                _permit: None,
+            });
+        }
+        Ok(carried)
+    }
+}

@@ -1,0 +1,188 @@
+//! Recovers a directory: finds the live segments and replays their records.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quicraft_transport::GroupId;
+
+use super::error::LogStoreError;
+use super::format::{Ended, HEADER_BYTES, Header, NoHeader, Position, scan, to_u32, to_usize};
+use super::index::{Place, Usage, Written};
+use super::journal::Journal;
+use super::segment::{Segment, name, number_of};
+use super::watermark::Watermark;
+use crate::disk::Disk;
+
+/// The state recovered from a directory.
+#[derive(Debug, Default)]
+pub(super) struct Recovered {
+    pub(super) groups: BTreeMap<GroupId, Written>,
+    pub(super) usage: Usage,
+    pub(super) segments: BTreeMap<u32, Arc<Segment>>,
+    /// The position at which the newest segment's records end.
+    ended: Ended,
+    /// The newest segment's records that may not have been synced.
+    maybe_unsynced: Bytes,
+}
+
+fn names(disk: &dyn Disk) -> Result<Vec<String>, LogStoreError> {
+    let names = disk.names();
+    names.map_err(LogStoreError::io("list", disk.path("")))
+}
+
+/// Reads the directory without modifying it.
+pub(super) fn read(disk: &dyn Disk) -> Result<Recovered, LogStoreError> {
+    let mut recovered = Recovered::default();
+    // Read the watermark first, because a store may be extending the log concurrently.
+    let watermark = Watermark::read(disk)?;
+    let listed = names(disk)?.iter().filter_map(|name| number_of(name)).max();
+    let Some(last) = listed.max(watermark.map(|it| it.segment)) else {
+        return Ok(recovered);
+    };
+    let newest = open(disk, last)?;
+    let older = (newest.header.oldest..last).map(|number| open(disk, number));
+    let mut segments = older.collect::<Result<Vec<_>, _>>()?;
+    segments.push(newest);
+    let mut segments = segments.into_iter().peekable();
+    while let Some(segment) = segments.next() {
+        let sealed = segments.peek().map(|next| next.header.previous_end);
+        recovered.replay(segment, sealed, watermark)?;
+    }
+    recovered.groups.retain(|_, written| !written.is_empty());
+    for (&group, written) in &recovered.groups {
+        if let Some(index) = written.hole() {
+            return Err(LogStoreError::Hole { group, index });
+        }
+    }
+    Ok(recovered)
+}
+
+/// Opens a segment that must exist.
+fn open(disk: &dyn Disk, number: u32) -> Result<Arc<Segment>, LogStoreError> {
+    let name = name(number);
+    let path = disk.path(&name);
+    let file = match disk.open(&name) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(LogStoreError::MissingSegment { path });
+        }
+        Err(error) => return Err(LogStoreError::io("open", &path)(error)),
+    };
+    let mut bytes = [0; HEADER_BYTES];
+    let read = match file.size() {
+        Ok(size) if size < HEADER_BYTES as u64 => Ok(()),
+        Ok(_) => file.read(0, &mut bytes),
+        Err(error) => Err(error),
+    };
+    read.map_err(LogStoreError::io("read", &path))?;
+    match Header::read(&bytes) {
+        Ok(header) if header.number == number && (1..=number).contains(&header.oldest) => {
+            Ok(Arc::new(Segment { header, path, file }))
+        }
+        Err(NoHeader::Newer(found)) => Err(LogStoreError::NewerFormat { path, found }),
+        Ok(_) | Err(NoHeader::Damaged) => Err(LogStoreError::Damaged {
+            path,
+            offset: 0,
+            group: None,
+        }),
+    }
+}
+
+impl Recovered {
+    /// Replays the records of one segment. `sealed` is its end offset, if a later segment exists.
+    fn replay(
+        &mut self,
+        segment: Arc<Segment>,
+        sealed: Option<u32>,
+        watermark: Option<Position>,
+    ) -> Result<(), LogStoreError> {
+        let Header {
+            number,
+            salt,
+            opening_end,
+            ..
+        } = segment.header;
+        let read = || -> io::Result<Bytes> {
+            // No valid segment is longer than this, so any excess is ignored.
+            let size = u32::try_from(segment.file.size()?).unwrap_or(u32::MAX);
+            let mut bytes = vec![0; to_usize(sealed.unwrap_or(u32::MAX).min(size))];
+            segment.file.read(0, &mut bytes)?;
+            Ok(Bytes::from(bytes))
+        };
+        let bytes = read().map_err(LogStoreError::io("read", &segment.path))?;
+        let watermark = watermark.filter(|it| it.segment == number);
+        let recorded = watermark.map_or(0, |it| it.offset);
+        let synced = to_usize(sealed.unwrap_or(opening_end).max(recorded));
+        let ended = scan(&bytes, salt, synced, |record, offset| {
+            let place = Place {
+                segment: number,
+                offset,
+                size: to_u32(record.size()),
+            };
+            let written = self.groups.entry(record.group).or_default();
+            written.apply(record, place, &mut self.usage);
+        });
+        let ended = ended.map_err(|damage| segment.damaged(damage))?;
+        let records = ended.end.saturating_sub(to_usize(opening_end));
+        self.usage.written(number, records);
+        self.segments.insert(number, segment);
+        self.maybe_unsynced = bytes.slice(ended.synced..ended.end);
+        self.ended = ended;
+        Ok(())
+    }
+
+    /// Prepares the directory for writing: truncates a torn write, rewrites data that may not be on
+    /// disk, and deletes obsolete files.
+    pub(super) fn resume(
+        &mut self,
+        disk: &Arc<dyn Disk>,
+        ahead: usize,
+    ) -> Result<Journal, LogStoreError> {
+        let journal = match self.segments.last_key_value() {
+            Some((_, newest)) => {
+                self.repair(newest)?;
+                Journal::resume(Arc::clone(disk), Arc::clone(newest), self.ended.end, ahead)
+            }
+            // Create the first segment.
+            None => Journal::create(Arc::clone(disk), 1, 1, 0, &[], ahead)?,
+        };
+        // The newest segment may have been renamed just before a crash, so sync the directory.
+        let synced = disk.sync();
+        synced.map_err(LogStoreError::io("sync", disk.path("")))?;
+        let current = Arc::clone(&journal.current);
+        self.segments.insert(current.header.number, current);
+        let is_old = |name: &String| match number_of(name) {
+            Some(number) => !self.segments.contains_key(&number),
+            None => name.strip_suffix(".new").and_then(number_of).is_some(),
+        };
+        for old in names(&**disk)?.iter().filter(|name| is_old(name)) {
+            let removed = disk.remove(old);
+            removed.map_err(LogStoreError::io("delete", disk.path(old)))?;
+        }
+        Ok(journal)
+    }
+
+    fn repair(&self, newest: &Segment) -> Result<(), LogStoreError> {
+        let Segment { path, file, .. } = newest;
+        let Ended { end, synced, torn } = self.ended;
+        if torn > 0 {
+            tracing::warn!(
+                target: "quicraft::log_store",
+                file = %path.display(),
+                offset = end,
+                bytes = torn,
+                "truncated a write that was torn by a crash",
+            );
+        }
+        // Rewrite possibly unsynced data before anything relies on it. After a failed sync it may
+        // exist only in the page cache, and another sync would not write it.
+        let repair = || {
+            file.cut(end as u64)?;
+            file.write(synced as u64, &self.maybe_unsynced)?;
+            file.sync()
+        };
+        repair().map_err(LogStoreError::io("repair", path))
+    }
+}

@@ -1,0 +1,9 @@
+//! Tests of the whole store: openraft's storage suite, crashes, corruption and concurrent groups.
+
+mod crashes;
+mod damage;
+mod model;
+mod pace;
+mod suite;
+mod together;
+mod typed;

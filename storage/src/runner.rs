@@ -1,0 +1,52 @@
+//! Runs blocking work and application code, and turns panics into errors.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use futures_util::future::BoxFuture;
+
+/// The place where blocking work runs.
+#[derive(Clone)]
+pub(crate) enum Runner {
+    /// tokio's blocking thread pool.
+    BlockingPool,
+    /// The caller's task, after a delay that a simulator chooses.
+    Simulated(Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>),
+}
+
+impl fmt::Debug for Runner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::BlockingPool => "BlockingPool",
+            Self::Simulated(_) => "Simulated",
+        })
+    }
+}
+
+impl Runner {
+    /// Runs `work`, which continues even if the future is dropped.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        match self {
+            Self::BlockingPool => tokio::task::spawn_blocking(|| catch_panic(work)).await?,
+            Self::Simulated(delay) => {
+                delay().await;
+                catch_panic(work)
+            }
+        }
+    }
+}
+
+/// Calls `work`, and returns a panic as an error. The caller must not use any state that `work` may
+/// have left half changed.
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or_else(|| panic.downcast_ref::<&str>().copied());
+        let message = message.unwrap_or("no message");
+        Err(io::Error::other(format!("it panicked: {message}")))
+    })
+}

@@ -1,0 +1,228 @@
+//! Creates, replaces and deletes the snapshot files in a directory.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use quicraft_transport::GroupId;
+use quicraft_transport::folder_lock::FolderLock;
+
+use super::file::{Contents, FileWriter};
+use crate::disk::Disk;
+use crate::lock::lock;
+use crate::runner::Runner;
+use crate::{DiskWatch, SpaceClaim};
+
+const COMPLETE: &str = ".snapshot";
+const TEMPORARY: &str = ".tmp";
+
+/// The directory that holds the snapshots of all groups.
+#[derive(Debug)]
+pub(crate) struct SnapshotDirectory {
+    disk: Arc<dyn Disk>,
+    watch: DiskWatch,
+    runner: Runner,
+    owners: Mutex<Owners>,
+}
+
+/// Records which handle may replace each group's snapshot.
+///
+/// openraft does not wait for a snapshot that is being built when a group shuts down. Such a
+/// snapshot must not appear after the group has been deleted or opened again.
+#[derive(Debug)]
+struct Owners {
+    groups: BTreeMap<GroupId, u64>,
+    next: u64,
+    is_closed: bool,
+    lock: Option<FolderLock>,
+}
+
+impl SnapshotDirectory {
+    pub(crate) fn new(
+        disk: Arc<dyn Disk>,
+        watch: DiskWatch,
+        runner: Runner,
+        lock: Option<FolderLock>,
+    ) -> Self {
+        let owners = Mutex::new(Owners {
+            groups: BTreeMap::new(),
+            next: 0,
+            is_closed: false,
+            lock,
+        });
+        Self {
+            disk,
+            watch,
+            runner,
+            owners,
+        }
+    }
+
+    /// Removes what a crash may have left behind: temporary files, and the snapshots of groups
+    /// whose log has been deleted. `logs` lists the groups that have a log, in ascending order.
+    pub(crate) fn clean_up(&self, logs: &[GroupId]) -> io::Result<()> {
+        for name in self.disk.names()? {
+            let group = name.strip_suffix(COMPLETE).and_then(|id| id.parse().ok());
+            let is_orphan = group.is_some_and(|id| logs.binary_search(&GroupId::new(id)).is_err());
+            if is_orphan || name.ends_with(TEMPORARY) {
+                self.disk.remove(&name)?;
+            }
+        }
+        // The last process may have died between a rename and its sync. The log must not be purged
+        // on the strength of a snapshot that a power failure could still undo.
+        self.disk.sync()
+    }
+
+    /// Returns the handle to a group's snapshot. Earlier handles can no longer change it.
+    pub(crate) fn group(self: &Arc<Self>, group: GroupId) -> Snapshots {
+        let mut owners = lock(&self.owners);
+        owners.next += 1;
+        let owner = owners.next;
+        owners.groups.insert(group, owner);
+        Snapshots {
+            directory: Arc::clone(self),
+            group,
+            owner,
+        }
+    }
+
+    /// Prevents all further changes, and unlocks the directory.
+    pub(crate) fn close(&self) {
+        let mut owners = lock(&self.owners);
+        (owners.is_closed, owners.lock) = (true, None);
+    }
+}
+
+/// The snapshots of one group. Pass this to the transport or the manager as the group's
+/// [`SnapshotIo`](quicraft_transport::openraft_010::SnapshotIo).
+///
+/// Snapshots are streamed to and from the disk, whatever their size. A snapshot that would fill the
+/// disk is refused. An interrupted transfer resumes unless the receiving node has restarted.
+#[derive(Clone, Debug)]
+pub struct Snapshots {
+    directory: Arc<SnapshotDirectory>,
+    group: GroupId,
+    owner: u64,
+}
+
+impl Snapshots {
+    fn name(&self) -> String {
+        format!("{}{COMPLETE}", self.group.get())
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        self.directory.disk.path(&self.name())
+    }
+
+    pub(crate) fn runner(&self) -> &Runner {
+        &self.directory.runner
+    }
+
+    /// Opens the current snapshot, if there is one, and returns its data and its metadata.
+    pub(crate) async fn current(&self) -> io::Result<Option<(Contents, Vec<u8>)>> {
+        let this = self.clone();
+        let open = move || match this.directory.disk.open(&this.name()) {
+            Ok(file) => Contents::open(file, this.path(), this.group).map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        };
+        self.runner().run(open).await
+    }
+
+    /// Starts a new snapshot of about `bytes` bytes.
+    pub(crate) async fn draft(&self, bytes: u64) -> io::Result<Draft> {
+        let claim = self.directory.watch.claim(bytes).await.ok_or_else(|| {
+            let message = format!("the disk has no room for a snapshot of {bytes} bytes");
+            io::Error::new(io::ErrorKind::StorageFull, message)
+        })?;
+        let (group, random) = (self.group.get(), rand::random::<u64>());
+        let file = TemporaryFile {
+            snapshots: self.clone(),
+            name: Some(format!("{group}-{random:016x}{TEMPORARY}")),
+            _claim: claim,
+        };
+        let create = move || {
+            let created = file.snapshots.directory.disk.create(file.name())?;
+            let writer = FileWriter::new(created, file.snapshots.path())?;
+            Ok(Draft { writer, file })
+        };
+        self.runner().run(create).await
+    }
+
+    /// Durably deletes the snapshot, if there is one.
+    pub(crate) async fn delete(self) -> io::Result<()> {
+        let runner = self.runner().clone();
+        let delete = move || {
+            self.change(|disk| match disk.remove(&self.name()) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                removed => removed,
+            })
+        };
+        runner.run(delete).await
+    }
+
+    /// Makes a durable change to the directory, unless another handle has taken over the group.
+    fn change(&self, change: impl FnOnce(&dyn Disk) -> io::Result<()>) -> io::Result<()> {
+        let (disk, owners) = (&*self.directory.disk, lock(&self.directory.owners));
+        if owners.is_closed || owners.groups.get(&self.group) != Some(&self.owner) {
+            return Err(io::Error::other("the group has been closed"));
+        }
+        change(disk)?;
+        drop(owners);
+        disk.sync()
+    }
+}
+
+/// A snapshot that is being written. Dropping it removes its file.
+#[derive(Debug)]
+pub(crate) struct Draft {
+    writer: FileWriter,
+    file: TemporaryFile,
+}
+
+impl Draft {
+    /// Returns the writer for the snapshot's data. Its methods block.
+    pub(crate) fn data(&mut self) -> &mut dyn Write {
+        &mut self.writer
+    }
+
+    /// Completes the snapshot, and makes it the group's current one if `check` accepts its data.
+    /// This function blocks.
+    pub(crate) fn commit(
+        self,
+        metadata: &[u8],
+        check: impl FnOnce(&Contents) -> io::Result<()>,
+    ) -> io::Result<Contents> {
+        let Self { writer, mut file } = self;
+        let snapshots = file.snapshots.clone();
+        let contents = writer.finish(snapshots.group, metadata)?;
+        check(&contents)?;
+        snapshots.change(|disk| disk.rename(file.name(), &snapshots.name()))?;
+        file.name = None;
+        Ok(contents)
+    }
+}
+
+#[derive(Debug)]
+struct TemporaryFile {
+    snapshots: Snapshots,
+    /// The file's name, until the file is renamed.
+    name: Option<String>,
+    _claim: SpaceClaim,
+}
+
+impl TemporaryFile {
+    fn name(&self) -> &str {
+        self.name.as_deref().unwrap_or_default()
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        if let Some(name) = &self.name {
+            // If this fails, the next start removes the file.
+            drop(self.snapshots.directory.disk.remove(name));
+        }
+    }
+}

@@ -1,0 +1,312 @@
+//! Reads and writes one snapshot file. All functions in this module block.
+
+use std::fmt::Display;
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use quicraft_transport::GroupId;
+use quicraft_transport::openraft_010::limits::CODEC_INPUT_BYTES_MAX;
+
+use crate::disk::DiskFile;
+use crate::error::REPLACE;
+use crate::limits::SNAPSHOT_SYNC_BYTES;
+
+const MAGIC: &[u8; 8] = b"QUICSNAP";
+const VERSION: u32 = 1;
+const HEADER_BYTES: usize = 12;
+const BLOCK_BYTES: usize = 256 << 10;
+const CHECKSUM_BYTES: usize = 4;
+/// The size of the trailer without the metadata.
+const TRAILER_BYTES: usize = 24;
+
+/// Returns the file offset after `length` bytes of data and the checksums of their blocks.
+const fn offset_after(length: u64) -> u64 {
+    let checksums = length.div_ceil(BLOCK_BYTES as u64) * CHECKSUM_BYTES as u64;
+    length.saturating_add(HEADER_BYTES as u64 + checksums)
+}
+
+/// Returns the checksum of the block whose data starts at `position`.
+fn block_checksum(position: u64, data: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&(position / BLOCK_BYTES as u64).to_le_bytes());
+    hasher.update(data);
+    hasher.finalize().to_le_bytes()
+}
+
+/// Writes the data of a snapshot to an empty file.
+#[derive(Debug)]
+pub(super) struct FileWriter {
+    file: Arc<dyn DiskFile>,
+    path: PathBuf,
+    /// The number of data bytes in the file.
+    written: u64,
+    block: Vec<u8>,
+}
+
+impl FileWriter {
+    pub(super) fn new(file: Arc<dyn DiskFile>, path: PathBuf) -> io::Result<Self> {
+        file.write(0, &[&MAGIC[..], &VERSION.to_le_bytes()].concat())?;
+        Ok(Self {
+            file,
+            path,
+            written: 0,
+            block: Vec::new(),
+        })
+    }
+
+    fn write_block(&mut self) -> io::Result<()> {
+        let length = self.block.len();
+        if length == 0 {
+            return Ok(());
+        }
+        self.block.extend(block_checksum(self.written, &self.block));
+        let result = self.file.write(offset_after(self.written), &self.block);
+        // The caller may ignore an error and try again.
+        self.block.truncate(length);
+        result?;
+        let written = self.written + length as u64;
+        if written.is_multiple_of(SNAPSHOT_SYNC_BYTES) {
+            self.file.sync()?;
+        }
+        self.written = written;
+        self.block.clear();
+        Ok(())
+    }
+
+    /// Writes the rest of the data and the trailer, and syncs the file.
+    pub(super) fn finish(mut self, group: GroupId, metadata: &[u8]) -> io::Result<Contents> {
+        self.write_block()?;
+        let mut trailer = metadata.to_vec();
+        trailer.put_u32_le(u32::try_from(metadata.len()).map_err(io::Error::other)?);
+        trailer.put_u64_le(self.written);
+        trailer.put_u64_le(group.get());
+        trailer.put_u32_le(crc32fast::hash(&trailer));
+        self.file.write(offset_after(self.written), &trailer)?;
+        self.file.sync()?;
+        Ok(Contents {
+            file: self.file,
+            path: self.path,
+            length: self.written,
+        })
+    }
+}
+
+impl Write for FileWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.block.len() == BLOCK_BYTES {
+            self.write_block()?;
+        }
+        let count = bytes.len().min(BLOCK_BYTES - self.block.len());
+        self.block.extend_from_slice(&bytes[..count]);
+        Ok(count)
+    }
+
+    /// Does nothing, because only the last block may be short.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The data in a complete snapshot file. It stays readable when a newer snapshot replaces the file.
+#[derive(Clone, Debug)]
+pub(crate) struct Contents {
+    file: Arc<dyn DiskFile>,
+    path: PathBuf,
+    length: u64,
+}
+
+impl Contents {
+    /// Verifies the header and the trailer of `group`'s snapshot, and returns the metadata too.
+    pub(super) fn open(
+        file: Arc<dyn DiskFile>,
+        path: PathBuf,
+        group: GroupId,
+    ) -> io::Result<(Self, Vec<u8>)> {
+        let size = file.size()?;
+        let mut contents = Self {
+            file,
+            path,
+            length: 0,
+        };
+        if size < (HEADER_BYTES + TRAILER_BYTES) as u64 {
+            return Err(contents.damaged("it is too short"));
+        }
+        contents.check_header()?;
+        let end = contents.read(size - TRAILER_BYTES as u64, TRAILER_BYTES)?;
+        let mut end = &end[..];
+        let metadata_bytes = end.get_u32_le() as usize;
+        contents.length = end.get_u64_le();
+        let (owner, checksum) = (end.get_u64_le(), end.get_u32_le());
+        let (start, trailer_bytes) = (offset_after(contents.length), TRAILER_BYTES as u64);
+        if metadata_bytes > CODEC_INPUT_BYTES_MAX
+            || start.checked_add(metadata_bytes as u64 + trailer_bytes) != Some(size)
+        {
+            return Err(contents.damaged("its trailer does not match its size"));
+        }
+        let mut trailer = contents.read(start, metadata_bytes + TRAILER_BYTES - CHECKSUM_BYTES)?;
+        if crc32fast::hash(&trailer) != checksum {
+            return Err(contents.damaged("its trailer has a wrong checksum"));
+        }
+        if owner != group.get() {
+            return Err(contents.damaged(format_args!("it belongs to group {owner}")));
+        }
+        trailer.truncate(metadata_bytes);
+        Ok((contents, trailer))
+    }
+
+    fn check_header(&self) -> io::Result<()> {
+        let header = self.read(0, HEADER_BYTES)?;
+        match header.strip_prefix(MAGIC).map(|mut it| it.get_u32_le()) {
+            Some(VERSION) => Ok(()),
+            Some(version) => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!(
+                    "{} has format version {version}, but this release only reads version \
+                     {VERSION}: use the release that wrote it",
+                    self.path.display()
+                ),
+            )),
+            None => Err(self.damaged("it does not start like a snapshot")),
+        }
+    }
+
+    /// Returns the size of the data in bytes.
+    pub(crate) const fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Reads and verifies the block whose data starts at `position`. The block is empty at the end
+    /// of the data.
+    pub(super) fn block(&self, position: u64) -> io::Result<Bytes> {
+        let rest = usize::try_from(self.length - position).unwrap_or(usize::MAX);
+        let length = rest.min(BLOCK_BYTES);
+        if length == 0 {
+            return Ok(Bytes::new());
+        }
+        let offset = offset_after(position);
+        let mut block = self.read(offset, length + CHECKSUM_BYTES)?;
+        if block[length..] != block_checksum(position, &block[..length]) {
+            let reason = format_args!("the block at byte {offset} has a wrong checksum");
+            return Err(self.damaged(reason));
+        }
+        block.truncate(length);
+        Ok(block.into())
+    }
+
+    /// Returns a reader for the data. Once a read has failed, all later reads fail too.
+    pub(crate) fn reader(&self) -> impl Read + '_ {
+        Reader {
+            contents: self,
+            position: 0,
+            block: Bytes::new(),
+        }
+    }
+
+    fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        self.file.read(offset, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn damaged(&self, reason: impl Display) -> io::Error {
+        let path = self.path.display();
+        let message = format!("{path} is damaged, because {reason}: {REPLACE}");
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    }
+}
+
+struct Reader<'a> {
+    contents: &'a Contents,
+    /// The position of the next block in the data.
+    position: u64,
+    /// The unread part of the current block.
+    block: Bytes,
+}
+
+impl Read for Reader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.block.is_empty() {
+            self.block = self.contents.block(self.position)?;
+            self.position += self.block.len() as u64;
+        }
+        let count = buffer.len().min(self.block.len());
+        self.block.copy_to_slice(&mut buffer[..count]);
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Disk as _;
+    use crate::disk::simulated::Simulated;
+
+    const GROUP: GroupId = GroupId::new(7);
+
+    fn write(data: &[u8]) -> (Simulated, Arc<dyn DiskFile>) {
+        let disk = Simulated::default();
+        let file = disk.create("a").unwrap();
+        let mut writer = FileWriter::new(Arc::clone(&file), "a".into()).unwrap();
+        writer.write_all(data).unwrap();
+        writer.finish(GROUP, b"meta").unwrap();
+        (disk, file)
+    }
+
+    fn read(file: &Arc<dyn DiskFile>, group: GroupId) -> io::Result<Vec<u8>> {
+        let (contents, metadata) = Contents::open(Arc::clone(file), "a".into(), group)?;
+        assert_eq!(metadata, b"meta");
+        let mut data = Vec::new();
+        contents.reader().read_to_end(&mut data)?;
+        Ok(data)
+    }
+
+    #[test]
+    fn data_round_trips_at_block_boundaries() {
+        let block = BLOCK_BYTES;
+        for length in [0, 1, block - 1, block, block + 1, 2 * block] {
+            let data: Vec<_> = (0..251).cycle().take(length).collect();
+            assert!(read(&write(&data).1, GROUP).unwrap() == data, "{length}");
+        }
+    }
+
+    #[test]
+    fn format_is_stable() {
+        let (_, file) = write(b"hi");
+        let mut bytes = vec![0; 46];
+        assert_eq!(file.size().unwrap(), 46);
+        file.read(0, &mut bytes).unwrap();
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let expected = [
+            "51554943534e415001000000",
+            "68692550c07a",
+            "6d657461040000000200000000000000070000000000000017131955",
+        ];
+        assert_eq!(hex, expected.concat());
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_truncation_is_detected() {
+        let (disk, file) = write(b"some data");
+        let size = file.size().unwrap();
+        let is_refused = || read(&file, GROUP).unwrap_err().kind() == io::ErrorKind::InvalidData;
+        for offset in 0..usize::try_from(size).unwrap() {
+            for bit in 0..8 {
+                disk.damage("a", offset, 1 << bit);
+                assert!(is_refused(), "bit {bit} of byte {offset}");
+                disk.damage("a", offset, 1 << bit);
+            }
+        }
+        for size in (0..size).rev() {
+            file.cut(size).unwrap();
+            assert!(is_refused(), "{size} bytes");
+        }
+    }
+
+    #[test]
+    fn snapshot_of_another_group_is_refused() {
+        let error = read(&write(b"data").1, GroupId::new(8)).unwrap_err();
+        assert!(error.to_string().contains("belongs to group 7"), "{error}");
+    }
+}

@@ -1,0 +1,102 @@
+//! Streams snapshots between their files and the transport.
+
+use std::io;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::try_unfold;
+use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink};
+use tokio::io::AsyncRead;
+use tokio_util::io::StreamReader;
+
+use super::{Contents, Draft, Snapshots};
+use crate::runner::Runner;
+
+/// The `SnapshotData` of a [`Machine`](crate::Machine). It is a handle to a file.
+#[derive(Debug)]
+pub struct SnapshotData(Option<Source>);
+
+#[derive(Debug)]
+enum Source {
+    Stored(Contents),
+    Received(Draft),
+}
+
+impl SnapshotData {
+    /// The data of a snapshot that could not be built.
+    pub(crate) const NONE: Self = Self(None);
+
+    pub(crate) const fn stored(contents: Contents) -> Self {
+        Self(Some(Source::Stored(contents)))
+    }
+
+    /// Returns the data as a new snapshot of `group`, ready to be committed.
+    pub(crate) async fn into_draft(self, group: &Snapshots) -> io::Result<Draft> {
+        match self.0.ok_or_else(no_data)? {
+            Source::Received(draft) => Ok(draft),
+            // The application has passed on the snapshot of another state machine.
+            Source::Stored(contents) => {
+                let mut draft = group.draft(contents.length()).await?;
+                let copy = move || io::copy(&mut contents.reader(), draft.data()).map(|_| draft);
+                group.runner().run(copy).await
+            }
+        }
+    }
+}
+
+fn no_data() -> io::Error {
+    io::Error::other("the snapshot has no stored data")
+}
+
+impl SnapshotIo for Snapshots {
+    type Data = SnapshotData;
+    type Source = Box<dyn AsyncRead + Send + Unpin>;
+    type Sink = IncomingSnapshot;
+
+    async fn open(&self, data: SnapshotData) -> io::Result<(u64, Self::Source)> {
+        let Some(Source::Stored(contents)) = data.0 else {
+            return Err(no_data());
+        };
+        let (length, runner) = (contents.length(), self.runner().clone());
+        let blocks = try_unfold(0, move |position| {
+            let (contents, runner) = (contents.clone(), runner.clone());
+            async move {
+                let block: Bytes = runner.run(move || contents.block(position)).await?;
+                let next = position + block.len() as u64;
+                io::Result::Ok((next > position).then_some((block, next)))
+            }
+        });
+        Ok((length, Box::new(StreamReader::new(blocks.boxed().fuse()))))
+    }
+
+    async fn receive(&self, length: u64) -> io::Result<IncomingSnapshot> {
+        Ok(IncomingSnapshot {
+            draft: Some(self.draft(length).await?),
+            runner: self.runner().clone(),
+        })
+    }
+}
+
+/// A snapshot that is being received. Dropping it removes its file.
+#[derive(Debug)]
+pub struct IncomingSnapshot {
+    /// The file, unless a write has failed or was cancelled.
+    draft: Option<Draft>,
+    runner: Runner,
+}
+
+impl SnapshotSink for IncomingSnapshot {
+    type Data = SnapshotData;
+
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let (mut draft, bytes) = (self.draft.take().ok_or_else(no_data)?, bytes.to_vec());
+        let write = move || draft.data().write_all(&bytes).map(|()| draft);
+        self.draft = Some(self.runner.run(write).await?);
+        Ok(())
+    }
+
+    async fn finish(self) -> io::Result<SnapshotData> {
+        let draft = self.draft.ok_or_else(no_data)?;
+        Ok(SnapshotData(Some(Source::Received(draft))))
+    }
+}

@@ -1,0 +1,151 @@
+//! Combines the log store and the snapshots of a node, and keeps them consistent with each other.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use openraft::storage::{RaftLogStorage as _, RaftStateMachine};
+use openraft::{LogIdOptionExt as _, RaftTypeConfig};
+use quicraft_transport::GroupId;
+use quicraft_transport::folder_lock::FolderLock;
+
+use crate::disk::{Disk, create_directory};
+use crate::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
+use crate::runner::Runner;
+use crate::snapshot::SnapshotDirectory;
+use crate::{Machine, State, StorageError};
+
+/// The logs and snapshots of all groups of a node. May be cloned to obtain another handle to the
+/// same storage.
+///
+/// The directory has two subdirectories. `log` belongs to the [log store](crate::log_store), and
+/// `snapshots` holds the latest snapshot of each group.
+#[derive(Clone, Debug)]
+pub struct Storage {
+    log: LogStore,
+    snapshots: Arc<SnapshotDirectory>,
+}
+
+impl Storage {
+    /// Opens the storage in `directory`, creating it if necessary. Blocks while it reads the log.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`LogStore::open`], which include a log that was deleted.
+    pub fn open(
+        directory: impl AsRef<Path>,
+        mut options: LogStoreOptions,
+    ) -> Result<Self, StorageError> {
+        let path = directory.as_ref().join("snapshots");
+        // The log is created first, so it cannot be missing if the snapshot directory exists.
+        options.must_exist |= path.is_dir();
+        let log = LogStore::open(directory.as_ref().join("log"), options)?;
+        let failed = |action| StorageError::io(action, &path);
+        create_directory(&path).map_err(failed("create"))?;
+        let lock = FolderLock::take(&path, "lock").map_err(failed("lock"))?;
+        let lock = lock.ok_or_else(|| LogStoreError::InUse {
+            folder: path.clone(),
+            holder: "a storage that has not been closed".to_owned(),
+        })?;
+        Self::new(log, Arc::new(path), Runner::BlockingPool, Some(lock))
+    }
+
+    /// Opens the snapshots on a simulated disk. All blocking work runs on the caller's task, after
+    /// `delay`. This function is for Quicraft's own tests and is not a stable API.
+    #[doc(hidden)]
+    pub fn simulated(
+        log: LogStore,
+        snapshots: Arc<dyn Disk>,
+        delay: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) -> Result<Self, StorageError> {
+        Self::new(log, snapshots, Runner::Simulated(Arc::new(delay)), None)
+    }
+
+    fn new(
+        log: LogStore,
+        disk: Arc<dyn Disk>,
+        runner: Runner,
+        lock: Option<FolderLock>,
+    ) -> Result<Self, StorageError> {
+        let failed = StorageError::io("open", disk.path(""));
+        let snapshots = SnapshotDirectory::new(disk, log.disk().clone(), runner, lock);
+        snapshots.clean_up(&log.groups()).map_err(failed)?;
+        let snapshots = Arc::new(snapshots);
+        Ok(Self { log, snapshots })
+    }
+
+    /// Returns the log store, which reports failures and provides the watch of the disk.
+    pub const fn log(&self) -> &LogStore {
+        &self.log
+    }
+
+    /// Opens the log and the state machine of a group. `state` must be the group's initial, empty
+    /// state. It is replaced with the group's snapshot if there is one, and openraft then applies
+    /// the rest of the log.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`StorageError`] if the group is already open, or if its snapshot is damaged, is
+    /// missing or cannot be loaded.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn group<C, S>(
+        &self,
+        id: GroupId,
+        state: S,
+    ) -> Result<(GroupLog<C>, Machine<C, S>), StorageError>
+    where
+        C: RaftTypeConfig,
+        S: State,
+        Machine<C, S>: RaftStateMachine<C>,
+    {
+        let mut log = self.log.group::<C>(id)?;
+        let snapshots = self.snapshots.group(id);
+        let path = snapshots.path();
+        let (machine, covered) = Machine::<C, S>::open(id, state, snapshots).await?;
+        let bounds = log.get_log_state().await;
+        let bounds = bounds.map_err(StorageError::io("read the log that belongs to", &path))?;
+        match bounds.last_purged_log_id.index() {
+            Some(purged) if Some(purged) > covered => {
+                Err(StorageError::MissingSnapshot { path, purged })
+            }
+            _ => Ok((log, machine)),
+        }
+    }
+
+    /// Deletes the log and the snapshot of a group, whose Raft must have been shut down. Succeeds
+    /// if nothing is stored for the group.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`StorageError`] if the group is still open, or if the disk fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, call this method again before you open the group. After a crash,
+    /// the group is either completely deleted or unchanged.
+    pub async fn delete_group(&self, id: GroupId) -> Result<(), StorageError> {
+        // If the process dies between these steps, the next start removes the orphaned snapshot.
+        self.log.delete_group(id).await?;
+        let snapshots = self.snapshots.group(id);
+        let failed = StorageError::io("delete", snapshots.path());
+        snapshots.delete().await.map_err(failed)
+    }
+
+    /// Finishes all queued writes and unlocks the directory. Shut down the groups' Rafts first. A
+    /// snapshot that is still being written is discarded.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error that stopped the log store, if it has failed.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the directory may not be unlocked yet. Call this method again.
+    pub async fn close(&self) -> Result<(), StorageError> {
+        self.snapshots.close();
+        Ok(self.log.close().await?)
+    }
+}

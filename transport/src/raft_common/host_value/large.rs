@@ -1,0 +1,91 @@
+//! Encodes application values of any size, such as the state of a state machine.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use bytes::{Bytes, BytesMut};
+use rmp_serde::config::BytesMode;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::super::codec::CodecError;
+use super::digest::digest;
+use super::named;
+
+/// A value of any size that has been encoded as MessagePack with field names, but not verified yet.
+///
+/// Verification takes several times as long as encoding. It is a separate step so that it can run
+/// after the caller has released its lock on the value.
+pub struct LargeValue<T> {
+    bytes: BytesMut,
+    digest: Option<u64>,
+    value: PhantomData<fn() -> T>,
+}
+
+impl<T> fmt::Debug for LargeValue<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "LargeValue({} bytes)", self.bytes.len())
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> LargeValue<T> {
+    /// Encodes `value`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CodecError::Encode`] if serialization fails.
+    pub fn encode(value: &T) -> Result<Self, CodecError> {
+        let mut bytes = BytesMut::new();
+        named::encode(value, BytesMode::Normal, &mut bytes)?;
+        Ok(Self {
+            bytes,
+            digest: digest(value),
+            value: PhantomData,
+        })
+    }
+
+    /// Checks that the bytes decode to the original value, and returns them.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CodecError::Misread`] if they do not. For example, `Some(None)` decodes as `None`.
+    pub fn verify(self) -> Result<Bytes, CodecError> {
+        let reason = match Self::decode(&self.bytes) {
+            Ok(value) if self.digest.is_some() && digest(&value) == self.digest => {
+                return Ok(self.bytes.freeze());
+            }
+            Ok(_) => "it decodes to a different value".to_owned(),
+            Err(error) => error.in_full(),
+        };
+        let reason = format!("{reason}; use a type that round-trips through serde_json");
+        Err(CodecError::Misread { reason })
+    }
+
+    /// Decodes the result of [`LargeValue::verify`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CodecError::Decode`] if `bytes` is not a valid encoding of `T`.
+    pub fn decode(bytes: &[u8]) -> Result<T, CodecError> {
+        named::decode(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::limits::CODEC_INPUT_BYTES_MAX;
+    use super::*;
+
+    #[test]
+    fn value_above_the_limit_for_messages_round_trips() {
+        let value = "x".repeat(CODEC_INPUT_BYTES_MAX + 1);
+        let bytes = LargeValue::encode(&value).unwrap().verify().unwrap();
+        assert!(LargeValue::<String>::decode(&bytes).unwrap() == value);
+    }
+
+    #[test]
+    fn value_that_decodes_differently_is_refused() {
+        let verified = LargeValue::encode(&Some(None::<u8>)).unwrap().verify();
+        assert!(matches!(verified, Err(CodecError::Misread { .. })));
+    }
+}
