@@ -24,6 +24,12 @@ fn small_runs_have_no_violations() {
     holds("--seeds 1-40 --nodes 3 --groups 2 --seconds 10 --jobs 2 --shrink 0");
 }
 
+/// Commands are applied exactly once through the `quicraft` crate, even if snapshots are cut short.
+#[test]
+fn runs_through_the_node_api_have_no_violations() {
+    holds("--seeds 1-6 --kind api --seconds 10 --jobs 2 --shrink 0");
+}
+
 /// Checks a full-size run: five nodes, eight groups and a minute of faults.
 #[test]
 #[ignore = "takes minutes without optimisation; use `make seeds` instead"]

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 /// The directories to scan, in addition to the files in the repository root.
-const DIRECTORIES: [&str; 8] = [
+const DIRECTORIES: [&str; 10] = [
     "identity",
     "certs",
     "transport",
+    "storage",
     "manager",
+    "quicraft",
     "tests",
     "examples",
     "docs",

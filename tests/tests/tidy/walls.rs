@@ -75,9 +75,16 @@ fn quinn_at_the_edge(source: &Source) -> Vec<String> {
         "identity/src/",
         "certs/src/",
         "transport/src/",
+        "storage/src/",
         "manager/src/",
+        "quicraft/src/",
     ];
-    let edge = ["transport/src/link/", "transport/src/endpoint.rs"];
+    // The test cluster wraps a socket in order to drop packets.
+    let edge = [
+        "transport/src/link/",
+        "transport/src/endpoint.rs",
+        "quicraft/src/testing/",
+    ];
     let starts = |prefixes: &[&str]| {
         prefixes
             .iter()
@@ -348,8 +355,9 @@ fn no_queue_is_unbounded() {
     );
 }
 
-/// Checks that dependencies follow the order identity, transport, manager, drills, examples. The
-/// transport may also depend on `certs`, which it optionally re-exports.
+/// Checks that dependencies follow the order identity, transport, storage, manager, and then either
+/// `quicraft` or drills and examples. The transport may also depend on `certs`, which it optionally
+/// re-exports.
 fn one_way(source: &Source) -> Vec<String> {
     let forbidden: &[&str] = match source.path.as_str() {
         "identity/Cargo.toml" => &["quicraft-", "quinn", "openraft", "tokio", "rcgen"],
@@ -361,13 +369,17 @@ fn one_way(source: &Source) -> Vec<String> {
             "tokio",
         ],
         "transport/Cargo.toml" => &[
+            "quicraft-storage",
             "quicraft-manager",
             "quicraft-tests",
             "quicraft-drills",
             "quicraft-examples",
             "rcgen",
         ],
+        "storage/Cargo.toml" => &["quicraft-manager", "quicraft.", "quicraft-tests", "quinn"],
+        "quicraft/Cargo.toml" => &["quicraft-tests", "quicraft-drills", "quicraft-examples"],
         "manager/Cargo.toml" => &[
+            "quicraft.",
             "quicraft-certs",
             "quicraft-tests",
             "quicraft-drills",
@@ -432,7 +444,9 @@ fn explicit_provider(source: &Source) -> Vec<String> {
         "identity/src/",
         "certs/src/",
         "transport/src/",
+        "storage/src/",
         "manager/src/",
+        "quicraft/src/",
     ];
     if !library.iter().any(|module| source.path.starts_with(module)) {
         return Vec::new();

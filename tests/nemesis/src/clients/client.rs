@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::proposals::Proposal;
 use super::{CLIENTS, REGISTERS_MAX, Shared, Workload, lock};
-use crate::cluster::{ClientAccess, Proposer};
+use crate::cluster::{ClientAccess, Proposer, REQUEST_TIMEOUT};
 use crate::kv::{Change, Encoding, KvCommand, Order, Request, Version, hashed};
 
 /// Triples of `(every, count, encoding)`: one change in `every` follows `count` writes to a register
@@ -27,8 +27,6 @@ const BURSTS: [(u64, usize, Option<Encoding>); 4] = [
     (23, 1, Some(Encoding::Unanswerable)),
     (29, 1, Some(Encoding::Lossy)),
 ];
-/// The request timeout. It is longer than an election and shorter than many faults.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// One client of one group.
 pub(super) struct Client {
@@ -111,10 +109,9 @@ impl Client {
             ReadPolicy::ReadIndex
         };
         let read = async {
-            match while_up(&access, hosted.read(policy, deadline())).await {
-                Some(Ok(_)) => Outcome::Read(hosted.registers().value(register)),
-                Some(Err(_)) | None => Outcome::NotDone,
-            }
+            let read = hosted.read(policy, deadline(), |content| content.value(register));
+            let value = while_up(&access, read).await.flatten();
+            value.map_or(Outcome::NotDone, Outcome::Read)
         };
         let key = Key {
             group: hosted.id(),
@@ -226,13 +223,13 @@ impl Client {
         } = request;
         let encoding = self.encoding(proposer, operation, encoding);
         // No client reads this register, so writing it twice does no harm.
-        let may_repeat = register == REGISTERS_MAX && !proposer.has_session();
+        let may_repeat = register == REGISTERS_MAX && !proposer.is_exactly_once();
         let mut options = RequestOptions::until(deadline());
         options.idempotent = may_repeat;
         let proposing = proposer.propose(request, encoding, options);
         let applied = match while_up(&proposer.access, proposing).await {
             Some(Ok(response)) => response.applied().ok_or(Outcome::Unknown),
-            Some(Err(error)) if !error.is_unknown() => Err(Outcome::NotDone),
+            Some(Err(error)) if !error.is_outcome_unknown() => Err(Outcome::NotDone),
             Some(Err(_)) | None => Err(Outcome::Unknown),
         };
         let outcome = match (applied, change) {

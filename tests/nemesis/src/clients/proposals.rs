@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use quicraft_checker::history::Outcome;
 
-use crate::kv::Registers;
+use crate::kv::Content;
 
 /// The most executions of an idempotent command without a session. Each retry needs a lost link or
 /// a change of leader within the request's timeout.
@@ -41,15 +41,15 @@ pub(crate) struct Proposals {
 }
 
 impl Proposals {
-    /// Describes each proposal to `group` whose outcome contradicts the group's final `registers`,
+    /// Describes each proposal to `group` whose outcome contradicts the group's final `content`,
     /// such as an acknowledged write that is missing.
-    pub(crate) fn contradictions(&self, group: u64, registers: &Registers) -> Vec<String> {
+    pub(crate) fn contradictions(&self, group: u64, content: &Content) -> Vec<String> {
         let proposals = self.all.iter().filter(|it| it.group == group);
         let wrong = proposals.filter_map(|proposal| {
             let Proposal {
                 operation, outcome, ..
             } = proposal;
-            let times = registers.executions(*operation);
+            let times = content.executions(*operation);
             (!proposal.executions().contains(&times)).then(|| {
                 format!(
                     "group {group}: operation {operation} ended with {outcome:?}, and was \

@@ -1,6 +1,7 @@
 //! Damages, backs up and restores the data of a node, and reports why a node refuses to run.
 
 use futures_util::FutureExt as _;
+use quicraft::ErrorKind;
 use quicraft_manager::ClusterError;
 use quicraft_tests::folder::copied;
 use tempfile::TempDir;
@@ -90,6 +91,12 @@ impl Cluster {
         };
         if let Some(error) = node.storage.failure() {
             return Some(error.to_string());
+        }
+        if let Some(api) = node.api().filter(|_| node.storage.power.is_on()) {
+            let failure = api.failed().now_or_never();
+            let failure = failure.filter(|error| error.kind() != ErrorKind::Stopped);
+            let failure = failure.or_else(|| api.snapshot_errors().pop());
+            return failure.map(|error| format!("{error:?}"));
         }
         match node.manager.excluded().now_or_never()?.ok()? {
             ClusterError::Gone { .. } | ClusterError::ShuttingDown => None,

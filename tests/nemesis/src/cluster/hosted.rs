@@ -6,14 +6,15 @@ use std::sync::Arc;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::{Config, ReadPolicy};
-use quicraft_manager::{FactoryError, Group, GroupName, GroupSpec, RaftManager, RequestError};
+use quicraft_manager::{FactoryError, Group, GroupName, GroupSpec, RaftManager};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds};
 use tokio::time::Instant;
 
+use super::api::ApiShard;
 use super::plan::node_ids;
 use crate::disk::{GroupDisk, ObservedLog, Storage};
-use crate::kv::{KvMachine, KvTypes, PricedTypes, Registers, Release, payload_hash};
+use crate::kv::{Content, KvMachine, KvTypes, PricedTypes, Registers, Release, payload_hash};
 
 /// A register group on a node that runs the release `C`.
 #[derive(Debug, Clone)]
@@ -33,14 +34,17 @@ pub enum Hosted {
     One(HostedIn<KvTypes>),
     /// A group in release 2.
     Two(HostedIn<PricedTypes>),
+    /// A shard of a node that runs through the `quicraft` crate.
+    Api(ApiShard),
 }
 
-/// Evaluates an expression on a group of either release.
+/// Evaluates an expression on a group of either release, or another one on a shard.
 macro_rules! in_either {
-    ($hosted:expr, $group:ident => $does:expr) => {
+    ($hosted:expr, $group:ident => $does:expr, $shard:pat => $or:expr) => {
         match $hosted {
             Hosted::One($group) => $does,
             Hosted::Two($group) => $does,
+            Hosted::Api($shard) => $or,
         }
     };
 }
@@ -70,55 +74,83 @@ impl<C: Release> HostedIn<C> {
 }
 
 impl Hosted {
-    /// Returns the registers of the group's state machine.
-    pub const fn registers(&self) -> &Registers {
-        in_either!(self, it => it.machine.registers())
+    /// Returns the group's registers and its disk, unless the `quicraft` crate owns them.
+    pub const fn internals(&self) -> Option<(&Registers, &GroupDisk)> {
+        in_either!(self, it => Some((it.machine.registers(), it.machine.disk())), _ => None)
     }
 
     /// Returns the group ID.
     pub fn id(&self) -> u64 {
-        in_either!(self, it => it.group.id().get())
-    }
-
-    /// Returns the group's disk.
-    pub const fn disk(&self) -> &GroupDisk {
-        in_either!(self, it => it.machine.disk())
+        in_either!(self, it => it.group.id().get(), it => it.group.id().get())
     }
 
     /// Converts openraft's ID of a node to the ID in its certificate.
     pub fn node(&self, raft_id: u64) -> u64 {
-        in_either!(self, it => it.ids.number(&raft_id))
+        in_either!(self, it => it.ids.number(&raft_id), _ => raft_id)
     }
 
-    /// Waits until the local registers reflect all previously acknowledged writes.
-    ///
-    /// # Errors
-    ///
-    /// See [`Group::read`].
-    pub async fn read(&self, policy: ReadPolicy, deadline: Instant) -> Result<u64, RequestError> {
-        in_either!(self, it => it.group.read(policy, deadline).await)
+    /// Makes a linearizable read. Returns `None` if it fails. A shard has its own read policy and
+    /// timeout.
+    pub async fn read<T>(
+        &self,
+        policy: ReadPolicy,
+        deadline: Instant,
+        read: impl FnOnce(&Content) -> T,
+    ) -> Option<T> {
+        in_either!(
+            self,
+            it => {
+                it.group.read(policy, deadline).await.ok()?;
+                Some(it.machine.registers().read(read))
+            },
+            it => it.shard.read(|state| read(&state.content)).await.ok()
+        )
+    }
+
+    /// Returns this node's data, without waking the group if that is possible.
+    pub async fn content(&self) -> Option<Content> {
+        in_either!(
+            self,
+            it => Some(it.machine.registers().read(Content::clone)),
+            it => it.shard.read(|state| state.content.clone()).await.ok()
+        )
     }
 
     /// Returns the group's voters as known to this node.
     pub fn voters(&self) -> BTreeSet<u64> {
-        in_either!(self, it => {
-            let metrics = it.group.raft().metrics();
-            let metrics = metrics.borrow_watched();
-            let voters = metrics.membership_config.voter_ids();
-            voters.map(|node| it.ids.number(&node)).collect()
-        })
+        in_either!(
+            self,
+            it => {
+                let metrics = it.group.raft().metrics();
+                let metrics = metrics.borrow_watched();
+                let voters = metrics.membership_config.voter_ids();
+                voters.map(|node| it.ids.number(&node)).collect()
+            },
+            it => it.group.status().voters.into_iter().collect()
+        )
     }
 
     /// Returns the error with which the Raft has failed, unless it was simply stopped.
     pub fn failure(&self) -> Option<String> {
-        in_either!(self, it => match &it.group.raft().metrics().borrow_watched().running_state {
-            Ok(()) | Err(Fatal::Stopped) => None,
-            Err(error) => Some(error.to_string()),
-        })
+        in_either!(
+                    self,
+                    it => match &it.group.raft().metrics().borrow_watched().running_state {
+                        Ok(()) | Err(Fatal::Stopped) => None,
+                        Err(error) => Some(error.to_string()),
+                    },
+                    it => {
+         let stopped = Fatal::<KvTypes>::Stopped.to_string();
+         it.group.status().failure.filter(|error| *error != stopped)
+        }
+                )
     }
 
-    /// Returns whether this node considers itself the leader.
-    pub fn leads(&self) -> bool {
-        in_either!(self, it => it.group.raft().metrics().borrow_watched().state.is_leader())
+    /// Returns whether the node `me`, which hosts the group, considers itself the leader.
+    pub fn leads(&self, me: u64) -> bool {
+        in_either!(
+            self,
+            it => it.group.raft().metrics().borrow_watched().state.is_leader(),
+            it => it.group.status().leader == Some(me)
+        )
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quicraft_manager::NodeRecord;
+use quicraft_manager::{NodeRecord, RaftManager};
 use quicraft_tests::switch::{Switch, address};
 use quicraft_transport::{Incarnation, Transport};
 use rand::rngs::SmallRng;
@@ -58,6 +58,8 @@ pub struct Cluster {
     duplicates: BTreeMap<u64, (Transport, TempDir, bool)>,
     /// Descriptions of failures in background tasks.
     pub(super) problems: Arc<Mutex<Vec<String>>>,
+    /// The number of crashes that interrupted a snapshot file.
+    pub interrupted_snapshots: usize,
     /// Tasks that shut down the managers of crashed nodes.
     leftovers: JoinSet<()>,
 }
@@ -83,6 +85,7 @@ impl Cluster {
             boots: BTreeMap::new(),
             duplicates: BTreeMap::new(),
             problems: Arc::default(),
+            interrupted_snapshots: 0,
             leftovers: JoinSet::new(),
         }
     }
@@ -236,6 +239,8 @@ impl Cluster {
         self.serving.close(id);
         state.image = node.storage.crash(tail, self.rng.random());
         state.cut_off();
+        self.interrupted_snapshots += usize::from(state.image.has_partial_snapshot());
+        let api = node.api().cloned();
         let Node {
             transport,
             manager,
@@ -247,7 +252,7 @@ impl Cluster {
         while self.leftovers.try_join_next().is_some() {}
         self.leftovers.spawn(async move {
             sleep(LEFTOVER_LIFETIME).await;
-            drop(manager.shutdown().await);
+            shut_down(&manager, api.as_ref()).await;
         });
     }
 
@@ -257,7 +262,10 @@ impl Cluster {
             return;
         };
         self.serving.close(id);
-        if timeout(limit, node.manager.shutdown()).await.is_ok() {
+        if timeout(limit, shut_down(&node.manager, node.api()))
+            .await
+            .is_ok()
+        {
             node.storage.close();
         }
         self.crash(id, Tail::Kept);
@@ -392,6 +400,13 @@ impl Cluster {
             self.crash(id, Tail::Kept);
         }
         while self.leftovers.join_next().await.is_some() {}
+    }
+}
+
+async fn shut_down(manager: &RaftManager, api: Option<&quicraft::Node>) {
+    match api {
+        Some(node) => drop(node.shutdown().await),
+        None => drop(manager.shutdown().await),
     }
 }
 

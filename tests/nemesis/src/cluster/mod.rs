@@ -10,6 +10,7 @@
 //! - [`ServingNodes`]: the nodes that clients can reach. A [`Proposer`] sends their commands.
 //! - [`Damage`]: a loss of stored data that a crash cannot cause.
 
+mod api;
 mod clocks;
 mod credentials;
 mod damage;
@@ -23,6 +24,7 @@ mod serving;
 mod start;
 mod state;
 
+pub use self::api::{ApiShard, REQUEST_TIMEOUT};
 pub use self::damage::Damage;
 pub use self::hosted::{Hosted, HostedIn};
 pub use self::lifecycle::Cluster;

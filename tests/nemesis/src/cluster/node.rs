@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::Config;
 use quicraft_manager::{
-    ClusterSpec, FactoryError, GroupFactory, GroupName, GroupSpec, RaftManager,
+    ClusterSpec, FactoryError, GroupFactory, GroupName, GroupSpec, MetaState, RaftManager,
 };
 use quicraft_tests::managed::{MetaTypes, meta_name};
 use quicraft_transport::openraft_010::MemorySnapshots;
@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::api;
 use super::hosted::{Hosted, HostedIn};
 use crate::disk::{GroupDisk, ObservedLog, Storage};
 use crate::kv::{Version, hashed};
@@ -28,20 +29,27 @@ pub(super) const META: GroupId = GroupId::new(1);
 #[derive(Debug, Clone, Default)]
 pub struct Opened {
     groups: Arc<Mutex<BTreeMap<GroupName, Hosted>>>,
+    /// The node, once it has started through the `quicraft` crate. It then owns all groups.
+    pub(super) api: Arc<OnceLock<quicraft::Node>>,
 }
 
 impl Opened {
     /// Returns `group` if it is open.
     pub fn get(&self, group: &GroupName) -> Option<Hosted> {
-        self.groups().get(group).cloned()
+        match self.api.get() {
+            Some(node) => api::hosted(node, group).map(Hosted::Api),
+            None => self.groups().get(group).cloned(),
+        }
     }
 
     /// Returns all open groups.
     pub fn all(&self) -> Vec<(GroupName, Hosted)> {
-        let groups = self.groups();
-        let all = groups.iter();
-        all.map(|(name, hosted)| (name.clone(), hosted.clone()))
-            .collect()
+        let names = match self.api.get() {
+            Some(node) => node.manager().group_names(),
+            None => self.groups().keys().cloned().collect(),
+        };
+        let hosted = |name| self.get(&name).map(|hosted| (name, hosted));
+        names.into_iter().filter_map(hosted).collect()
     }
 
     fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupName, Hosted>> {
@@ -77,6 +85,17 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the node if it has started through the `quicraft` crate.
+    pub fn api(&self) -> Option<&quicraft::Node> {
+        self.opened.api.get()
+    }
+
+    /// Returns the cluster state that the node has applied.
+    pub fn cluster_state(&self) -> Arc<MetaState> {
+        let own = || self.storage.meta.meta().state();
+        self.api().map_or_else(own, quicraft::Node::cluster)
+    }
+
     /// Runs `work` as part of this node's application, so that a crash of the node aborts it.
     pub fn run<F>(&mut self, work: impl FnOnce(RaftManager) -> F)
     where

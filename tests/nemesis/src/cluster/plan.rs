@@ -114,6 +114,8 @@ pub struct Plan {
     pub grows: bool,
     /// Whether nodes are configured with [zones](zone_of).
     pub has_zones: bool,
+    /// Whether the nodes run through the `quicraft` crate, instead of using the manager directly.
+    pub uses_api: bool,
 }
 
 impl Plan {
@@ -138,6 +140,7 @@ impl Plan {
             log,
             grows: true,
             has_zones: false,
+            uses_api: false,
             protocol: Protocol::default(),
             managed: true,
             // Switch every 20 seeds, so that each kind of run occurs with and without host names.

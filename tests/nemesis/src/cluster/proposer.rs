@@ -3,16 +3,19 @@
 
 use std::sync::Arc;
 
+use quicraft::{Error, Shard};
 use quicraft_manager::{
     ClientSession, Group, GroupName, RemoteGroup, RequestError, RequestOptions,
 };
+use quicraft_transport::GroupId;
 use tokio::time::Instant;
 
+use super::api;
 use super::hosted::Hosted;
 use super::serving::ClientAccess;
 use crate::kv::{
-    Command as _, Encoding, InSession, KvCommand, KvMachine, KvResponse, KvTypes, PricedTypes,
-    Release, Request, SESSION_LIMITS, Version,
+    ApiRegisters, Command as _, Encoding, InSession, KvCommand, KvMachine, KvResponse, KvTypes,
+    PricedTypes, Release, Request, SESSION_LIMITS, Version,
 };
 
 /// Proposes commands to one group from one node.
@@ -29,6 +32,7 @@ pub struct Proposer {
 enum AnyRoute {
     One(Route<KvTypes>),
     Two(Route<PricedTypes>),
+    Api(Shard<ApiRegisters>),
 }
 
 #[derive(Debug, Clone)]
@@ -44,6 +48,7 @@ impl Proposer {
         let route = match hosted {
             Hosted::One(it) => AnyRoute::One(Route::Local(it.group.clone())),
             Hosted::Two(it) => AnyRoute::Two(Route::Local(it.group.clone())),
+            Hosted::Api(it) => AnyRoute::Api(it.shard.clone()),
         };
         let group = hosted.id();
         Self {
@@ -56,12 +61,16 @@ impl Proposer {
     /// Returns a proposer that needs no local replica, or `None` if the node does not know the
     /// group.
     pub fn remote(name: &GroupName, access: ClientAccess) -> Option<Self> {
-        let (id, route) = match access.version {
-            Version::One => {
+        let (id, route) = match (access.opened.api.get(), access.version) {
+            (Some(node), _) => {
+                let id = GroupId::new(node.cluster().groups.get(name)?.id);
+                (id, AnyRoute::Api(api::shard(node, name)?))
+            }
+            (None, Version::One) => {
                 let remote = access.manager.placed(name).ok()?;
                 (remote.far().id(), AnyRoute::One(Route::Remote(remote)))
             }
-            Version::Two => {
+            (None, Version::Two) => {
                 let remote = access.manager.placed(name).ok()?;
                 (remote.far().id(), AnyRoute::Two(Route::Remote(remote)))
             }
@@ -83,6 +92,7 @@ impl Proposer {
         let route = match self.route {
             AnyRoute::One(route) => AnyRoute::One(route.into_session(deadline).await?),
             AnyRoute::Two(route) => AnyRoute::Two(route.into_session(deadline).await?),
+            route @ AnyRoute::Api(_) => route,
         };
         Ok(Self { route, ..self })
     }
@@ -95,20 +105,26 @@ impl Proposer {
         )
     }
 
+    /// Returns whether a command is applied only once even if it is retried.
+    pub const fn is_exactly_once(&self) -> bool {
+        self.has_session() || matches!(self.route, AnyRoute::Api(_))
+    }
+
     /// Proposes a command.
     ///
     /// # Errors
     ///
-    /// See [`Group::propose`].
+    /// See [`Group::propose`] and [`Shard::propose`].
     pub async fn propose(
         &self,
         request: Request,
         encoding: Encoding,
         options: RequestOptions,
-    ) -> Result<KvResponse, RequestError> {
+    ) -> Result<KvResponse, Error> {
         match &self.route {
-            AnyRoute::One(route) => route.propose(request, encoding, options).await,
-            AnyRoute::Two(route) => route.propose(request, encoding, options).await,
+            AnyRoute::One(route) => Ok(route.propose(request, encoding, options).await?),
+            AnyRoute::Two(route) => Ok(route.propose(request, encoding, options).await?),
+            AnyRoute::Api(shard) => shard.propose(KvCommand::new(request, encoding)).await,
         }
     }
 }

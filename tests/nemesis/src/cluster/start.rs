@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::api;
 use super::credentials::store;
 use super::lifecycle::{Cluster, address_of};
 use super::node::{META, Node, Opened, Opener};
@@ -157,9 +158,12 @@ impl Cluster {
             });
         }
         let (managed, meta_disk) = (state.managed, node.meta_disk.clone());
-        let problems = Arc::clone(&self.problems);
+        let (problems, uses_api) = (Arc::clone(&self.problems), self.plan.uses_api);
         node.run(|manager| async move {
-            let begun = if managed {
+            let begun = if uses_api {
+                let started = api::start(manager, spec, &opener.storage).await;
+                started.map(|node| drop(opener.opened.api.set(node)))
+            } else if managed {
                 opener.begin(&manager, spec, meta_disk).await
             } else {
                 opener.begin_alone(&manager, spec).await

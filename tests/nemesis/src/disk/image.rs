@@ -40,6 +40,8 @@ pub enum FileDamage {
 pub struct Image {
     pub(super) files: Arc<Simulated>,
     pub(super) snapshots: Snapshots,
+    /// The snapshots of a node that runs through the `quicraft` crate.
+    pub(super) snapshot_files: Arc<Simulated>,
     pub(super) meta: MetaMachine,
     /// An earlier state of `meta`, which the application has flushed to its disk.
     pub(super) flushed_meta: MetaMachine,
@@ -54,6 +56,7 @@ impl Image {
         Self {
             files: Arc::new(self.files.crash(Crash::Process, 0)),
             snapshots: self.snapshots.clone(),
+            snapshot_files: Arc::new(self.snapshot_files.crash(Crash::Process, 0)),
             meta: self.meta.copy(),
             flushed_meta: self.flushed_meta.copy(),
             is_used: self.is_used,
@@ -74,6 +77,12 @@ impl Image {
         };
         let rewound = rewind.now_or_never();
         assert!(matches!(rewound, Some(Ok(()))), "{rewound:?}");
+    }
+
+    /// Returns whether a crash has interrupted a snapshot that was being written to a file.
+    pub fn has_partial_snapshot(&self) -> bool {
+        let names = self.snapshot_files.names().unwrap_or_default();
+        names.iter().any(|name| name.ends_with(".tmp"))
     }
 
     /// Damages the log files.

@@ -37,6 +37,8 @@ struct State {
     on: bool,
     /// The number of crash points left before the power fails.
     fails_after: Option<u32>,
+    /// Whether only changes to snapshot files count towards `fails_after`.
+    fails_in_snapshot: bool,
     /// A callback that runs at the moment the power fails.
     cut: Option<Box<dyn FnOnce() + Send>>,
     sync: SyncTime,
@@ -59,6 +61,7 @@ impl Power {
             state: Arc::new(Mutex::new(State {
                 on: true,
                 fails_after: None,
+                fails_in_snapshot: false,
                 cut: Some(Box::new(cut)),
                 sync,
                 stalled_until: None,
@@ -86,7 +89,14 @@ impl Power {
 
     /// Schedules a failure after `points` more crash points. With 0, it fails at the next one.
     pub fn fail_after(&self, points: u32) {
-        self.state().fails_after = Some(points);
+        let mut state = self.state();
+        (state.fails_after, state.fails_in_snapshot) = (Some(points), false);
+    }
+
+    /// Schedules a failure after `changes` more changes to snapshot files.
+    pub fn fail_in_snapshot(&self, changes: u32) {
+        let mut state = self.state();
+        (state.fails_after, state.fails_in_snapshot) = (Some(changes), true);
     }
 
     /// Cancels a scheduled failure.
@@ -106,12 +116,18 @@ impl Power {
 
     /// Passes a crash point between two steps of a write. The power may fail here.
     pub(super) fn tick(&self) -> io::Result<()> {
+        self.pass(false)
+    }
+
+    /// Passes a crash point, which precedes a change to a snapshot file if `is_snapshot` is set.
+    pub(super) fn pass(&self, is_snapshot: bool) -> io::Result<()> {
         let fails = {
             let mut state = self.state();
             if !state.on {
                 return Err(off());
             }
             match state.fails_after {
+                _ if state.fails_in_snapshot && !is_snapshot => false,
                 Some(0) => true,
                 Some(points) => {
                     state.fails_after = Some(points - 1);

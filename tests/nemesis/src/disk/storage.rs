@@ -10,6 +10,7 @@ use futures_util::FutureExt as _;
 use openraft::RaftTypeConfig;
 use quicraft_manager::log_store::simulation::{self, ManualWriter};
 use quicraft_manager::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
+use quicraft_manager::storage::{self, StorageError};
 use quicraft_tests::managed::MetaMachine;
 use quicraft_transport::GroupId;
 use rand::rngs::SmallRng;
@@ -48,6 +49,7 @@ pub struct Storage {
     files: Arc<Simulated>,
     supply: Supply,
     snapshots: Arc<Mutex<Snapshots>>,
+    snapshot_files: Arc<Simulated>,
     writer: Writer,
     task: Arc<AbortHandle>,
 }
@@ -80,8 +82,24 @@ impl Storage {
             files: image.files,
             supply,
             snapshots: Arc::new(Mutex::new(image.snapshots)),
+            snapshot_files: image.snapshot_files,
             writer,
             task: Arc::new(task.abort_handle()),
+        })
+    }
+
+    /// Returns the log store together with the real snapshot files, on the same power supply.
+    ///
+    /// # Errors
+    ///
+    /// If the power is off.
+    pub fn with_snapshot_files(&self) -> Result<storage::Storage, StorageError> {
+        let (files, power): (Arc<dyn Disk>, _) = (self.snapshot_files.clone(), self.power.clone());
+        let disk = Arc::new(Powered(files, Supply::for_snapshots(power.clone())));
+        storage::Storage::simulated(self.store.clone(), disk, move || {
+            let power = power.clone();
+            // If the power fails, the work that follows fails too.
+            async move { drop(power.sync().await) }.boxed()
         })
     }
 
@@ -157,6 +175,7 @@ impl Storage {
         Image {
             files: Arc::new(self.files.crash(crash, seed)),
             snapshots: lock(&self.snapshots).clone(),
+            snapshot_files: Arc::new(self.snapshot_files.crash(crash, seed)),
             meta: self.meta.copy(),
             flushed_meta: lock(&self.flushed_meta).copy(),
             is_used: true,

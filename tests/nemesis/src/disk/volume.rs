@@ -13,12 +13,23 @@ use super::{Disk, DiskFile};
 pub(super) struct Supply {
     power: Power,
     until_sync: Arc<AtomicBool>,
+    is_for_snapshots: bool,
 }
 
 impl Supply {
     pub(super) fn new(power: Power) -> Self {
-        let until_sync = Arc::default();
-        Self { power, until_sync }
+        Self {
+            power,
+            until_sync: Arc::default(),
+            is_for_snapshots: false,
+        }
+    }
+
+    pub(super) fn for_snapshots(power: Power) -> Self {
+        Self {
+            is_for_snapshots: true,
+            ..Self::new(power)
+        }
     }
 
     /// Lets writes reach the disk up to the next sync, although the power is off.
@@ -30,12 +41,12 @@ impl Supply {
         if self.until_sync.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.power.tick()
+        self.power.pass(self.is_for_snapshots)
     }
 
     fn sync(&self) -> io::Result<()> {
         self.until_sync.store(false, Ordering::Relaxed);
-        self.power.tick()
+        self.power.pass(self.is_for_snapshots)
     }
 }
 

@@ -12,7 +12,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, Snapsh
 
 use super::registers::{Content, Decoded, Registers, State};
 use super::release::{Command as _, EntryId, PayloadOf, Release};
-use super::response::{Applied, KvResponse, hashed};
+use super::response::{Applied, KvResponse};
 use crate::disk::GroupDisk;
 
 /// The state machine of one group on one node. Clones share the same state.
@@ -54,12 +54,7 @@ impl<C: Release> KvMachine<C> {
         match payload {
             EntryPayload::Normal(command) => {
                 let command = command.command();
-                let decoded = Decoded {
-                    request: command.request(),
-                    meaning: hashed(&command.meaning()),
-                    id: command.id(),
-                };
-                let took = self.registers.apply(id, Some(decoded));
+                let took = self.registers.apply(id, Some(Decoded::of(command)));
                 return took.map_or(KvResponse::Stale, |took| KvResponse::to(command, took));
             }
             EntryPayload::Blank => {}

@@ -8,16 +8,18 @@
 //! - [`KvMachine`]: the in-memory state machine, with its snapshot on disk. [`Registers`] holds its
 //!   data.
 
+mod api;
 mod command;
 mod machine;
 mod registers;
 mod release;
 mod response;
 
+pub use self::api::ApiRegisters;
 pub use self::command::{
     Change, Encoding, Full, InSession, KvCommand, Order, PricedOrder, Request,
 };
 pub use self::machine::KvMachine;
-pub use self::registers::{Promotion, Registers, SESSION_LIMITS, Step};
+pub use self::registers::{Content, Promotion, Registers, SESSION_LIMITS, Step};
 pub use self::release::{Command, EntryId, KvTypes, PricedTypes, Release, Version, payload_hash};
 pub use self::response::{Applied, KvResponse, hashed};

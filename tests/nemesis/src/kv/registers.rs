@@ -12,8 +12,9 @@ use quicraft_manager::{CommandId, SessionLimits, SessionTable};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 
-use super::command::{Change, Request};
+use super::command::{Change, Full, KvCommand, Request};
 use super::release::{EntryId, KvTypes};
+use super::response::hashed;
 
 /// The padding before a snapshot's content. It fills about fifty datagrams, so that faults can hit
 /// a transfer in flight.
@@ -39,6 +40,16 @@ pub(super) struct Decoded {
     pub(super) meaning: u64,
     /// The command's ID, if a client session proposed it.
     pub(super) id: Option<CommandId>,
+}
+
+impl Decoded {
+    pub(super) fn of<O: Full>(command: &KvCommand<O>) -> Self {
+        Self {
+            request: command.request(),
+            meaning: hashed(&command.meaning()),
+            id: command.id(),
+        }
+    }
 }
 
 /// The state after applying one entry. State machines that applied the same entries have the same
@@ -72,7 +83,7 @@ pub(super) struct State {
 
 /// The content of a snapshot.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Content {
+pub struct Content {
     registers: BTreeMap<u64, u64>,
     /// How often each operation has been executed.
     executions: BTreeMap<u64, u32>,
@@ -92,8 +103,23 @@ impl Default for Content {
 }
 
 impl Content {
+    /// Returns the value of a register.
+    pub fn value(&self, register: u64) -> Option<u64> {
+        self.registers.get(&register).copied()
+    }
+
+    /// Returns the digest of all applied commands, and all registers.
+    pub fn summary(&self) -> (u64, BTreeMap<u64, u64>) {
+        (self.digest, self.registers.clone())
+    }
+
+    /// Returns how often an operation has been executed.
+    pub fn executions(&self, operation: u64) -> u32 {
+        self.executions.get(&operation).copied().unwrap_or(0)
+    }
+
     /// Applies an entry. See [`Registers::apply`].
-    fn apply(&mut self, index: u64, command: Option<Decoded>) -> Option<bool> {
+    pub(super) fn apply(&mut self, index: u64, command: Option<Decoded>) -> Option<bool> {
         let took = command.and_then(|Decoded { request, id, .. }| {
             let mut execute = || {
                 *self.executions.entry(request.operation).or_default() += 1;
@@ -141,20 +167,15 @@ impl Registers {
         }
     }
 
-    /// Returns the current local value of a register.
-    pub fn value(&self, register: u64) -> Option<u64> {
-        self.state().content.registers.get(&register).copied()
+    /// Calls `read` with the current local data.
+    pub fn read<T>(&self, read: impl FnOnce(&Content) -> T) -> T {
+        read(&self.state().content)
     }
 
     /// Returns the last applied entry and the digest of all applied entries.
     pub fn applied(&self) -> (Option<EntryId>, u64) {
         let state = self.state();
         (state.last, state.content.digest)
-    }
-
-    /// Returns all registers.
-    pub fn all(&self) -> BTreeMap<u64, u64> {
-        self.state().content.registers.clone()
     }
 
     /// Returns the entries applied since the last call.
@@ -165,12 +186,6 @@ impl Registers {
     /// Returns the promotions applied since the last call.
     pub fn promotions(&self) -> Vec<Promotion> {
         std::mem::take(&mut self.state().promotions)
-    }
-
-    /// Returns how often an operation has been executed.
-    pub fn executions(&self, operation: u64) -> u32 {
-        let executions = self.state().content.executions.get(&operation).copied();
-        executions.unwrap_or(0)
     }
 
     /// Replaces the membership with the one in the entry at `index`.

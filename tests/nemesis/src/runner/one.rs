@@ -54,8 +54,9 @@ pub fn play(seed: u64, settings: Settings, faults: Option<&BTreeSet<usize>>) -> 
         // A running node finds a damaged entry only if it reads that entry from the disk.
         plan.log.cache_bytes = 2 << 10;
     }
-    // Two in five runs of every other kind use adaptive timing.
-    if spec.kind != Kind::Presets && (seed + seed / 20) % 5 < 2 {
+    // The `quicraft` crate always uses adaptive timing. So do two in five runs of most kinds.
+    plan.uses_api = spec.kind == Kind::Api;
+    if plan.uses_api || (spec.kind != Kind::Presets && (seed + seed / 20) % 5 < 2) {
         plan.preset = Preset::Adaptive;
     }
     plan.has_zones = spec.has_zones(seed);

@@ -121,10 +121,12 @@ impl Observer {
                 ));
             }
             for (name, hosted) in node.opened.all() {
-                for Promotion { node, added } in hosted.registers().promotions() {
+                let promotions = hosted.internals().map(|(it, _)| it.promotions());
+                for Promotion { node, added } in promotions.into_iter().flatten() {
                     let id = hosted.node(node);
                     let replica = cluster.node(id).and_then(|node| node.opened.get(&name));
-                    if replica.is_some_and(|it| it.disk().last_index() < Some(added)) {
+                    let disk = replica.as_ref().and_then(Hosted::internals);
+                    if disk.is_some_and(|(_, disk)| disk.last_index() < Some(added)) {
                         self.violate(format_args!(
                             "{name}: node {id} was promoted without entry {added}, which added it"
                         ));
@@ -200,10 +202,13 @@ impl Observer {
 
     fn node(&mut self, cluster: &Cluster, node: &Node) -> NodeView {
         let in_cluster = node.manager.formation().is_ok();
-        let mut groups: Vec<_> = in_cluster
-            .then(|| self.meta_group(node))
-            .into_iter()
-            .collect();
+        let meta = if cluster.plan().uses_api {
+            let group = node.manager.operations(&meta_name()).ok();
+            group.map(|group| view::status(node.id, &group.status()))
+        } else {
+            in_cluster.then(|| self.meta_group(node))
+        };
+        let mut groups: Vec<_> = meta.into_iter().collect();
         for (name, hosted) in node.opened.all() {
             self.compare(node.id, &name, &hosted);
             if let Some(error) = hosted
@@ -218,6 +223,7 @@ impl Observer {
             groups.push(match &hosted {
                 Hosted::One(hosted) => view::group(hosted),
                 Hosted::Two(hosted) => view::group(hosted),
+                Hosted::Api(hosted) => view::status(node.id, &hosted.group.status()),
             });
         }
         let links = node.transport.status();
@@ -255,7 +261,8 @@ impl Observer {
 
     /// Checks that every node applies the same entry at each index and reaches the same digest.
     fn compare(&mut self, node: u64, name: &GroupName, hosted: &Hosted) {
-        for step in hosted.registers().unseen() {
+        let steps = hosted.internals().map(|(registers, _)| registers.unseen());
+        for step in steps.into_iter().flatten() {
             let key = (hosted.id(), step.id.index);
             let now = (step.id, step.digest);
             let first = *self.applied.entry(key).or_insert(now);

@@ -125,8 +125,14 @@ impl Simulation {
             observer.violate(mismatched);
         }
         self.equal(&mut injector, &mut observer).await;
-        check_proposals(&injector.cluster, &proposals, &mut observer);
-        let repairs = std::mem::take(&mut injector.repairs.counts);
+        check_proposals(&injector.cluster, &proposals, &mut observer).await;
+        let mut repairs = std::mem::take(&mut injector.repairs.counts);
+        if self.plan.uses_api {
+            repairs.insert(
+                "snapshots interrupted",
+                injector.cluster.interrupted_snapshots,
+            );
+        }
         injector.cluster.close().await;
         drop(injector);
         check_no_tasks_remain(&mut observer).await;
@@ -220,7 +226,7 @@ impl Simulation {
         loop {
             sleep(CHECK_INTERVAL).await;
             observer.check(&injector.cluster);
-            let unequal = self.unequal(&injector.cluster);
+            let unequal = self.unequal(&injector.cluster).await;
             match unequal {
                 None => break,
                 Some(unequal) if Instant::now() >= deadline => {
@@ -234,7 +240,7 @@ impl Simulation {
     }
 
     /// Describes the first group that differs between nodes or should be gone, if any.
-    fn unequal(&self, cluster: &Cluster) -> Option<String> {
+    async fn unequal(&self, cluster: &Cluster) -> Option<String> {
         let permanent = self.plan.permanent_ids();
         for node in cluster.nodes() {
             let mut stored = node.storage.groups().into_iter();
@@ -251,8 +257,11 @@ impl Simulation {
                 let Some(hosted) = node.opened.get(group) else {
                     return Some(format!("{group} is not open on node {}", node.id));
                 };
-                let (applied, digest) = hosted.registers().applied();
-                let now = (applied, digest, hosted.registers().all());
+                let applied = hosted.internals().map(|(it, _)| it.applied().0);
+                let Some(content) = hosted.content().await else {
+                    return Some(format!("{group} cannot be read on node {}", node.id));
+                };
+                let now = (applied, content.summary());
                 match &first {
                     None => first = Some(now),
                     Some(first) if *first == now => {}
@@ -292,10 +301,14 @@ fn tick(injector: &mut Injector, observer: &mut Observer) {
 }
 
 /// Checks that each acknowledged command was executed, and that no refused command was.
-fn check_proposals(cluster: &Cluster, proposals: &Proposals, observer: &mut Observer) {
+async fn check_proposals(cluster: &Cluster, proposals: &Proposals, observer: &mut Observer) {
     // All nodes have the same state by now, or a violation has been reported.
-    for (_, hosted) in cluster.nodes().take(1).flat_map(|node| node.opened.all()) {
-        for contradiction in proposals.contradictions(hosted.id(), hosted.registers()) {
+    for (name, hosted) in cluster.nodes().take(1).flat_map(|node| node.opened.all()) {
+        let Some(content) = hosted.content().await else {
+            observer.violate(format_args!("{name} cannot be read"));
+            continue;
+        };
+        for contradiction in proposals.contradictions(hosted.id(), &content) {
             observer.violate(contradiction);
         }
     }

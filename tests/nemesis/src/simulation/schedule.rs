@@ -35,6 +35,8 @@ pub enum Step {
     Crash(u64, Tail),
     /// Cuts a node's power after this many more storage crash points.
     CrashAfter(u64, u32),
+    /// Cuts a node's power after this many more changes to its snapshot files.
+    CrashInSnapshot(u64, u32),
     /// Shuts a node down gracefully.
     Stop(u64),
     /// Starts a node unless it is running.

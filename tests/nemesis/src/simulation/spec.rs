@@ -35,6 +35,8 @@ pub enum Kind {
     Presets,
     /// Nodes are upgraded to a release with a new command, and nodes with the old release join.
     Commands,
+    /// Nodes run through the `quicraft` crate, and lose power while they write snapshots.
+    Api,
 }
 
 impl Kind {
@@ -50,6 +52,7 @@ impl Kind {
             10 => Self::Presets,
             15 => Self::Takeovers,
             17 => Self::Commands,
+            18 => Self::Api,
             19 => Self::Rollbacks,
             _ => Self::Whole,
         }
@@ -100,7 +103,7 @@ impl Kind {
 }
 
 /// The command-line name of each kind.
-const NAMES: [(&str, Kind); 11] = [
+const NAMES: [(&str, Kind); 12] = [
     ("whole", Kind::Whole),
     ("moves", Kind::Moves),
     ("restarts", Kind::Restarts),
@@ -112,6 +115,7 @@ const NAMES: [(&str, Kind); 11] = [
     ("restores", Kind::Restores),
     ("presets", Kind::Presets),
     ("commands", Kind::Commands),
+    ("api", Kind::Api),
 ];
 
 impl FromStr for Kind {
@@ -151,6 +155,7 @@ impl SimulationSpec {
     pub const fn of(kind: Kind) -> Self {
         let (nodes, groups, seconds) = match kind {
             Kind::Whole => (5, 8, 60),
+            Kind::Api => (3, 2, 20),
             // With three nodes, a single voter can decide the quorum.
             _ => (3, 4, 30),
         };
@@ -170,7 +175,7 @@ impl SimulationSpec {
     /// Returns whether the nodes of the run for `seed` have zones.
     pub const fn has_zones(&self, seed: u64) -> bool {
         let is_possible = match self.kind {
-            Kind::Whole | Kind::Moves => true,
+            Kind::Whole | Kind::Moves | Kind::Api => true,
             // A fourth node would become a standby, and a group could shrink to two voters.
             Kind::Losses | Kind::Restores => self.nodes == 3,
             _ => false,

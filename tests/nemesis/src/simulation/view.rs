@@ -6,6 +6,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::VoteOf;
 use quicraft_checker::cluster::{EntryView, GroupView, LogId, LogView, Vote};
+use quicraft_manager::GroupStatus;
 use quicraft_transport::openraft_010::NodeIds;
 
 use crate::cluster::HostedIn;
@@ -35,6 +36,22 @@ pub(super) fn group<C: Release>(hosted: &HostedIn<C>) -> GroupView {
     view.committed = reported.max(saved).max(view.snapshot);
     by_certificate(&mut view, &hosted.ids);
     view
+}
+
+/// Returns the checker's view of a group on the node `me`, when only its status is known.
+pub(super) fn status(me: u64, status: &GroupStatus) -> GroupView {
+    let term = status.term.parse();
+    let term = term.unwrap_or_else(|error| panic!("term {:?}: {error}", status.term));
+    GroupView {
+        group: status.id.get(),
+        // A replica that is deleted and opened again starts over at term 0. Only the storage could
+        // tell that from a lost term, so every term counts as a disk of its own.
+        disk: term,
+        term,
+        leads: status.leader == Some(me),
+        voters: status.voters.iter().copied().collect(),
+        ..GroupView::default()
+    }
 }
 
 /// Replaces openraft's node IDs with those in the certificates, which the checker uses.

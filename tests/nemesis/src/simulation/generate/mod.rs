@@ -67,7 +67,7 @@ impl Schedule {
         match spec.kind {
             Kind::Takeovers => {}
             _ if generator.is_taken_over => generator.take_over_all(),
-            Kind::Losses | Kind::Restores => {}
+            Kind::Losses | Kind::Restores | Kind::Api => {}
             _ => generator.growth(),
         }
         if spec.has_zones(seed) {
@@ -205,6 +205,19 @@ impl Generator {
                 6 => self.stop_and_start(),
                 _ => self.impairment(),
             },
+            Kind::Api => match self.rng.random_range(0..16) {
+                0..=4 => self.crash_in_snapshot(),
+                5 | 6 => self.stop_and_start(),
+                7 => self.power_cut(),
+                8 => self.restart_of_a_leader(),
+                9 => self.partition(),
+                10 => self.impairment(),
+                11 => self.disk(),
+                12 => self.members(),
+                13 => self.leave_and_return(),
+                14 => self.pause(),
+                _ => self.leaders(),
+            },
             Kind::Commands => match self.rng.random_range(0..8) {
                 0..=3 => self.upgrade_for_good(),
                 4 if self.now > Duration::from_secs(8) => self.add_node(),
@@ -276,6 +289,7 @@ mod tests {
             Step::Pause(1),
             Step::Crash(1, Tail::Kept),
             Step::CrashAfter(1, 0),
+            Step::CrashInSnapshot(1, 0),
             Step::Stop(1),
             Step::SlowDisk(1, 1),
             Step::Stall(1, 1),

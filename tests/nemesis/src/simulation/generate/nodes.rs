@@ -29,6 +29,25 @@ impl Generator {
         }
     }
 
+    /// Cuts a node's power at one of the steps of building or receiving a snapshot. A node that has
+    /// just been down usually receives one.
+    pub(super) fn crash_in_snapshot(&mut self) {
+        let (node, group) = (self.node(), self.rng.random_range(0..self.groups));
+        let (down, lasts) = (self.milliseconds(0, 3_000), self.milliseconds(500, 2_000));
+        if !self.take_run(node, down + lasts) {
+            return;
+        }
+        if self.rng.random() {
+            self.both(down, Step::Crash(node, Tail::Kept), Step::Start(node));
+        }
+        let changes = self.rng.random_range(0..16);
+        self.step(down, Step::CrashInSnapshot(node, changes));
+        self.step(down + lasts / 2, Step::Snapshot(group, node));
+        // The node may not have crashed by then. Crash it, so that the fault always ends.
+        self.step(down + lasts, Step::Crash(node, Tail::Torn));
+        self.step(down + lasts, Step::Start(node));
+    }
+
     pub(super) fn pause(&mut self) {
         let (node, lasts) = (self.node(), self.milliseconds(50, 6_000));
         if self.take_run(node, lasts) {

@@ -16,7 +16,7 @@ impl Injector {
     /// Returns a node that considers itself the leader of `group`, if any.
     pub(super) fn leader(&self, group: u32) -> Option<u64> {
         let name = self.groups.get(group as usize)?;
-        let leads = |node: &&Node| node.opened.get(name).is_some_and(|it| it.leads());
+        let leads = |node: &&Node| node.opened.get(name).is_some_and(|it| it.leads(node.id));
         self.cluster.nodes().find(leads).map(|node| node.id)
     }
 

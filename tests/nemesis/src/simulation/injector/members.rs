@@ -121,7 +121,7 @@ impl Injector {
     pub(in crate::simulation) fn settle(&mut self) -> bool {
         let busy = self.cluster.is_busy();
         let has_scratch = |node: &&Node| {
-            let state = node.storage.meta.meta().state();
+            let state = node.cluster_state();
             self.members.contains(&node.id) && state.groups.contains_key(&scratch_group())
         };
         let with_scratch = self.cluster.nodes().filter(has_scratch);
@@ -137,7 +137,7 @@ impl Injector {
             .cluster
             .nodes()
             .find(|node| self.members.contains(&node.id));
-        let Some(state) = state.map(|node| node.storage.meta.meta().state()) else {
+        let Some(state) = state.map(|node| node.cluster_state()) else {
             return false;
         };
         if state.zones.as_ref().is_some_and(|it| it.policy.spread) {
@@ -205,7 +205,7 @@ impl Injector {
         let votes = |name| {
             let mut members = members.clone();
             members.all(|it| {
-                let state = it.storage.meta.meta().state();
+                let state = it.cluster_state();
                 let noted = state.groups.get(name).and_then(|group| group.role(node));
                 let hosted = it.opened.get(name);
                 noted == Some(GroupRole::Voter)

@@ -87,13 +87,9 @@ impl Injector {
                 self.paused.remove(&node);
             }
             Step::Crash(node, tail) => self.cluster.crash(node, tail),
-            Step::CrashAfter(node, points) => {
-                if let Some(node) = self.cluster.node(node) {
-                    node.storage.power.fail_after(points);
-                }
-            }
             Step::Stop(node) => self.cluster.stop(node, STOP).await,
             Step::Start(node) => self.start(node),
+            Step::CrashAfter(..) | Step::CrashInSnapshot(..) => self.disk(step),
             Step::SlowDisk(..) | Step::HealthyDisk(_) | Step::Stall(..) => self.disk(step),
             Step::Skew(node, seconds) => self.cluster.skew(node, seconds),
             Step::Renew(node) => self.cluster.renew(node, None),
@@ -216,6 +212,10 @@ impl Injector {
                 let max = Duration::from_millis(u64::from(milliseconds));
                 power.set_sync(SyncTime { min: max / 4, max });
             }),
+            Step::CrashAfter(node, points) => (node, &move |power| power.fail_after(points)),
+            Step::CrashInSnapshot(node, changes) => {
+                (node, &move |power| power.fail_in_snapshot(changes))
+            }
             Step::HealthyDisk(node) => (node, &|power| power.set_sync(SyncTime::HEALTHY)),
             Step::Stall(node, milliseconds) => (node, &move |power| {
                 let until = Instant::now() + Duration::from_millis(u64::from(milliseconds));

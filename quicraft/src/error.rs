@@ -1,0 +1,295 @@
+//! The crate's error type, which classifies the errors of all lower levels.
+
+use std::error::Error as StdError;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io, iter};
+
+use quicraft_identity::CredentialError;
+use quicraft_manager::backup::BackupError;
+use quicraft_manager::health::LowDiskSpace;
+use quicraft_manager::recovery::RecoveryError;
+use quicraft_manager::{ClusterError, GroupName, InvalidConfig, NewFamilyError, RequestError};
+use quicraft_storage::StorageError;
+use quicraft_transport::openraft_010::CodecError;
+use quicraft_transport::{IncarnationError, StartError};
+
+/// The category of an [`Error`], which tells the caller what to do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// **The command may or may not have been applied**, and may still be applied later. If you
+    /// propose it again, it may be applied twice.
+    ///
+    /// After every other kind of error, a command has not been applied and never will be.
+    OutcomeUnknown,
+    /// The request cannot be served now, for example because a majority of the nodes is down or a
+    /// disk is full. It is safe to try again.
+    Unavailable,
+    /// The request is invalid or was refused. Repeating it will not help.
+    Rejected,
+    /// The node's settings or certificates are invalid, or do not match its data or its cluster.
+    Config,
+    /// A file cannot be read or written, or is damaged.
+    Storage,
+    /// A shard has stopped on this node, for example because its state machine panicked.
+    ShardFailed,
+    /// This node has been shut down, or is no longer part of its cluster.
+    Stopped,
+}
+
+/// An error from a node or a shard.
+///
+/// `Display` shows the error itself. `Debug` and the alternate format `{:#}` also show its sources.
+#[derive(Clone)]
+pub struct Error {
+    kind: ErrorKind,
+    inner: Arc<dyn StdError + Send + Sync>,
+}
+
+impl Error {
+    pub(crate) fn new(kind: ErrorKind, inner: impl StdError + Send + Sync + 'static) -> Self {
+        let inner = Arc::new(inner);
+        Self { kind, inner }
+    }
+
+    /// Returns the category of the error.
+    pub const fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// Returns whether the command may have been applied despite the error.
+    pub fn is_outcome_unknown(&self) -> bool {
+        self.kind == ErrorKind::OutcomeUnknown
+    }
+
+    /// Returns whether the request may succeed later, and repeating it cannot apply it twice.
+    pub fn is_retryable(&self) -> bool {
+        self.kind == ErrorKind::Unavailable
+    }
+
+    /// Returns the error of the lower level, such as a [`RequestError`], if it has the type `E`.
+    pub fn downcast_ref<E: StdError + 'static>(&self) -> Option<&E> {
+        self.inner.downcast_ref()
+    }
+
+    /// Returns a function that wraps an I/O error with the operation and the path.
+    pub(crate) fn io(
+        action: &'static str,
+        path: impl Into<PathBuf>,
+    ) -> impl FnOnce(io::Error) -> Self {
+        let path = path.into();
+        move |source| {
+            Self::from(Problem::Io {
+                action,
+                path,
+                source,
+            })
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.inner)?;
+        let first = self.source().filter(|_| f.alternate());
+        let mut sources = iter::successors(first, |&source| source.source());
+        sources.try_for_each(|source| write!(f, ": {source}"))
+    }
+}
+
+/// A `main` function that returns an error prints it with `Debug`, so this format is for people.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self:#} ({:?})", self.kind)
+    }
+}
+
+impl StdError for Error {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.inner.source()
+    }
+}
+
+/// The errors that originate in this crate.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Problem {
+    #[error("the node has no certificate; call credentials() on its builder")]
+    NoCredentials,
+    #[error(
+        "{} must contain exactly one node certificate, named node-N.crt or tls.crt, but it has \
+         {found:?}; create one with `quicraft-certs node issue`, or use credential_files()",
+        directory.display()
+    )]
+    NoCertificate {
+        directory: PathBuf,
+        found: Vec<String>,
+    },
+    #[error("the certificate is for node {node}, which is not in the list passed to members()")]
+    NotListed { node: u64 },
+    #[error("cannot bind {address} (UDP); stop the program that uses it, or use another address")]
+    Bind {
+        address: SocketAddr,
+        source: io::Error,
+    },
+    #[error(
+        "{} belongs to {owner}, but the certificate is for {own}; use another data directory or \
+         certificate",
+        directory.display()
+    )]
+    OtherNode {
+        directory: PathBuf,
+        owner: String,
+        own: String,
+    },
+    #[error("the name {name:?} is already in use; give each set of shards its own name")]
+    NameTaken { name: String },
+    #[error("this node has no shards named {name:?}; declare them with shards() on its builder")]
+    Undeclared { name: String },
+    #[error("the shards {name:?} hold a {declared}, not a {requested}")]
+    OtherType {
+        name: String,
+        declared: &'static str,
+        requested: &'static str,
+    },
+    #[error(
+        "the cluster has {actual} shards named {name:?}, but this node declares {declared}; the \
+         number cannot change, because keys would move to other shards"
+    )]
+    OtherCount {
+        name: String,
+        declared: u32,
+        actual: u32,
+    },
+    #[error("shard {shard} is not available after {waited:?}, because {reason}")]
+    NotOpen {
+        shard: GroupName,
+        waited: Duration,
+        reason: &'static str,
+    },
+    #[error("shard {shard} has stopped on this node")]
+    ShardFailed {
+        shard: GroupName,
+        source: StorageError,
+    },
+    #[error("shard {shard}: the command cannot be encoded")]
+    Unencodable {
+        shard: GroupName,
+        source: CodecError,
+    },
+    #[error("shard {shard} applied the command, but its response cannot be returned: {reason}")]
+    NoResponse { shard: GroupName, reason: String },
+    #[error("shard {shard} has forgotten this node's session, and may have applied the command")]
+    SessionExpired { shard: GroupName },
+    #[error("node {node} has been shut down")]
+    Stopped { node: u64 },
+    #[error("the recovery was not confirmed, so nothing was changed")]
+    NotConfirmed,
+    #[error("cannot {action} {}", path.display())]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+}
+
+impl From<Problem> for Error {
+    fn from(problem: Problem) -> Self {
+        let kind = match problem {
+            Problem::NoCredentials
+            | Problem::NoCertificate { .. }
+            | Problem::NotListed { .. }
+            | Problem::Bind { .. }
+            | Problem::OtherNode { .. }
+            | Problem::NameTaken { .. }
+            | Problem::Undeclared { .. }
+            | Problem::OtherType { .. }
+            | Problem::OtherCount { .. } => ErrorKind::Config,
+            Problem::NotOpen { .. } => ErrorKind::Unavailable,
+            Problem::ShardFailed { .. } => ErrorKind::ShardFailed,
+            Problem::Unencodable { .. } | Problem::NotConfirmed => ErrorKind::Rejected,
+            Problem::NoResponse { .. } | Problem::SessionExpired { .. } => {
+                ErrorKind::OutcomeUnknown
+            }
+            Problem::Stopped { .. } => ErrorKind::Stopped,
+            Problem::Io { .. } => ErrorKind::Storage,
+        };
+        Self::new(kind, problem)
+    }
+}
+
+impl From<RequestError> for Error {
+    fn from(error: RequestError) -> Self {
+        let kind = match error {
+            _ if error.is_unknown() => ErrorKind::OutcomeUnknown,
+            RequestError::TooLarge { .. } | RequestError::Unsendable { .. } => ErrorKind::Rejected,
+            // A replica that has stopped may be reopened, or may have moved to another node.
+            _ => ErrorKind::Unavailable,
+        };
+        Self::new(kind, error)
+    }
+}
+
+impl From<ClusterError> for Error {
+    fn from(error: ClusterError) -> Self {
+        let kind = match error {
+            _ if error.is_retryable() => ErrorKind::Unavailable,
+            ClusterError::Refused(_) | ClusterError::UpgradeNeeded { .. } => ErrorKind::Rejected,
+            ClusterError::NotStarted | ClusterError::ShuttingDown | ClusterError::Gone { .. } => {
+                ErrorKind::Stopped
+            }
+            ClusterError::LostIdentity { .. }
+            | ClusterError::MetaGroup(_)
+            | ClusterError::Uid(_)
+            | ClusterError::GroupNotes(_)
+            | ClusterError::RecoveryUnfinished { .. } => ErrorKind::Storage,
+            _ => ErrorKind::Config,
+        };
+        Self::new(kind, error)
+    }
+}
+
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Self {
+        let kind = match error {
+            BackupError::Cluster(_) | BackupError::Group { .. } => ErrorKind::Unavailable,
+            _ => ErrorKind::Storage,
+        };
+        Self::new(kind, error)
+    }
+}
+
+impl From<RecoveryError> for Error {
+    fn from(error: RecoveryError) -> Self {
+        let kind = match error {
+            RecoveryError::Group { .. }
+            | RecoveryError::Backup(_)
+            | RecoveryError::Incarnation(_) => ErrorKind::Storage,
+            _ => ErrorKind::Rejected,
+        };
+        Self::new(kind, error)
+    }
+}
+
+/// Implements `From` for errors that always have the same kind.
+macro_rules! classify {
+    ($($error:ty => $kind:ident,)*) => {$(
+        impl From<$error> for Error {
+            fn from(error: $error) -> Self {
+                Self::new(ErrorKind::$kind, error)
+            }
+        }
+    )*};
+}
+
+classify! {
+    CredentialError => Config,
+    InvalidConfig => Config,
+    NewFamilyError => Config,
+    StartError => Config,
+    IncarnationError => Storage,
+    StorageError => Storage,
+    LowDiskSpace => Unavailable,
+}

@@ -1,0 +1,82 @@
+//! Durable replicated state machines on Raft, with QUIC and mutual TLS.
+//!
+//! Implement [`StateMachine`] for your state, and start a [`Node`] on each machine. Any node can
+//! then propose commands and read the state.
+//!
+//! ```no_run
+//! use std::collections::BTreeMap;
+//!
+//! use quicraft::{Node, StateMachine};
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Default, Serialize, Deserialize)]
+//! struct Counters(BTreeMap<String, u64>);
+//!
+//! impl StateMachine for Counters {
+//!     type Command = String;
+//!     type Response = u64;
+//!
+//!     fn apply(&mut self, name: String) -> u64 {
+//!         let count = self.0.entry(name).or_default();
+//!         *count += 1;
+//!         *count
+//!     }
+//! }
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), quicraft::Error> {
+//! let node = Node::builder("data")
+//!     .credentials("certs")
+//!     .members([(1, "a:7001"), (2, "b:7001"), (3, "c:7001")])
+//!     .shards::<Counters>("counters", 100)
+//!     .start()
+//!     .await?;
+//!
+//! let shard = node.shards::<Counters>("counters")?.for_key("home");
+//! shard.propose("home".to_owned()).await?;
+//! let count = shard.read(|state| state.0["home"]).await?;
+//! # node.shutdown().await
+//! # }
+//! ```
+//!
+//! # Guarantees
+//!
+//! - A command is acknowledged once it is on the disks of a majority of the nodes.
+//! - [`Shard::propose`] retries across failovers, and the command is still applied only once.
+//! - Reads are linearizable: they reflect every command that was acknowledged before they began.
+//! - Each shard is a separate Raft group. There are no transactions across shards.
+//! - Nodes authenticate each other with certificates, which are reloaded when their files change.
+//! - Timeouts adapt to the network, and idle shards use almost no CPU time.
+//!
+//! # Overview
+//!
+//! | API | Purpose |
+//! | --- | --- |
+//! | [`StateMachine`] | A state that fits in memory. |
+//! | [`StreamingStateMachine`] | A state that is too large for memory. |
+//! | [`NodeBuilder`] | Configure and start a node. Restore or recover a stopped one. |
+//! | [`Shards`], [`Shard`] | Map keys to shards, propose commands and read. |
+//! | [`Node`] | Check health, add and remove nodes, set zones and take backups. |
+//! | [`Error`], [`ErrorKind`] | Find out whether a failed command may have been applied. |
+//! | [`Node::manager`], [`Node::transport`] | Use the lower levels directly. |
+//!
+//! # Features
+//!
+//! - `testing`: enables the `testing` module, which runs a cluster inside a test.
+
+mod error;
+mod node;
+mod shard;
+mod state_machine;
+#[cfg(feature = "testing")]
+pub mod testing;
+
+pub use error::{Error, ErrorKind};
+#[doc(hidden)]
+pub use node::Simulation;
+pub use node::{Node, NodeBuilder};
+pub use shard::{Shard, Shards};
+pub use state_machine::{StateMachine, StreamingStateMachine};
+pub use {
+    quicraft_identity as certs, quicraft_manager as manager, quicraft_transport as transport,
+};

@@ -1,0 +1,210 @@
+//! Backs up a running cluster, and restores, exports or recovers a stopped node.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use quicraft_manager::ClusterSpec;
+use quicraft_manager::backup::{BackupFile, BackupSummary};
+use quicraft_manager::recovery::{Recovery, RecoveryReport, StoppedGroup, StoppedNode};
+use quicraft_storage::Storage;
+use tokio::fs::{self, File};
+
+use super::start::Checked;
+use super::{Node, NodeBuilder};
+use crate::Error;
+use crate::error::Problem;
+use crate::shard::Types;
+
+/// How long one shard may take to build its snapshot for a backup.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+
+impl Node {
+    /// Writes a backup of the whole cluster to the file `path`, while the cluster keeps serving
+    /// requests. An existing file is replaced only once the backup is complete and synced.
+    ///
+    /// The backup contains every command that was acknowledged before this call. Different shards
+    /// are captured at different times. The file is not encrypted. [`NodeBuilder::restore`] restores
+    /// it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a shard has no leader, or if the file cannot be written.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, `path` holds either its old contents or the complete backup.
+    pub async fn backup(&self, path: impl AsRef<Path>) -> Result<BackupSummary, Error> {
+        let mut output = Output::create(path.as_ref()).await?;
+        let manager = self.manager();
+        let summary = manager.backup(&mut output.file, SNAPSHOT_TIMEOUT, |_| {});
+        let summary = summary.await?;
+        output.finish().await?;
+        Ok(summary)
+    }
+}
+
+/// These methods work on the data directory of a node that is not running. If one of them is
+/// cancelled or interrupted by a crash, call it again with the same arguments.
+impl NodeBuilder {
+    /// Restores a [backup](Node::backup) into this node's empty data directory, as a new cluster.
+    ///
+    /// Afterwards, start this node, and start the other [members](Self::members) with empty data
+    /// directories. The old cluster and the new one refuse each other's connections.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the directory already has data, or if the backup is damaged or belongs to
+    /// a cluster with another name.
+    pub async fn restore(&self, backup: impl AsRef<Path>) -> Result<(), Error> {
+        let file = BackupFile::open(backup.as_ref(), |_, _| Ok(())).await?;
+        let stopped = self.open_stopped().await?;
+        let restored = async {
+            let restore = Recovery::restore(stopped.cluster, file, &stopped.cluster_name)?;
+            restore.plan(stopped.node).await?.run(|_| {}).await
+        };
+        close(&stopped.storage, restored.await.map(drop)).await
+    }
+
+    /// Writes this node's data to the file `path`, for a [recovery](Self::recover) on another node.
+    /// The node's data is not changed.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the node is running or has no data, or if the file cannot be written.
+    pub async fn export(&self, path: impl AsRef<Path>) -> Result<(), Error> {
+        let mut output = Output::create(path.as_ref()).await?;
+        let stopped = self.open_stopped().await?;
+        let exported = stopped.node.export(&stopped.cluster_name, &mut output.file);
+        close(&stopped.storage, exported.await).await?;
+        output.finish().await
+    }
+
+    /// Turns this node into a new cluster, after the majority of the old cluster has been lost for
+    /// good. Each shard continues from the most recent copy on this node or in `exports`, which are
+    /// the [exports](Self::export) of any other survivors.
+    ///
+    /// **Acknowledged commands may be lost.** `confirm` receives a report of what may be lost, and
+    /// nothing is changed unless it returns `true`. Afterwards, start this node and
+    /// [add](Node::add_node) new ones.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the recovery is not confirmed, if the node is running or has no data, or
+    /// if an export is damaged or belongs to another cluster.
+    pub async fn recover(
+        &self,
+        exports: &[PathBuf],
+        confirm: impl FnOnce(&RecoveryReport) -> bool,
+    ) -> Result<(), Error> {
+        let mut files = Vec::new();
+        for path in exports {
+            files.push(BackupFile::open(path, |_, _| Ok(())).await?);
+        }
+        let stopped = self.open_stopped().await?;
+        let recovered = async {
+            let recovery = Recovery::from_survivors(stopped.cluster, files)?;
+            let plan = recovery.plan(stopped.node).await?;
+            if !confirm(plan.report()) {
+                return Err(Error::from(Problem::NotConfirmed));
+            }
+            Ok(plan.run(|_| {}).await.map(drop)?)
+        };
+        close(&stopped.storage, recovered.await).await
+    }
+
+    fn open_stopped(&self) -> BoxFuture<'_, Result<Stopped, Error>> {
+        async move {
+            let checked = self.check().await?;
+            let storage = self.open_storage(&checked).await?;
+            match self.load_stopped(checked, storage.clone()).await {
+                Ok(stopped) => Ok(stopped),
+                Err(error) => close(&storage, Err(error)).await,
+            }
+        }
+        .boxed()
+    }
+
+    async fn load_stopped(&self, checked: Checked, storage: Storage) -> Result<Stopped, Error> {
+        let (host, group) = self.host(checked.families, storage.clone()).await?;
+        let (meta, directory) = (host.meta.clone(), self.directory.incarnation());
+        let open = move |name, id| {
+            let host = Arc::clone(&host);
+            async move {
+                let (spec, _) = host.load(&name, id).await?;
+                Ok(StoppedGroup::new::<Types, _, _, _>(spec))
+            }
+        };
+        Ok(Stopped {
+            node: StoppedNode::open(checked.cluster.me, &directory, meta, group, open).await?,
+            storage,
+            cluster: checked.cluster,
+            cluster_name: checked.credentials.identity().cluster().to_string(),
+        })
+    }
+}
+
+struct Stopped {
+    node: StoppedNode,
+    storage: Storage,
+    cluster: ClusterSpec,
+    cluster_name: String,
+}
+
+/// Closes `storage`, and returns `result` unless only the closing has failed.
+async fn close<T>(storage: &Storage, result: Result<T, impl Into<Error>>) -> Result<T, Error> {
+    let result = result.map_err(Into::into);
+    let closed = storage.close().await;
+    let value = result?;
+    closed?;
+    Ok(value)
+}
+
+/// A file that gets its name only when it is complete. Dropping it removes the partial file.
+struct Output {
+    file: File,
+    path: PathBuf,
+    partial: PathBuf,
+}
+
+impl Output {
+    async fn create(path: &Path) -> Result<Self, Error> {
+        let mut partial = path.as_os_str().to_owned();
+        let random: u32 = quicraft_transport::chance::random();
+        partial.push(format!(".{random:08x}.partial"));
+        let mut options = File::options();
+        // The file holds all of the application's data.
+        #[cfg(unix)]
+        options.mode(0o600);
+        let file = options.write(true).create_new(true).open(&partial).await;
+        Ok(Self {
+            file: file.map_err(Error::io("create", path))?,
+            path: path.to_owned(),
+            partial: partial.into(),
+        })
+    }
+
+    async fn finish(self) -> Result<(), Error> {
+        let finished = async {
+            self.file.sync_all().await?;
+            fs::rename(&self.partial, &self.path).await?;
+            // A directory can be synced only on systems that can open it as a file.
+            if cfg!(unix) {
+                let parent = self.path.parent().filter(|it| !it.as_os_str().is_empty());
+                let parent = File::open(parent.unwrap_or_else(|| Path::new("."))).await?;
+                parent.sync_all().await?;
+            }
+            Ok(())
+        };
+        finished.await.map_err(Error::io("write", &self.path))
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        // After a successful rename, there is nothing to remove.
+        drop(std::fs::remove_file(&self.partial));
+    }
+}

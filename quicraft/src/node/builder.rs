@@ -1,0 +1,157 @@
+//! The settings of a node.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quicraft_identity::{CredentialFiles, CredentialStore};
+use quicraft_manager::zones::Zone;
+use quicraft_manager::{NodeRecord, RaftManagerConfig, SessionLimits, raft_config};
+use quicraft_transport::TransportConfig;
+use quicraft_transport::openraft_010::RaftTiming;
+
+use super::credentials::CredentialSource;
+use super::directory::DataDirectory;
+use crate::StreamingStateMachine;
+use crate::shard::{Declaration, Settings};
+
+/// Each process opens one session with each shard that it writes to. A shard remembers 256 of them.
+/// The window is far above the limit on requests in flight, so that one slow request does not hold
+/// up the others.
+const SESSIONS: SessionLimits = SessionLimits::new(256, 1 << 16);
+
+/// Configures a node, from [`Node::builder`](crate::Node::builder). Use the same settings at every
+/// start.
+///
+/// A node needs [credentials](Self::credentials), [members](Self::members) and
+/// [shards](Self::shards). The other settings have defaults that suit any network.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct NodeBuilder {
+    pub(super) directory: DataDirectory,
+    pub(super) credentials: Option<CredentialSource>,
+    pub(super) members: Vec<NodeRecord>,
+    pub(super) shards: Vec<Declaration>,
+    pub(super) bind: Option<SocketAddr>,
+    pub(super) zone: Option<Zone>,
+    pub(super) release: u64,
+    pub(super) settings: Settings,
+    pub(super) raft: openraft::Config,
+    pub(super) manager: RaftManagerConfig,
+    pub(super) transport: TransportConfig,
+}
+
+impl NodeBuilder {
+    pub(super) fn new(directory: PathBuf) -> Self {
+        let raft = openraft::Config {
+            // Ten seconds outlast a route change between data centres.
+            install_snapshot_timeout: 10_000,
+            // openraft's latency statistics are not used, and would grow to 144 KiB per shard.
+            log_stage_capacity: Some(1),
+            ..raft_config::datacenter()
+        };
+        Self {
+            directory: DataDirectory(directory),
+            credentials: None,
+            members: Vec::new(),
+            shards: Vec::new(),
+            bind: None,
+            zone: None,
+            release: 0,
+            settings: Settings {
+                sessions: SESSIONS,
+                snapshot_after_bytes: 1 << 20,
+            },
+            manager: RaftManagerConfig::adaptive(),
+            transport: TransportConfig::default().with_timing(RaftTiming::derive(&raft)),
+            raft,
+        }
+    }
+
+    /// Loads the node's certificate from a directory that `quicraft-certs node issue` has written.
+    /// The certificate determines the node's ID and the cluster's name.
+    ///
+    /// The directory must contain `ca.crt`, and either `node-N.crt` and `node-N.key` or `tls.crt`
+    /// and `tls.key`. Revocations are checked if it also contains `crl.pem` when the node starts.
+    /// The files are reloaded whenever they change.
+    pub fn credentials(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.credentials = Some(CredentialSource::Directory(directory.into()));
+        self
+    }
+
+    /// Loads the node's certificate from files with any names, and reloads them when they change.
+    pub fn credential_files(mut self, files: CredentialFiles) -> Self {
+        self.credentials = Some(CredentialSource::Files(files));
+        self
+    }
+
+    /// Uses credentials that the application loads and renews itself.
+    pub fn credential_store(mut self, store: Arc<CredentialStore>) -> Self {
+        self.credentials = Some(CredentialSource::Store(store));
+        self
+    }
+
+    /// Sets the ID and the `host:port` address of each member, including this node.
+    ///
+    /// All nodes of a new cluster need the same list, and the cluster forms once all of them have
+    /// started. From then on the cluster keeps track of its members itself. A node that joins later
+    /// lists itself and the existing members, and waits for [`add_node`](crate::Node::add_node).
+    pub fn members<A: ToString>(mut self, members: impl IntoIterator<Item = (u64, A)>) -> Self {
+        let record = |(id, address): (u64, A)| NodeRecord::new(id, [address.to_string()]);
+        self.members = members.into_iter().map(record).collect();
+        self
+    }
+
+    /// Declares `count` shards that each hold a state of the type `S`. Every node has a replica of
+    /// every shard. Call this once for each kind of state.
+    ///
+    /// `count` must be from 1 to 65,536, and **can never change**. Shards apply commands and take
+    /// snapshots independently, and their leaders are spread over the nodes. To add a set of shards
+    /// to an existing cluster, see [`create_shards`](crate::Node::create_shards).
+    pub fn shards<S: StreamingStateMachine>(mut self, name: &str, count: u32) -> Self {
+        self.shards.push(Declaration::new::<S>(name, count));
+        self
+    }
+
+    /// Sets the local address of the UDP socket.
+    ///
+    /// By default, the node listens on all interfaces, on the port of its own member address. If
+    /// that address is a loopback address, the node listens only there.
+    pub const fn bind(mut self, address: SocketAddr) -> Self {
+        self.bind = Some(address);
+        self
+    }
+
+    /// Sets the node's zone, such as its data centre. Defaults to none. The cluster spreads the
+    /// voters of each shard across zones.
+    pub fn zone(mut self, zone: Zone) -> Self {
+        self.zone = Some(zone);
+        self
+    }
+
+    /// Sets the application's release number. Defaults to 0. See
+    /// [`Node::lowest_release`](crate::Node::lowest_release).
+    pub const fn release(mut self, release: u64) -> Self {
+        self.release = release;
+        self
+    }
+
+    /// Sets the size in bytes of the commands after which a shard takes a snapshot and shortens its
+    /// log. Defaults to 1 MiB. A shard whose last snapshot is larger waits for that size instead.
+    pub const fn snapshot_after_bytes(mut self, bytes: u64) -> Self {
+        self.settings.snapshot_after_bytes = bytes;
+        self
+    }
+
+    /// Changes the manager's settings, such as the reserve of free disk space.
+    pub fn configure_manager(mut self, change: impl FnOnce(&mut RaftManagerConfig)) -> Self {
+        change(&mut self.manager);
+        self
+    }
+
+    /// Changes the transport's settings, such as the size limit of a command.
+    pub fn configure_transport(mut self, change: impl FnOnce(&mut TransportConfig)) -> Self {
+        change(&mut self.transport);
+        self
+    }
+}

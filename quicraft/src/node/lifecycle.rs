@@ -1,0 +1,117 @@
+//! Owns the running parts of a node, and stops them in order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
+use quicraft_manager::RaftManager;
+use quicraft_storage::StorageError;
+use quicraft_transport::Transport;
+use tokio_util::sync::CancellationToken;
+
+use crate::error::Problem;
+use crate::shard::{Host, Local};
+use crate::{Error, ErrorKind};
+
+/// How long the transport may take to close its links. No calls are in flight by then, so this only
+/// has to cover the network's delay.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The running parts of a node. A task holds them until `stop` is cancelled.
+pub(super) struct Parts {
+    /// The transport, unless a simulator owns it.
+    pub(super) transport: Option<Transport>,
+    pub(super) manager: RaftManager,
+    pub(super) host: Arc<Host>,
+}
+
+/// Controls the task that owns a node's parts. Dropping this value shuts the node down.
+pub(super) struct Lifecycle {
+    stop: CancellationToken,
+    stopped: Shared<BoxFuture<'static, Result<(), Error>>>,
+}
+
+impl Lifecycle {
+    pub(super) fn start(parts: Parts) -> Self {
+        let stop = CancellationToken::new();
+        let requested = stop.clone().cancelled_owned();
+        let task = tokio::spawn(async move {
+            requested.await;
+            parts.stop().await
+        });
+        let stopped = task.map(|joined| joined.map_err(|it| Error::new(ErrorKind::Stopped, it))?);
+        Self {
+            stop,
+            stopped: stopped.boxed().shared(),
+        }
+    }
+
+    /// Shuts the node down as soon as `fatal` returns an error.
+    pub(super) fn stop_on(
+        &self,
+        host: Arc<Host>,
+        fatal: impl Future<Output = Error> + Send + 'static,
+    ) {
+        let stop = self.stop.clone();
+        tokio::spawn(async move {
+            if let Some(error) = stop.run_until_cancelled(fatal).await {
+                host.report(&error);
+                stop.cancel();
+            }
+        });
+    }
+
+    pub(super) async fn stop(&self) -> Result<(), Error> {
+        self.stop.cancel();
+        self.stopped.clone().await
+    }
+}
+
+impl Drop for Lifecycle {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}
+
+impl Parts {
+    async fn stop(self) -> Result<(), Error> {
+        let node = self.manager.transport().node_id().get();
+        let stopped = Error::from(Problem::Stopped { node });
+        let reason = self
+            .host
+            .failure
+            .get()
+            .filter(|it| it.kind() != ErrorKind::ShardFailed);
+        for slot in self.host.families.slots() {
+            slot.set(Local::Ended(reason.unwrap_or(&stopped).clone()));
+        }
+        // Only wake the callers of `Node::failed`. A shutdown is not worth an error in the log.
+        drop(self.host.failure.set(stopped));
+        for group in self.manager.shutdown().await {
+            if let Err(error) = group.result {
+                tracing::warn!(target: "quicraft::node", %error, "a shard did not stop gracefully");
+            }
+        }
+        let closed = self.host.storage.close().await;
+        if let Some(transport) = self.transport {
+            transport.shutdown(CLOSE_TIMEOUT).await;
+        }
+        Ok(closed?)
+    }
+}
+
+/// Waits for an error after which the node can serve no shard. `meta` waits for a failure of the
+/// cluster state.
+pub(super) async fn fatal_error(
+    manager: RaftManager,
+    host: Arc<Host>,
+    meta: impl Future<Output = StorageError>,
+) -> Error {
+    tokio::select! {
+        biased;
+        error = host.storage.log().failed() => StorageError::from(error).into(),
+        error = meta => error.into(),
+        excluded = manager.excluded() => excluded.unwrap_or_else(|error| error).into(),
+    }
+}

@@ -1,0 +1,317 @@
+//! A running node, and the operations on its cluster.
+
+mod backup;
+mod builder;
+mod credentials;
+mod directory;
+mod lifecycle;
+mod start;
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quicraft_manager::health::Health;
+use quicraft_manager::zones::{Zone, ZonePolicy};
+use quicraft_manager::{
+    ChangeOptions, ClusterStatus, GroupSelection, MetaState, NewGroup, NodeRecord, NodeStanding,
+    RaftManager,
+};
+use quicraft_storage::StorageError;
+use quicraft_transport::{Transport, TransportHandle};
+use tokio::time::Instant;
+
+pub use self::builder::NodeBuilder;
+use self::lifecycle::{Lifecycle, Parts, fatal_error};
+pub use self::start::Simulation;
+use crate::shard::{Host, Local};
+use crate::{Error, Shards, StreamingStateMachine};
+
+/// The timeout of a change to the cluster. Adding a node copies all data to it.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// How long [`Node::status`] waits for the other nodes.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A running member of a cluster. May be cloned to obtain another handle to the same node.
+///
+/// Call [`Node::shutdown`] before the process exits, so that other nodes take over without an
+/// election. Nothing is lost if you do not. When the last handle to the node or to one of its
+/// shards is dropped, the node shuts down in the background.
+///
+/// # Changing the cluster
+///
+/// The methods that change the cluster work on any member, and wait for up to ten minutes. If such
+/// a call times out, is cancelled or is interrupted by a crash, repeat it to resume the change. The
+/// [manager](Node::manager) offers other timeouts, learners and progress reports.
+#[derive(Clone)]
+pub struct Node(Arc<Shared>);
+
+struct Shared {
+    manager: RaftManager,
+    host: Arc<Host>,
+    lifecycle: Lifecycle,
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Node").field(&self.id()).finish()
+    }
+}
+
+impl Node {
+    /// Returns a builder for a node that stores its data in `directory`, which is created if
+    /// necessary.
+    pub fn builder(directory: impl Into<PathBuf>) -> NodeBuilder {
+        NodeBuilder::new(directory.into())
+    }
+
+    fn new(transport: Option<Transport>, manager: RaftManager, host: Arc<Host>) -> Self {
+        let lifecycle = Lifecycle::start(Parts {
+            transport,
+            manager: manager.clone(),
+            host: Arc::clone(&host),
+        });
+        Self(Arc::new(Shared {
+            manager,
+            host,
+            lifecycle,
+        }))
+    }
+
+    /// Shuts the node down once it can no longer serve any shard, so that its peers take over.
+    fn supervise(&self, meta_failure: impl Future<Output = StorageError> + Send + 'static) {
+        let host = || Arc::clone(self.host());
+        let fatal = fatal_error(self.manager().clone(), host(), meta_failure);
+        self.0.lifecycle.stop_on(host(), fatal);
+    }
+
+    pub(crate) fn host(&self) -> &Arc<Host> {
+        &self.0.host
+    }
+
+    /// Returns the node's ID, which comes from its certificate.
+    pub fn id(&self) -> u64 {
+        self.transport().node_id().get()
+    }
+
+    /// Returns the shards that were [declared](NodeBuilder::shards) under `name`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there are no such shards, or if they hold another type.
+    pub fn shards<S: StreamingStateMachine>(&self, name: &str) -> Result<Shards<S>, Error> {
+        let family = self.host().families.get(name)?;
+        family.check_type::<S>()?;
+        Ok(Shards::new(self.clone(), Arc::clone(family)))
+    }
+
+    /// Waits until this node is a member of its cluster and every shard has a leader.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error that lists what is missing if `timeout` expires, and the error of
+    /// [`Node::failed`] if the node fails first.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn wait_until_ready(&self, timeout: Duration) -> Result<(), Error> {
+        tokio::select! {
+            biased;
+            error = self.failed() => Err(error),
+            formed = self.manager().wait_for_cluster_formation(timeout) => Ok(formed.map(drop)?),
+        }
+    }
+
+    /// Returns whether this node can serve requests, and if not, why. Use it for readiness and
+    /// liveness probes.
+    pub fn health(&self) -> Health {
+        self.manager().health()
+    }
+
+    /// Waits until this node or one of its shards has stopped, and returns the reason.
+    ///
+    /// If a shard has failed, for example because its state machine panicked, the other shards keep
+    /// running. If the disk has failed or the node was removed from its cluster, the whole node
+    /// shuts down. In both cases, fix the cause and restart the process.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn failed(&self) -> Error {
+        self.host().failure.wait().await.clone()
+    }
+
+    /// Returns an error for each shard whose latest attempt to take a snapshot has failed. Such a
+    /// shard keeps working, but its log grows until a snapshot succeeds. The errors are also logged.
+    pub fn snapshot_errors(&self) -> Vec<Error> {
+        let slots = self.host().families.slots();
+        let errors = slots.filter_map(|slot| match slot.local() {
+            Local::Running(replica) => replica.machine.snapshot_error(),
+            Local::Absent | Local::Ended(_) => None,
+        });
+        errors.map(Error::from).collect()
+    }
+
+    /// Returns the cluster's nodes, shards and zones, as this node last heard of them.
+    pub fn cluster(&self) -> Arc<MetaState> {
+        self.host().meta.state()
+    }
+
+    /// Asks every node for its state, and returns the leaders, the replication lag and any
+    /// problems. A node that does not respond within 5 s is listed as unreachable.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this node has been shut down.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn status(&self) -> Result<ClusterStatus, Error> {
+        let deadline = Instant::now() + STATUS_TIMEOUT;
+        Ok(self.manager().status(deadline).await?)
+    }
+
+    /// Returns the lowest [release](NodeBuilder::release) that any member runs, or `None` until this
+    /// node has heard from all members.
+    ///
+    /// A node that cannot decode a command stops the shard, so propose a new kind of command only
+    /// once this has reached the release that introduced it.
+    pub fn lowest_release(&self) -> Option<u64> {
+        self.manager().lowest_release()
+    }
+
+    /// Adds a node to the cluster, and waits until it votes in every shard. The new node must be
+    /// started with an empty data directory, either before or after this call begins.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the ID or the address is in use, or if the change does not finish. See
+    /// [changing the cluster](Node#changing-the-cluster).
+    pub async fn add_node(&self, id: u64, address: impl ToString) -> Result<(), Error> {
+        let (record, options) = (NodeRecord::new(id, [address.to_string()]), options());
+        let added = self
+            .manager()
+            .add_node(record, GroupSelection::All, &options);
+        Ok(added.await.map(drop)?)
+    }
+
+    /// Permanently removes a node, which does not have to be running. Its ID can never be used
+    /// again.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the cluster would lose its majority, or if the change does not finish.
+    /// See [changing the cluster](Node#changing-the-cluster).
+    pub async fn remove_node(&self, id: u64) -> Result<(), Error> {
+        Ok(self.manager().remove_node(id, &options()).await.map(drop)?)
+    }
+
+    /// Adds the node `new` and then removes the node `old`. Use this when a node has lost its disk.
+    /// The new node needs its own ID and address.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::add_node`] and [`Node::remove_node`].
+    pub async fn replace_node(
+        &self,
+        old: u64,
+        new: u64,
+        address: impl ToString,
+    ) -> Result<(), Error> {
+        let (record, options) = (NodeRecord::new(new, [address.to_string()]), options());
+        let replaced = self.manager().replace_node(old, record, &options);
+        Ok(replaced.await.map(drop)?)
+    }
+
+    /// Changes the [zone](NodeBuilder::zone) of a node.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no such node, or if the change does not finish. See
+    /// [changing the cluster](Node#changing-the-cluster).
+    pub async fn set_zone(&self, id: u64, zone: Zone) -> Result<(), Error> {
+        let set = self.manager().set_zone(id, Some(zone), options().deadline);
+        Ok(set.await?)
+    }
+
+    /// Keeps the leaders of all shards in the first of `zones` that is available. An empty list
+    /// removes the preference.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there are more than eight zones, or if the change does not finish. See
+    /// [changing the cluster](Node#changing-the-cluster).
+    pub async fn prefer_leaders_in(
+        &self,
+        zones: impl IntoIterator<Item = Zone>,
+    ) -> Result<(), Error> {
+        let (policy, deadline) = (ZonePolicy::leaders_in(zones), options().deadline);
+        let set = self
+            .manager()
+            .set_zone_policy(GroupSelection::All, policy, deadline);
+        Ok(set.await?)
+    }
+
+    /// Creates shards that were [declared](NodeBuilder::shards) after the cluster had formed. Call
+    /// this once every member runs a release that declares them. Existing shards are not changed.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this node does not declare the shards, or if the change does not finish.
+    /// See [changing the cluster](Node#changing-the-cluster).
+    pub async fn create_shards(&self, name: &str) -> Result<(), Error> {
+        let (family, deadline) = (self.host().families.get(name)?, options().deadline);
+        self.wait_until_ready(CHANGE_TIMEOUT).await?;
+        let cluster = self.cluster();
+        family.check_count(&cluster)?;
+        let is_member = |id: &u64| cluster.standing(*id) == Some(NodeStanding::Member);
+        let members: Vec<_> = cluster.nodes.keys().copied().filter(is_member).collect();
+        let groups = family.keys.groups().zip(members.iter().cycle());
+        let mut groups: Vec<_> = groups
+            .filter(|(name, _)| !cluster.groups.contains_key(name))
+            .map(|(name, &first)| NewGroup::new(name, members.clone()).bootstrapped_by(first))
+            .collect();
+        let manager = self.manager();
+        // The last shard comes first, because its number tells other nodes how many there are.
+        if let Some(last) = groups.pop() {
+            manager.create_group(last, deadline).await?;
+        }
+        let limit = manager.config().parallelism;
+        let create = |group| manager.create_group(group, deadline);
+        let groups = stream::iter(groups).map(Ok);
+        Ok(groups.try_for_each_concurrent(limit, create).await?)
+    }
+
+    /// Returns the manager that runs this node's Raft groups.
+    pub fn manager(&self) -> &RaftManager {
+        &self.0.manager
+    }
+
+    /// Returns the transport that connects this node to its peers.
+    pub fn transport(&self) -> &TransportHandle {
+        self.manager().transport()
+    }
+
+    /// Shuts the node down gracefully. It refuses new requests, transfers its leaderships to other
+    /// nodes, and then releases its data directory and its port.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the disk has failed.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the shutdown continues in the background.
+    pub async fn shutdown(&self) -> Result<(), Error> {
+        self.0.lifecycle.stop().await
+    }
+}
+
+fn options() -> ChangeOptions {
+    ChangeOptions::until(Instant::now() + CHANGE_TIMEOUT)
+}

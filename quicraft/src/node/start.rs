@@ -1,0 +1,238 @@
+//! Starts the parts of a node in order: the socket, the storage, the transport and the shards.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use quicraft_identity::{CredentialFiles, CredentialSettings, CredentialStore};
+use quicraft_manager::{
+    ClusterError, ClusterSpec, Meta, MetaTypes, NewGroup, NodeRecord, RaftManager, SessionLimits,
+    StoredGroup,
+};
+use quicraft_storage::Storage;
+use quicraft_transport::{Incarnation, Transport, TransportBuilder};
+
+use super::{Node, NodeBuilder};
+use crate::Error;
+use crate::error::Problem;
+use crate::shard::{Factory, Families, Host};
+
+/// The parts of a node that a simulator provides. This type is for Quicraft's own tests and is not
+/// a stable API.
+#[derive(Debug)]
+#[expect(clippy::exhaustive_structs, reason = "this type is not a stable API")]
+pub struct Simulation {
+    /// The manager, on a simulated network.
+    pub manager: RaftManager,
+    /// The storage, on a simulated disk.
+    pub storage: Storage,
+    /// The number of log entries to keep after a snapshot.
+    pub entries_kept: u64,
+    /// The limits of the session tables.
+    pub sessions: SessionLimits,
+}
+
+/// The results of validating a node's settings. Nothing has been written to the disk yet.
+pub(super) struct Checked {
+    pub(super) credentials: Arc<CredentialStore>,
+    files: Option<CredentialFiles>,
+    pub(super) families: Families,
+    pub(super) cluster: ClusterSpec,
+}
+
+impl NodeBuilder {
+    /// Starts the node, and returns without waiting for other nodes. Requests wait for the cluster
+    /// until their timeout, and [`Node::wait_until_ready`] waits explicitly.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the settings or the certificate are invalid, if the address is in use,
+    /// or if the data directory is locked, is damaged or belongs to another node. Problems that are
+    /// found later are reported by [`Node::failed`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, everything that it has started is stopped in the background.
+    pub fn start(self) -> BoxFuture<'static, Result<Node, Error>> {
+        async move {
+            let checked = self.check().await?;
+            let me = checked.cluster.me;
+            let address = self.bind.unwrap_or_else(|| bind_address(me, &self.members));
+            let socket = UdpSocket::bind(address);
+            let socket = socket.map_err(|source| Problem::Bind { address, source })?;
+            self.start_checked(checked, |it| it.udp_socket(socket))
+                .await
+        }
+        .boxed()
+    }
+
+    /// Starts the node on a socket that `connect` gives to the transport.
+    #[cfg(feature = "testing")]
+    pub(crate) async fn start_on(
+        self,
+        connect: impl FnOnce(TransportBuilder) -> TransportBuilder + Send + 'static,
+    ) -> Result<Node, Error> {
+        let checked = self.check().await?;
+        self.start_checked(checked, connect).await
+    }
+
+    /// Starts the node in a simulator. This method is for Quicraft's own tests and is not a stable
+    /// API.
+    #[doc(hidden)]
+    pub fn simulate(mut self, parts: Simulation) -> BoxFuture<'static, Result<Node, Error>> {
+        self.raft.max_in_snapshot_log_to_keep = parts.entries_kept;
+        self.raft.snapshot_policy = openraft::SnapshotPolicy::LogsSinceLast(parts.entries_kept);
+        self.settings.sessions = parts.sessions;
+        async move {
+            let families = Families::new(&self.shards)?;
+            let cluster = self.cluster(parts.manager.transport().node_id().get(), &families)?;
+            let (host, meta) = self.host(families, parts.storage).await?;
+            join(Node::new(None, parts.manager, host), cluster, meta).await
+        }
+        .boxed()
+    }
+
+    pub(super) async fn check(&self) -> Result<Checked, Error> {
+        let families = Families::new(&self.shards)?;
+        self.manager.validate()?;
+        let source = self.credentials.clone().ok_or(Problem::NoCredentials)?;
+        let (credentials, files) = self.blocking(move || source.load()).await?;
+        let cluster = self.cluster(credentials.identity().node().get(), &families)?;
+        Ok(Checked {
+            credentials,
+            files,
+            families,
+            cluster,
+        })
+    }
+
+    fn cluster(&self, me: u64, families: &Families) -> Result<ClusterSpec, Error> {
+        for member in &self.members {
+            member.validate().map_err(ClusterError::from)?;
+        }
+        let mut ids: Vec<_> = self.members.iter().map(|member| member.node).collect();
+        ids.sort_unstable();
+        if !ids.contains(&me) {
+            return Err(Problem::NotListed { node: me }.into());
+        }
+        // The members take turns to bootstrap the shards, which spreads the leaders.
+        let groups = families.slots().zip(ids.iter().cycle());
+        let groups = groups.map(|(slot, &first)| {
+            NewGroup::new(slot.name.clone(), ids.iter().copied()).bootstrapped_by(first)
+        });
+        let spec = ClusterSpec::new(me, self.members.clone()).with_groups(groups);
+        Ok(spec.in_zone(self.zone.clone()))
+    }
+
+    pub(super) async fn open_storage(&self, checked: &Checked) -> Result<Storage, Error> {
+        let (directory, identity) = (self.directory.clone(), checked.credentials.identity());
+        self.blocking(move || directory.open(&identity)).await
+    }
+
+    /// Opens the `meta` group, and prepares to open the shards.
+    pub(super) async fn host(
+        &self,
+        families: Families,
+        storage: Storage,
+    ) -> Result<(Arc<Host>, StoredGroup<MetaTypes, Meta>), Error> {
+        let (meta, group) = Meta::open(&storage, Arc::new(self.raft.clone())).await?;
+        let (raft, states) = (&self.raft, self.directory.states());
+        let host = Host::new(families, storage, meta, raft, states, self.settings);
+        Ok((host, group))
+    }
+
+    async fn start_checked(
+        &self,
+        checked: Checked,
+        connect: impl FnOnce(TransportBuilder) -> TransportBuilder,
+    ) -> Result<Node, Error> {
+        let storage = self.open_storage(&checked).await?;
+        let started = async {
+            let (host, meta) = self.host(checked.families, storage.clone()).await?;
+            let directory = self.directory.incarnation();
+            let incarnation = self.blocking(move || Ok(Incarnation::persisted(&directory)?));
+            let transport = connect(Transport::builder(checked.credentials))
+                .incarnation(incarnation.await?)
+                .config(self.transport.clone())
+                .release(self.release)
+                .start()?;
+            if let Some(files) = checked.files {
+                transport.follow_credentials(files, CredentialSettings::default());
+            }
+            let manager = RaftManager::new(transport.handle(), self.manager.clone())?;
+            manager.watch_disk(storage.log().disk());
+            let node = Node::new(Some(transport), manager, host);
+            join(node, checked.cluster, meta).await
+        };
+        let started = started.await;
+        if started.is_err() {
+            // Unlock the directory, so that the caller can try again immediately.
+            drop(storage.close().await);
+        }
+        started
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let done = tokio::task::spawn_blocking(work).await;
+        done.map_err(|error| Error::io("open", &self.directory.0)(error.into()))?
+    }
+}
+
+/// Makes the node bootstrap or join its cluster.
+async fn join(
+    node: Node,
+    cluster: ClusterSpec,
+    group: StoredGroup<MetaTypes, Meta>,
+) -> Result<Node, Error> {
+    let (meta, machine) = (node.host().meta.clone(), group.machine.clone());
+    let factory = Arc::new(Factory(Arc::clone(node.host())));
+    let manager = node.manager();
+    if let Err(error) = manager
+        .initialize_cluster(cluster, meta, group, factory)
+        .await
+    {
+        drop(node.shutdown().await);
+        return Err(error.into());
+    }
+    node.supervise(async move { machine.failed().await });
+    Ok(node)
+}
+
+/// Returns the default address for the socket of the node `me`.
+fn bind_address(me: u64, members: &[NodeRecord]) -> SocketAddr {
+    let addresses = || members.iter().flat_map(NodeRecord::peer_addresses);
+    let own = members.iter().filter(|member| member.node == me);
+    let own = own.flat_map(NodeRecord::peer_addresses).next();
+    let own_ip = own
+        .as_ref()
+        .and_then(|own| own.host().parse::<IpAddr>().ok());
+    let ip = match own_ip {
+        Some(ip) if ip.is_loopback() => ip,
+        _ if addresses().any(|it| it.host().contains(':')) => Ipv6Addr::UNSPECIFIED.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    SocketAddr::new(ip, own.map_or(0, |own| own.port()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_socket_follows_the_member_addresses() {
+        for (own, peer, expected) in [
+            ("a:7001", "b:7002", "0.0.0.0:7001"),
+            ("10.0.0.1:7001", "10.0.0.2:7001", "0.0.0.0:7001"),
+            ("127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7001"),
+            ("[::1]:7001", "[::1]:7002", "[::1]:7001"),
+            ("a:7001", "[fd00::2]:7002", "[::]:7001"),
+        ] {
+            let members = [NodeRecord::new(2, [peer]), NodeRecord::new(1, [own])];
+            assert_eq!(bind_address(1, &members).to_string(), expected);
+        }
+    }
+}

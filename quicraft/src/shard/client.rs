@@ -1,0 +1,162 @@
+//! Sends proposals and reads to a shard, without knowing the application's types.
+//!
+//! The entry points return boxed futures, so that the manager's generic code is compiled in this
+//! crate and not again in every application.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use openraft::ReadPolicy;
+use quicraft_manager::{ClientSession, RemoteGroup, RequestError};
+use tokio::time::{Instant, timeout_at};
+
+use super::entry::{Command, Response, Types};
+use super::family::Family;
+use super::slot::{Local, Replica, Slot};
+use crate::error::Problem;
+use crate::{Error, ErrorKind, Node};
+
+/// The destination of a shard's proposals.
+enum Route {
+    Local(Arc<Replica>),
+    Remote(RemoteGroup<Types>),
+}
+
+/// A client of one shard.
+#[derive(Clone, Debug)]
+pub(super) struct Client {
+    pub(super) node: Node,
+    pub(super) family: Arc<Family>,
+    pub(super) slot: Arc<Slot>,
+    pub(super) timeout: Duration,
+}
+
+impl Client {
+    /// Proposes an encoded command, and returns the encoded response.
+    pub(super) fn propose(&self, value: Bytes) -> BoxFuture<'_, Result<Bytes, Error>> {
+        let (deadline, shard) = (Instant::now() + self.timeout, &self.slot.name);
+        async move {
+            self.node.manager().check_space(shard)?;
+            let cell = self.slot.session();
+            let session = match cell.get() {
+                Some(session) => session,
+                None => {
+                    let open = || self.open_session(deadline).boxed();
+                    // Wait no longer than the deadline for a session that another caller opens.
+                    let opened = timeout_at(deadline, cell.get_or_try_init(open)).await;
+                    opened.map_err(|_| self.not_open())??
+                }
+            };
+            let command = |id, oldest| Command::new(id, oldest, &value);
+            let proposed = session.propose_acknowledging(deadline, command).await;
+            let (shard, response) = (|| shard.clone(), proposed.map(|it| it.response));
+            let error = match response {
+                Ok(Response::Value(response)) => return Ok(response),
+                Ok(Response::Unencodable(reason)) => {
+                    let shard = shard();
+                    return Err(Problem::NoResponse { shard, reason }.into());
+                }
+                Ok(Response::Skipped) => Problem::SessionExpired { shard: shard() }.into(),
+                Err(error @ RequestError::Stopped { .. }) => self.without_effect(error),
+                Err(error) => return Err(error.into()),
+            };
+            self.slot.discard_session(&cell);
+            Err(error)
+        }
+        .boxed()
+    }
+
+    /// Waits until the local replica reflects every command that has been acknowledged.
+    pub(super) fn catch_up(&self, deadline: Instant) -> BoxFuture<'_, Result<Arc<Replica>, Error>> {
+        async move {
+            let replica = self.wait_for(deadline, || self.replica()).await?;
+            let read = replica.group.read(ReadPolicy::ReadIndex, deadline).await;
+            read.map_err(|error| self.without_effect(error))?;
+            Ok(replica)
+        }
+        .boxed()
+    }
+
+    async fn open_session(&self, deadline: Instant) -> Result<ClientSession<Types>, Error> {
+        let limits = self.node.host().settings.sessions;
+        let opened = match self.wait_for(deadline, || self.route()).await? {
+            Route::Local(replica) => ClientSession::open(&replica.group, limits, deadline).await,
+            Route::Remote(group) => ClientSession::open_remote(&group, limits, deadline).await,
+        };
+        opened.map_err(|error| self.without_effect(error))
+    }
+
+    /// Returns the local replica if it is running.
+    fn replica(&self) -> Result<Option<Arc<Replica>>, Error> {
+        match self.slot.local() {
+            Local::Running(replica) => Ok(Some(replica)),
+            Local::Ended(error) => Err(error),
+            Local::Absent => {
+                let cluster = self.node.host().meta.state();
+                self.family.check_count(&cluster).map(|()| None)
+            }
+        }
+    }
+
+    /// Returns the local replica if it is running, and otherwise the replicas on other nodes.
+    fn route(&self) -> Result<Option<Route>, Error> {
+        let remote = || self.node.manager().placed(&self.slot.name).ok();
+        let local = self.replica()?.map(Route::Local);
+        Ok(local.or_else(|| remote().map(Route::Remote)))
+    }
+
+    /// Calls `find` after every change to the shard or the cluster, until it returns a value.
+    async fn wait_for<T>(
+        &self,
+        deadline: Instant,
+        find: impl Fn() -> Result<Option<T>, Error>,
+    ) -> Result<T, Error> {
+        let (mut local, mut cluster) = (self.slot.changes(), self.node.host().meta.changes());
+        loop {
+            if let Some(found) = find()? {
+                return Ok(found);
+            }
+            // Both senders belong to `self`, so neither channel can close.
+            tokio::select! {
+                _ = local.changed() => {}
+                _ = cluster.changed() => {}
+                () = tokio::time::sleep_until(deadline) => return Err(self.not_open()),
+            }
+        }
+    }
+
+    /// Returns the error for a request that timed out before it could be sent.
+    pub(super) fn not_open(&self) -> Error {
+        let cluster = self.node.host().meta.state();
+        let group = cluster.groups.get(&self.slot.name);
+        let reason = match (self.slot.local(), group) {
+            (Local::Ended(error), _) => return error,
+            (Local::Running(_), _) => "it has no leader or is busy; check that most nodes are up",
+            _ if cluster.uid == 0 => {
+                "this node has not joined a cluster yet; start all members of a new cluster, or \
+                 call add_node on a member of an existing one"
+            }
+            (_, None) => "the cluster does not have it; call create_shards",
+            (_, Some(group)) if group.role(self.node.id()).is_none() => {
+                "this node has no replica of it, and no other node has served the request"
+            }
+            (_, Some(_)) => "this node is still opening it",
+        };
+        Error::from(Problem::NotOpen {
+            shard: self.slot.name.clone(),
+            waited: self.timeout,
+            reason,
+        })
+    }
+
+    /// Converts the error of a request that cannot have changed the state.
+    fn without_effect(&self, error: RequestError) -> Error {
+        match self.slot.local() {
+            Local::Ended(error) => error,
+            Local::Running(_) | Local::Absent => Error::new(ErrorKind::Unavailable, error),
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Opens and deletes this node's replicas of shards, when the manager asks for it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use openraft::{Config, Raft, SnapshotPolicy};
+use quicraft_manager::{FactoryError, GroupFactory, GroupName, Meta, RaftManager, StoredGroup};
+use quicraft_storage::Storage;
+use quicraft_transport::GroupId;
+use tokio::sync::{SetOnce, watch};
+use tokio::task::spawn_blocking;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::entry::Types;
+use super::family::{Declaration, Family};
+use super::slot::{Local, Replica, ShardMachine, Slot};
+use super::state::{Settings, ShardState, remove_directory};
+use crate::Error;
+use crate::error::Problem;
+
+/// All shards that the application has declared.
+#[derive(Debug)]
+pub(crate) struct Families(BTreeMap<String, Arc<Family>>);
+
+impl Families {
+    pub(crate) fn new(declarations: &[Declaration]) -> Result<Self, Error> {
+        let mut families = BTreeMap::new();
+        for declaration in declarations {
+            let family = Family::new(declaration)?;
+            let name = family.keys.name().to_owned();
+            let is_reserved = name == GroupName::meta().family();
+            if is_reserved || families.insert(name.clone(), Arc::new(family)).is_some() {
+                return Err(Problem::NameTaken { name }.into());
+            }
+        }
+        Ok(Self(families))
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Result<&Arc<Family>, Error> {
+        let undeclared = || Problem::Undeclared {
+            name: name.to_owned(),
+        };
+        Ok(self.0.get(name).ok_or_else(undeclared)?)
+    }
+
+    pub(crate) fn slots(&self) -> impl Iterator<Item = &Arc<Slot>> {
+        self.0.values().flat_map(|family| &family.slots)
+    }
+}
+
+/// Runs the shards of a node on its storage.
+#[derive(Debug)]
+pub(crate) struct Host {
+    pub(crate) families: Families,
+    pub(crate) storage: Storage,
+    pub(crate) meta: Meta,
+    pub(crate) settings: Settings,
+    /// The first error that has stopped a shard or the whole node.
+    pub(crate) failure: SetOnce<Error>,
+    raft: Arc<Config>,
+    /// The parent of the directories of streaming state machines.
+    directory: PathBuf,
+}
+
+impl Host {
+    pub(crate) fn new(
+        families: Families,
+        storage: Storage,
+        meta: Meta,
+        raft: &Config,
+        directory: PathBuf,
+        settings: Settings,
+    ) -> Arc<Self> {
+        let raft = Arc::new(Config {
+            // openraft's policy counts entries, and would rewrite a large state far too often.
+            snapshot_policy: SnapshotPolicy::Never,
+            ..raft.clone()
+        });
+        Arc::new(Self {
+            families,
+            storage,
+            meta,
+            settings,
+            failure: SetOnce::new(),
+            raft,
+            directory,
+        })
+    }
+
+    /// Loads a shard's state from its snapshot, and opens its log.
+    pub(crate) async fn load(
+        &self,
+        name: &GroupName,
+        id: GroupId,
+    ) -> Result<(StoredGroup<Types, ShardState>, watch::Receiver<u64>), Error> {
+        let constructor = self.families.get(name.family())?.constructor;
+        let (directory, settings) = (self.directory_of(id), self.settings);
+        let failed = Error::io("create the state in", directory.clone());
+        let create = move || ShardState::new(constructor, directory, settings);
+        let state = match constructor.is_in_memory {
+            true => create(),
+            false => blocking(create).await,
+        };
+        let state = state.map_err(failed)?;
+        let (applied_bytes, raft) = (state.applied_bytes(), Arc::clone(&self.raft));
+        let group = StoredGroup::open(&self.storage, name.clone(), id, raft, state);
+        Ok((group.await?, applied_bytes))
+    }
+
+    fn directory_of(&self, id: GroupId) -> PathBuf {
+        self.directory.join(id.get().to_string())
+    }
+
+    /// Records that this node cannot continue as it should.
+    pub(crate) fn report(&self, error: &Error) {
+        tracing::error!(target: "quicraft::node", "{error:#}");
+        // Only the first error is kept, because later ones are usually its consequences.
+        drop(self.failure.set(error.clone()));
+    }
+
+    /// Stops a shard on this node until the next restart. Opening it again would only repeat the
+    /// error, after reloading the whole state.
+    fn fail(&self, slot: &Slot, error: Error) -> Error {
+        self.report(&error);
+        slot.set(Local::Ended(error.clone()));
+        error
+    }
+
+    async fn start(
+        self: Arc<Self>,
+        manager: RaftManager,
+        name: GroupName,
+        id: GroupId,
+    ) -> Result<(), FactoryError> {
+        let family = self.families.get(name.family())?;
+        let count = family.check_count(&self.meta.state());
+        let Some(slot) = family.slot(&name) else {
+            let name = name.to_string();
+            return Err(count
+                .err()
+                .unwrap_or_else(|| Problem::Undeclared { name }.into())
+                .into());
+        };
+        match slot.local() {
+            Local::Ended(error) => return Err(format!("{error:#}").into()),
+            Local::Running(_) if manager.operations(&name).is_ok() => return Ok(()),
+            Local::Running(_) | Local::Absent => slot.set(Local::Absent),
+        }
+        count.map_err(|error| self.fail(slot, error))?;
+        let (spec, applied_bytes) = match self.load(&name, id).await {
+            Ok(loaded) => loaded,
+            Err(error) if is_transient(&error) => return Err(error.into()),
+            Err(error) => return Err(self.fail(slot, error).into()),
+        };
+        let (machine, failed) = (spec.machine.clone(), |source| {
+            let shard = name.clone();
+            self.fail(slot, Problem::ShardFailed { shard, source }.into())
+        });
+        let group = match manager.start_group(spec).await {
+            Ok(group) => group,
+            // openraft applies the committed entries while it starts.
+            Err(error) => match machine.failure() {
+                Some(source) => return Err(failed(source.clone()).into()),
+                None => return Err(error.into()),
+            },
+        };
+        let snapshots = take_snapshots(group.raft().clone(), machine.clone(), applied_bytes);
+        let task = Arc::clone(&self).supervise(Arc::clone(slot), machine.clone(), snapshots);
+        slot.set(Local::Running(Arc::new(Replica {
+            group,
+            machine,
+            _task: AbortOnDropHandle::new(tokio::spawn(task)),
+        })));
+        Ok(())
+    }
+
+    /// Runs `snapshots`, and reports a failure of the shard's state machine.
+    async fn supervise(
+        self: Arc<Self>,
+        slot: Arc<Slot>,
+        machine: ShardMachine,
+        snapshots: impl Future<Output = ()>,
+    ) {
+        let source = tokio::select! {
+            source = machine.failed() => source,
+            () = snapshots => machine.failed().await,
+        };
+        let shard = slot.name.clone();
+        self.fail(&slot, Problem::ShardFailed { shard, source }.into());
+    }
+
+    async fn delete(self: Arc<Self>, name: GroupName, id: GroupId) -> Result<(), FactoryError> {
+        let family = self.families.get(name.family()).ok();
+        if let Some(slot) = family.and_then(|family| family.slot(&name)) {
+            slot.set(Local::Absent);
+        }
+        self.storage.delete_group(id).await?;
+        if family.is_none_or(|family| !family.constructor.is_in_memory) {
+            let directory = self.directory_of(id);
+            blocking(move || remove_directory(&directory)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether `error` only means that the shard's previous Raft has not released its log yet.
+fn is_transient(error: &Error) -> bool {
+    use quicraft_storage::StorageError::Log;
+    use quicraft_storage::log_store::LogStoreError::GroupInUse;
+
+    matches!(error.downcast_ref(), Some(Log(GroupInUse { .. })))
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    spawn_blocking(work).await?
+}
+
+/// Triggers a snapshot whenever the commands since the last trigger are as large as the current
+/// snapshot. The cost of snapshots is then proportional to the writes, whatever the size of the
+/// state. Returns when the Raft has stopped.
+async fn take_snapshots(
+    raft: Raft<Types, ShardMachine>,
+    machine: ShardMachine,
+    mut applied_bytes: watch::Receiver<u64>,
+) {
+    let mut covered = 0;
+    while applied_bytes.changed().await.is_ok() {
+        let applied = *applied_bytes.borrow_and_update();
+        if applied - covered >= machine.snapshot_bytes() {
+            covered = applied;
+            if raft.trigger().snapshot().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// The manager's handle to the host.
+pub(crate) struct Factory(pub(crate) Arc<Host>);
+
+impl GroupFactory for Factory {
+    fn open(
+        &self,
+        manager: RaftManager,
+        name: GroupName,
+        id: GroupId,
+    ) -> BoxFuture<'static, Result<(), FactoryError>> {
+        Arc::clone(&self.0).start(manager, name, id).boxed()
+    }
+
+    fn destroy(
+        &self,
+        name: GroupName,
+        id: GroupId,
+    ) -> BoxFuture<'static, Result<(), FactoryError>> {
+        Arc::clone(&self.0).delete(name, id).boxed()
+    }
+}

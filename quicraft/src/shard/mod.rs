@@ -1,0 +1,187 @@
+//! The typed handles through which an application proposes commands and reads its state.
+
+mod client;
+mod entry;
+mod family;
+mod host;
+mod slot;
+mod state;
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quicraft_manager::GroupName;
+use quicraft_transport::limits::WAIT_MAX;
+use tokio::time::{Instant, timeout_at};
+
+use self::client::Client;
+pub(crate) use self::entry::Types;
+pub(crate) use self::family::{Declaration, Family};
+pub(crate) use self::host::{Factory, Families, Host};
+pub(crate) use self::slot::Local;
+use self::slot::Slot;
+pub(crate) use self::state::Settings;
+use crate::error::Problem;
+use crate::{Error, Node, StreamingStateMachine};
+
+/// The default timeout of a proposal or a read. It covers several failovers on a slow network.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A named set of shards that hold states of the type `S`, from [`Node::shards`]. May be cloned
+/// cheaply.
+pub struct Shards<S> {
+    node: Node,
+    family: Arc<Family>,
+    state: PhantomData<fn() -> S>,
+}
+
+impl<S> Shards<S> {
+    pub(crate) const fn new(node: Node, family: Arc<Family>) -> Self {
+        Self {
+            node,
+            family,
+            state: PhantomData,
+        }
+    }
+
+    /// Returns the shard that is responsible for `key`. A key maps to the same shard on every node
+    /// and in every release.
+    pub fn for_key(&self, key: impl AsRef<[u8]>) -> Shard<S> {
+        let number = self.family.keys.shard_of(key.as_ref());
+        self.shard(&self.family.slots[number as usize])
+    }
+
+    /// Returns the shard with the given number, starting at 0, or `None` if there is no such shard.
+    pub fn get(&self, number: u32) -> Option<Shard<S>> {
+        Some(self.shard(self.family.slots.get(number as usize)?))
+    }
+
+    /// Returns all shards, in the order of their numbers.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = Shard<S>> {
+        self.family.slots.iter().map(|slot| self.shard(slot))
+    }
+
+    fn shard(&self, slot: &Arc<Slot>) -> Shard<S> {
+        let client = Client {
+            node: self.node.clone(),
+            family: Arc::clone(&self.family),
+            slot: Arc::clone(slot),
+            timeout: TIMEOUT,
+        };
+        let state = PhantomData;
+        Shard { client, state }
+    }
+}
+
+impl<S> Clone for Shards<S> {
+    fn clone(&self) -> Self {
+        Self::new(self.node.clone(), Arc::clone(&self.family))
+    }
+}
+
+impl<S> fmt::Debug for Shards<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Shards").field(&self.family.keys).finish()
+    }
+}
+
+/// One replicated state of the type `S`. May be cloned cheaply.
+///
+/// A shard can be used on any node, whether or not that node is the shard's leader.
+pub struct Shard<S> {
+    client: Client,
+    state: PhantomData<fn() -> S>,
+}
+
+impl<S> Shard<S> {
+    /// Returns the name of the shard's Raft group, such as `counters/7`. The
+    /// [manager](Node::manager), logs and metrics use this name.
+    pub fn name(&self) -> &GroupName {
+        &self.client.slot.name
+    }
+
+    /// Sets the timeout of the proposals and reads that are made through this handle. Defaults to
+    /// 10 s, and is capped at one day.
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.client.timeout = timeout.min(WAIT_MAX);
+        self
+    }
+}
+
+impl<S: StreamingStateMachine> Shard<S> {
+    /// Replicates a command, applies it, and returns the state machine's response.
+    ///
+    /// If the leader fails, the command is sent to the next leader until the timeout expires. It is
+    /// applied only once, however often it is sent.
+    ///
+    /// An encoded command or response must fit in a
+    /// [frame](quicraft_transport::TransportConfig::frame_bytes_max). A node may have
+    /// [4,096 requests](quicraft_manager::RaftManagerConfig::requests_max) in flight per shard.
+    ///
+    /// # Errors
+    ///
+    /// The command may have been applied only if [`Error::is_outcome_unknown`] returns `true`.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the command is applied at most once.
+    pub async fn propose(&self, command: S::Command) -> Result<S::Response, Error> {
+        let shard = || self.name().clone();
+        let encoded = entry::encode(&command).map_err(|source| Problem::Unencodable {
+            shard: shard(),
+            source,
+        })?;
+        drop(command);
+        let response = self.client.propose(encoded).await?;
+        let response = entry::decode(&response).map_err(|error| Problem::NoResponse {
+            shard: shard(),
+            reason: error.in_full(),
+        });
+        Ok(response?)
+    }
+
+    /// Calls `read` with this node's copy of the state, once that copy reflects every command that
+    /// was acknowledged before this call. That takes one round trip on the leader, and two on other
+    /// nodes.
+    ///
+    /// `read` runs on the caller's task. Other reads can run concurrently, but the shard's commands
+    /// wait until it returns, so keep it short.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the shard has no leader or does not run on this node. A read has no side
+    /// effects, so it is always safe to repeat.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn read<T>(&self, read: impl FnOnce(&S) -> T) -> Result<T, Error> {
+        let deadline = Instant::now() + self.client.timeout;
+        let replica = self.client.catch_up(deadline).await?;
+        let reading = replica.machine.read(|state| state.get().map(read));
+        let Ok(value) = timeout_at(deadline, reading).await else {
+            return Err(self.client.not_open());
+        };
+        let value = value.map_err(|source| Problem::ShardFailed {
+            shard: self.name().clone(),
+            source,
+        })?;
+        value.ok_or_else(|| self.client.family.other_type::<S>())
+    }
+}
+
+impl<S> Clone for Shard<S> {
+    fn clone(&self) -> Self {
+        let (client, state) = (self.client.clone(), PhantomData);
+        Self { client, state }
+    }
+}
+
+impl<S> fmt::Debug for Shard<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Shard").field(self.name()).finish()
+    }
+}

@@ -1,0 +1,127 @@
+//! The two traits through which an application defines its replicated state.
+
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use quicraft_transport::openraft_010::LargeValue;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// A replicated state that fits in memory. Every shard starts from the default value.
+///
+/// Snapshots are made with serde. The state must round-trip through serde_json, except that maps
+/// may have keys of any type. In particular, it must not contain `Some(None)` or `Some(())`. A
+/// snapshot that would not restore the same state is [refused](crate::Node::snapshot_errors).
+///
+/// A shard's commands wait while its state is serialized into memory, but not while the snapshot is
+/// verified and written. If a shard holds more than about 50 MB, use more shards or implement
+/// [`StreamingStateMachine`] instead.
+pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// A change to the state. It is encoded with its field names, so a later release can add fields
+    /// with `#[serde(default)]`.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a command. Use a `Result` for commands that can be refused.
+    type Response: Serialize + DeserializeOwned;
+
+    /// Applies a command. Every node calls this with the same commands in the same order, and calls
+    /// it again for recent commands after a restart.
+    ///
+    /// The method must be deterministic. Do not use clocks, random numbers, I/O or the iteration
+    /// order of a `HashMap`. Put such values into the command instead. It must not block.
+    ///
+    /// A panic stops the shard, and is reported by [`Node::failed`](crate::Node::failed).
+    fn apply(&mut self, command: Self::Command) -> Self::Response;
+}
+
+/// A replicated state that is too large for memory, and whose snapshots are streamed. Every
+/// [`StateMachine`] implements this trait too.
+///
+/// The state lives in a directory of its own, but never has to sync its files. Whenever the shard
+/// starts, the directory is emptied and the state is rebuilt from the latest snapshot and the log.
+/// All methods run on threads that may block.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a state machine",
+    note = "implement `quicraft::StateMachine` for `{Self}`"
+)]
+pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
+    /// See [`StateMachine::Command`].
+    type Command: Serialize + DeserializeOwned;
+    /// See [`StateMachine::Response`].
+    type Response: Serialize + DeserializeOwned;
+    /// A view of the state that later commands do not change, such as a database's read
+    /// transaction.
+    type Checkpoint: Send + 'static;
+
+    /// Whether the state needs neither a directory nor a thread that may block.
+    #[doc(hidden)]
+    const IN_MEMORY: bool = false;
+
+    /// Creates an empty state in the empty directory `directory`.
+    ///
+    /// # Errors
+    ///
+    /// An error stops the shard on this node.
+    fn create(directory: &Path) -> io::Result<Self>;
+
+    /// Applies a command, deterministically. See [`StateMachine::apply`].
+    ///
+    /// # Errors
+    ///
+    /// An error stops the shard on this node. To refuse a command, return a response that says so.
+    fn apply(&mut self, command: Self::Command) -> io::Result<Self::Response>;
+
+    /// Captures the current state for a snapshot. Commands wait until this method returns.
+    ///
+    /// # Errors
+    ///
+    /// After an error, the shard keeps running with its previous snapshot. See
+    /// [`Node::snapshot_errors`](crate::Node::snapshot_errors).
+    fn checkpoint(&self) -> io::Result<Self::Checkpoint>;
+
+    /// Writes a checkpoint to `output`, which is buffered, while the shard applies further
+    /// commands.
+    ///
+    /// # Errors
+    ///
+    /// See [`StreamingStateMachine::checkpoint`].
+    fn save(checkpoint: Self::Checkpoint, output: &mut dyn Write) -> io::Result<()>;
+
+    /// Fills a newly [created](Self::create) state from the bytes that [`save`](Self::save) wrote,
+    /// possibly on another node. `input` is buffered and verifies checksums.
+    ///
+    /// # Errors
+    ///
+    /// An error stops the shard on this node.
+    fn load(&mut self, input: &mut dyn Read) -> io::Result<()>;
+}
+
+impl<S: StateMachine> StreamingStateMachine for S {
+    type Command = S::Command;
+    type Response = S::Response;
+    type Checkpoint = LargeValue<S>;
+
+    const IN_MEMORY: bool = true;
+
+    fn create(_directory: &Path) -> io::Result<Self> {
+        Ok(S::default())
+    }
+
+    fn apply(&mut self, command: S::Command) -> io::Result<S::Response> {
+        Ok(StateMachine::apply(self, command))
+    }
+
+    fn checkpoint(&self) -> io::Result<LargeValue<S>> {
+        LargeValue::encode(self).map_err(io::Error::other)
+    }
+
+    fn save(checkpoint: LargeValue<S>, output: &mut dyn Write) -> io::Result<()> {
+        output.write_all(&checkpoint.verify().map_err(io::Error::other)?)
+    }
+
+    fn load(&mut self, input: &mut dyn Read) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        input.read_to_end(&mut bytes)?;
+        *self = LargeValue::decode(&bytes).map_err(io::Error::other)?;
+        Ok(())
+    }
+}

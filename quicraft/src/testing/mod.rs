@@ -1,0 +1,298 @@
+//! Runs a cluster inside a test.
+//!
+//! The nodes use real loopback sockets and a temporary directory. Their certificates exist only in
+//! memory. They take a snapshot after every few commands, so that tests exercise snapshots too.
+//!
+//! ```
+//! use quicraft::StateMachine;
+//! use quicraft::testing::TestCluster;
+//!
+//! #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! struct Sum(u64);
+//!
+//! impl StateMachine for Sum {
+//!     type Command = u64;
+//!     type Response = ();
+//!
+//!     fn apply(&mut self, amount: u64) {
+//!         self.0 += amount;
+//!     }
+//! }
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), quicraft::Error> {
+//! let mut cluster = TestCluster::start(3, |node| node.shards::<Sum>("sum", 1)).await?;
+//! cluster.node(1).shards::<Sum>("sum")?.for_key("").propose(5).await?;
+//!
+//! cluster.kill(1).await?;
+//! let shard = cluster.node(2).shards::<Sum>("sum")?.for_key("");
+//! assert_eq!(shard.read(|sum| sum.0).await?, 5);
+//! cluster.shutdown().await
+//! # }
+//! ```
+
+mod network;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
+use quicraft_transport::quinn::{Runtime as _, TokioRuntime};
+use tempfile::TempDir;
+
+use self::network::{Blocked, Socket};
+use crate::{Error, ErrorKind, Node, NodeBuilder};
+
+/// How long a new cluster may take to form. It allows for a busy CI machine.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+type Configure = Box<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>;
+
+/// A cluster whose nodes all run in this process. Their IDs start at 1.
+///
+/// Methods that take a node's ID panic if the cluster has no such node.
+pub struct TestCluster {
+    members: BTreeMap<u64, Member>,
+    configure: Configure,
+    authority: Authority,
+    /// The nodes on one side of the partition. Empty if there is no partition.
+    isolated: BTreeSet<u64>,
+    blocked: Blocked,
+    directory: TempDir,
+}
+
+struct Member {
+    /// A handle to the node's socket, which keeps the port reserved while the node is down.
+    socket: UdpSocket,
+    address: SocketAddr,
+    credentials: Arc<CredentialStore>,
+    node: Option<Node>,
+}
+
+impl fmt::Debug for TestCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.nodes()).finish()
+    }
+}
+
+impl TestCluster {
+    /// Starts `nodes` nodes, and waits until they are ready. `configure` must declare the shards.
+    /// It is called whenever a node starts, and may change any setting except the members, the
+    /// credentials and the address.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a node cannot start, or if the cluster is not ready within a minute.
+    pub async fn start(
+        nodes: u64,
+        configure: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> Result<Self, Error> {
+        let name = ClusterName::new("cluster.test").map_err(invalid)?;
+        let mut cluster = Self {
+            members: BTreeMap::new(),
+            configure: Box::new(configure),
+            authority: Authority::new(name).map_err(invalid)?,
+            isolated: BTreeSet::new(),
+            blocked: Blocked::default(),
+            directory: TempDir::new().map_err(Error::io("create", std::env::temp_dir()))?,
+        };
+        for _ in 0..nodes {
+            cluster.create_member()?;
+        }
+        for id in 1..=nodes {
+            cluster.restart(id).await?;
+        }
+        for node in cluster.nodes() {
+            node.wait_until_ready(FORMATION_TIMEOUT).await?;
+        }
+        Ok(cluster)
+    }
+
+    /// Returns a running node.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the node is not running.
+    #[track_caller]
+    pub fn node(&self, id: u64) -> &Node {
+        let Some(node) = &self.member(id).node else {
+            panic!("node {id} is not running");
+        };
+        node
+    }
+
+    /// Returns the running nodes, in the order of their IDs.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.members.values().filter_map(|it| it.node.as_ref())
+    }
+
+    /// Returns the data directory of a node.
+    pub fn directory(&self, id: u64) -> PathBuf {
+        self.directory.path().join(id.to_string())
+    }
+
+    /// Returns the settings of a node, for example to restore a backup while the node is stopped.
+    pub fn builder(&self, id: u64) -> NodeBuilder {
+        let builder = Node::builder(self.directory(id))
+            .snapshot_after_bytes(256)
+            .configure_manager(|config| {
+                config.disk_reserve_bytes = Some(0);
+                // A node that is killed would otherwise wait for transfers that cannot succeed.
+                config.drain_timeout = Duration::from_millis(500);
+            });
+        (self.configure)(builder)
+            .members(self.members.iter().map(|(&id, it)| (id, it.address)))
+            .credential_store(Arc::clone(&self.member(id).credentials))
+    }
+
+    /// Replaces the function that configures the nodes. It takes effect for each node when that
+    /// node restarts, as in a rolling upgrade.
+    pub fn reconfigure(
+        &mut self,
+        configure: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) {
+        self.configure = Box::new(configure);
+    }
+
+    /// Shuts a node down gracefully, if it is running.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::shutdown`].
+    pub async fn stop(&mut self, id: u64) -> Result<(), Error> {
+        match self.member_mut(id).node.take() {
+            Some(node) => node.shutdown().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Stops a node as a crash would: it goes silent, and its peers have to detect that. Writes
+    /// that it had already queued still reach its disk.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::shutdown`].
+    pub async fn kill(&mut self, id: u64) -> Result<(), Error> {
+        let Some(node) = self.member_mut(id).node.take() else {
+            return Ok(());
+        };
+        self.block(Some(id));
+        let stopped = node.shutdown().await;
+        self.block(None);
+        stopped
+    }
+
+    /// Starts a node from its data directory, after stopping it if it is running. Does not wait
+    /// until the node is ready.
+    ///
+    /// # Errors
+    ///
+    /// See [`NodeBuilder::start`].
+    pub async fn restart(&mut self, id: u64) -> Result<(), Error> {
+        self.stop(id).await?;
+        let member = self.member(id);
+        let inner = member.socket.try_clone();
+        let inner = inner.and_then(|socket| TokioRuntime.wrap_udp_socket(socket));
+        let socket = Arc::new(Socket {
+            inner: inner.map_err(invalid)?,
+            address: member.address,
+            blocked: self.blocked.clone(),
+        });
+        let builder = self.builder(id);
+        let node = builder.start_on(|it| it.abstract_socket(socket, Arc::new(TokioRuntime)));
+        self.member_mut(id).node = Some(Box::pin(node).await?);
+        Ok(())
+    }
+
+    /// Starts a new node, adds it to the cluster, and returns its ID.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::add_node`].
+    ///
+    /// # Panics
+    ///
+    /// Panics if no other node is running.
+    pub async fn add_node(&mut self) -> Result<u64, Error> {
+        let Some(member) = self.nodes().next().cloned() else {
+            panic!("no node is running");
+        };
+        let id = self.create_member()?;
+        self.restart(id).await?;
+        member.add_node(id, self.member(id).address).await?;
+        Ok(id)
+    }
+
+    /// Drops all packets between `nodes` and the other nodes. This replaces any earlier partition.
+    pub fn partition(&mut self, nodes: impl IntoIterator<Item = u64>) {
+        self.isolated = nodes.into_iter().collect();
+        self.block(None);
+    }
+
+    /// Ends the partition.
+    pub fn heal(&mut self) {
+        self.partition([]);
+    }
+
+    /// Stops all nodes, and deletes their data.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first [snapshot error](Node::snapshot_errors), which usually means that the state
+    /// cannot be serialized, or the error of [`Node::shutdown`].
+    pub async fn shutdown(self) -> Result<(), Error> {
+        let error = self.nodes().flat_map(Node::snapshot_errors).next();
+        let stopped = join_all(self.nodes().map(Node::shutdown)).await;
+        error.map_or_else(|| stopped.into_iter().collect(), Err)
+    }
+
+    fn create_member(&mut self) -> Result<u64, Error> {
+        let id = self.members.len() as u64 + 1;
+        let issued = self.authority.issue(NodeId::new(id).map_err(invalid)?);
+        let credentials = issued.map_err(invalid)?.credentials(&self.authority)?;
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).map_err(invalid)?;
+        let member = Member {
+            address: socket.local_addr().map_err(invalid)?,
+            socket,
+            credentials: CredentialStore::new(credentials),
+            node: None,
+        };
+        self.members.insert(id, member);
+        self.block(None);
+        Ok(id)
+    }
+
+    /// Blocks the paths that cross the partition, and all paths from the node `silent`.
+    fn block(&self, silent: Option<u64>) {
+        let mut paths = BTreeSet::new();
+        for (from, source) in &self.members {
+            for (to, destination) in &self.members {
+                let crosses = self.isolated.contains(from) != self.isolated.contains(to);
+                if crosses || silent == Some(*from) {
+                    paths.insert((source.address, destination.address));
+                }
+            }
+        }
+        self.blocked.replace(paths);
+    }
+
+    #[track_caller]
+    fn member(&self, id: u64) -> &Member {
+        let member = self.members.get(&id);
+        member.unwrap_or_else(|| panic!("the cluster has no node {id}"))
+    }
+
+    fn member_mut(&mut self, id: u64) -> &mut Member {
+        let member = self.members.get_mut(&id);
+        member.unwrap_or_else(|| panic!("the cluster has no node {id}"))
+    }
+}
+
+fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::new(ErrorKind::Config, error)
+}

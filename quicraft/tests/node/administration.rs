@@ -1,0 +1,136 @@
+//! Membership changes, new shards, zones, backups and recovery.
+
+use std::fs;
+
+use quicraft::ErrorKind;
+use quicraft::manager::GroupAction;
+use quicraft::manager::zones::Zone;
+use quicraft::testing::TestCluster;
+use tokio::time::{Instant, timeout};
+
+use crate::file_state::FileState;
+use crate::{
+    Counters, PATIENCE, assert_error, cluster, count, counters, increment, leader, snapshot,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streaming_state_reaches_a_new_node_and_survives_its_restart() {
+    let cluster = TestCluster::start(1, |node| node.shards::<FileState>("file", 1)).await;
+    let mut cluster = cluster.unwrap();
+    let shard = |node: &quicraft::Node| node.shards::<FileState>("file").unwrap().for_key("");
+    let first = shard(cluster.node(1));
+    for byte in 0..3 {
+        first.propose((byte, 300_000)).await.unwrap();
+    }
+    snapshot(cluster.node(1)).await;
+    let group = cluster.node(1).manager().operations(first.name()).unwrap();
+    let (purge, deadline) = (GroupAction::Purge { upto: 1 }, Instant::now() + PATIENCE);
+    group.act(purge, deadline).await.unwrap();
+    assert_eq!(cluster.add_node().await.unwrap(), 2);
+    assert_eq!(first.propose((9, 1)).await.unwrap(), 900_001);
+    let expected = first.read(|state| fs::read(&state.path).unwrap()).await;
+    let expected = expected.unwrap();
+    for _ in 0..2 {
+        let second = shard(cluster.node(2)).with_timeout(PATIENCE);
+        let read = second.read(|state| (state.loaded, fs::read(&state.path).unwrap()));
+        let (loaded, bytes) = read.await.unwrap();
+        assert!(loaded >= 900_000 && bytes == expected, "{loaded}");
+        cluster.restart(2).await.unwrap();
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_node_stops_and_the_others_continue() {
+    let cluster = cluster(3).await;
+    increment(cluster.node(3), "a").await;
+    cluster.node(1).remove_node(3).await.unwrap();
+    let error = timeout(PATIENCE, cluster.node(3).failed()).await.unwrap();
+    assert_error(&error, ErrorKind::Stopped, "node 3 is removed");
+    cluster.node(2).remove_node(2).await.unwrap();
+    assert_eq!(increment(cluster.node(1), "a").await, 2);
+    let error = cluster.node(1).remove_node(1).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "node 1");
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shards_can_be_added_in_a_later_release() {
+    let mut cluster = cluster(2).await;
+    cluster.reconfigure(|node| counters(node).shards::<Counters>("more", 3).release(2));
+    for id in 1..=2 {
+        cluster.restart(id).await.unwrap();
+    }
+    for _ in 0..2 {
+        cluster.node(1).create_shards("more").await.unwrap();
+    }
+    assert_eq!(cluster.node(1).lowest_release(), Some(2));
+    for shard in cluster.node(2).shards::<Counters>("more").unwrap().iter() {
+        assert_eq!(shard.propose("a".to_owned()).await.unwrap(), 1);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaders_move_to_the_preferred_zone() {
+    let cluster = cluster(3).await;
+    let (node, zone) = (cluster.node(1), |id| {
+        format!("zone-{id}").parse::<Zone>().unwrap()
+    });
+    let wanted = leader(node, "a").await % 3 + 1;
+    for id in 1..=3 {
+        node.set_zone(id, zone(id)).await.unwrap();
+    }
+    let mut events = node.manager().events();
+    node.prefer_leaders_in([zone(wanted)]).await.unwrap();
+    while leader(node, "a").await != wanted {
+        drop(timeout(PATIENCE, events.recv()).await.unwrap());
+    }
+    assert_eq!(node.status().await.unwrap().nodes.len(), 3);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_is_restored_as_a_new_cluster() {
+    let (old, directory) = (cluster(1).await, tempfile::tempdir().unwrap());
+    let backup = directory.path().join("backup");
+    increment(old.node(1), "a").await;
+    old.node(1).backup(&backup).await.unwrap();
+    increment(old.node(1), "a").await;
+    old.shutdown().await.unwrap();
+    assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
+
+    let mut new = cluster(2).await;
+    new.stop(1).await.unwrap();
+    let error = new.builder(1).restore(&backup).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "node 1");
+    for id in 1..=2 {
+        new.stop(id).await.unwrap();
+        fs::remove_dir_all(new.directory(id)).unwrap();
+    }
+    new.builder(1).restore(&backup).await.unwrap();
+    for id in 1..=2 {
+        new.restart(id).await.unwrap();
+    }
+    assert_eq!(count(new.node(2), "a").await, 1);
+    new.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_takes_the_newest_copy_among_the_survivors() {
+    let (mut cluster, directory) = (cluster(3).await, tempfile::tempdir().unwrap());
+    cluster.stop(1).await.unwrap();
+    increment(cluster.node(2), "a").await;
+    for id in 2..=3 {
+        cluster.kill(id).await.unwrap();
+    }
+    let exports = [directory.path().join("export")];
+    cluster.builder(2).export(&exports[0]).await.unwrap();
+    let survivor = cluster.builder(1);
+    let error = survivor.recover(&exports, |_| false).await.unwrap_err();
+    assert_error(&error, ErrorKind::Rejected, "not confirmed");
+    survivor.recover(&exports, |_| true).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    assert_eq!(increment(cluster.node(1), "a").await, 2);
+    cluster.shutdown().await.unwrap();
+}

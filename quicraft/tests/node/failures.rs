@@ -1,0 +1,133 @@
+//! Panics, states that cannot be saved, full disks and damaged files.
+
+use std::fs;
+use std::path::Path;
+
+use futures_util::FutureExt as _;
+use quicraft::manager::GroupAction;
+use quicraft::testing::TestCluster;
+use quicraft::{ErrorKind, StateMachine};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    Counters, PATIENCE, assert_error, cluster, count, counters, increment, shard, snapshot,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn panic_stops_only_its_shard_and_is_reported_again_after_a_restart() {
+    let mut cluster = cluster(1).await;
+    let shards = cluster.node(1).shards::<Counters>("counters").unwrap();
+    let poisoned = shards.get(0).unwrap();
+    let error = poisoned.propose("poison".to_owned()).await.unwrap_err();
+    assert!(error.is_outcome_unknown(), "{error:?}");
+    for _ in 0..2 {
+        let node = cluster.node(1);
+        let error = timeout(PATIENCE, node.failed()).await.unwrap();
+        assert_error(&error, ErrorKind::ShardFailed, "the counter is poisoned");
+        let shards = node.shards::<Counters>("counters").unwrap();
+        let (poisoned, healthy) = (shards.get(0).unwrap(), shards.get(1).unwrap());
+        let error = poisoned.read(|_| ()).await.unwrap_err();
+        assert_error(&error, ErrorKind::ShardFailed, "counters/0");
+        let error = poisoned.propose("a".to_owned()).await.unwrap_err();
+        assert_error(&error, ErrorKind::ShardFailed, "counters/0");
+        healthy.propose("a".to_owned()).await.unwrap();
+        cluster.restart(1).await.unwrap();
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Ambiguous(Option<Option<u8>>);
+
+impl StateMachine for Ambiguous {
+    type Command = ();
+    type Response = ();
+
+    fn apply(&mut self, (): ()) {
+        self.0 = Some(None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn state_that_would_change_in_a_snapshot_is_reported_and_kept() {
+    let cluster = TestCluster::start(1, |node| node.shards::<Ambiguous>("state", 1)).await;
+    let mut cluster = cluster.unwrap();
+    for _ in 0..2 {
+        let node = cluster.node(1);
+        let shard = node.shards::<Ambiguous>("state").unwrap().for_key("");
+        let deadline = Instant::now() + PATIENCE;
+        while node.snapshot_errors().is_empty() {
+            assert!(Instant::now() < deadline, "no snapshot has failed");
+            shard.propose(()).await.unwrap();
+        }
+        let error = &node.snapshot_errors()[0];
+        assert_error(error, ErrorKind::Storage, "decodes to a different value");
+        cluster.restart(1).await.unwrap();
+        let shard = cluster.node(1).shards::<Ambiguous>("state").unwrap();
+        assert_eq!(shard.for_key("").read(|it| it.0).await.unwrap(), Some(None));
+    }
+    cluster.stop(1).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_are_refused_while_the_disk_is_low() {
+    let mut cluster = cluster(1).await;
+    increment(cluster.node(1), "a").await;
+    cluster.reconfigure(|node| {
+        counters(node).configure_manager(|config| config.disk_reserve_bytes = Some(u64::MAX))
+    });
+    cluster.restart(1).await.unwrap();
+    let (shard, mut applied) = (shard(cluster.node(1), "a"), 1);
+    let deadline = Instant::now() + PATIENCE;
+    // The free space is measured in the background.
+    let error = loop {
+        assert!(Instant::now() < deadline, "no command was refused");
+        match shard.propose("a".to_owned()).await {
+            Ok(count) => applied = count,
+            Err(error) => break error,
+        }
+    };
+    assert_error(&error, ErrorKind::Unavailable, "space");
+    assert_eq!(count(cluster.node(1), "a").await, applied);
+    cluster.stop(1).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_damaged_files_serves_nothing_from_them() {
+    type Damage = fn(&Path);
+    let damages: [(&str, Damage); 3] = [
+        ("wrong checksum", |raft| {
+            let file = raft.join("snapshots/2.snapshot");
+            let mut bytes = fs::read(&file).unwrap();
+            bytes[20] ^= 1;
+            fs::write(file, bytes).unwrap();
+        }),
+        ("missing or outdated", |raft| {
+            fs::remove_file(raft.join("snapshots/2.snapshot")).unwrap();
+        }),
+        ("missing", |raft| fs::remove_dir_all(raft).unwrap()),
+    ];
+    for (text, damage) in damages {
+        let mut cluster = cluster(1).await;
+        let node = cluster.node(1);
+        snapshot(node).await;
+        let group = node.manager().operations(&"counters/0".parse().unwrap());
+        let (purge, deadline) = (GroupAction::Purge { upto: 1 }, Instant::now() + PATIENCE);
+        group.unwrap().act(purge, deadline).await.unwrap();
+        cluster.stop(1).await.unwrap();
+        damage(&cluster.directory(1).join("raft"));
+        let error = match cluster.restart(1).await {
+            Ok(()) => {
+                let shards = cluster.node(1).shards::<Counters>("counters").unwrap();
+                let error = shards.get(0).unwrap().read(|_| ()).await.unwrap_err();
+                assert!(cluster.node(1).failed().now_or_never().is_some());
+                error
+            }
+            Err(error) => error,
+        };
+        assert_error(&error, ErrorKind::Storage, text);
+        assert_error(&error, ErrorKind::Storage, "replace this node");
+        cluster.shutdown().await.unwrap();
+    }
+}

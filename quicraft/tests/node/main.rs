@@ -1,0 +1,83 @@
+//! Tests of complete nodes, on real sockets and files.
+
+#![expect(clippy::unwrap_used, reason = "helpers fail the test by panicking")]
+
+mod administration;
+mod configuration;
+mod failures;
+mod file_state;
+mod requests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quicraft::testing::TestCluster;
+use quicraft::{Node, NodeBuilder, Shard, StateMachine};
+use serde::{Deserialize, Serialize};
+
+/// The timeout of anything that is expected to succeed. It allows for a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Counters(BTreeMap<String, u64>);
+
+impl StateMachine for Counters {
+    type Command = String;
+    type Response = u64;
+
+    fn apply(&mut self, name: String) -> u64 {
+        assert!(name != "poison", "the counter is poisoned");
+        let count = self.0.entry(name).or_default();
+        *count += 1;
+        *count
+    }
+}
+
+fn counters(node: NodeBuilder) -> NodeBuilder {
+    node.shards::<Counters>("counters", 2)
+}
+
+async fn cluster(nodes: u64) -> TestCluster {
+    TestCluster::start(nodes, counters).await.unwrap()
+}
+
+fn shard(node: &Node, name: &str) -> Shard<Counters> {
+    let shards = node.shards::<Counters>("counters").unwrap();
+    shards.for_key(name).with_timeout(PATIENCE)
+}
+
+async fn increment(node: &Node, name: &str) -> u64 {
+    shard(node, name).propose(name.to_owned()).await.unwrap()
+}
+
+async fn count(node: &Node, name: &str) -> u64 {
+    let shard = shard(node, name);
+    let count = shard.read(|counters| counters.0.get(name).copied());
+    count.await.unwrap().unwrap_or(0)
+}
+
+/// Returns the leader of the shard that holds the counter `name`.
+async fn leader(node: &Node, name: &str) -> u64 {
+    let shard = shard(node, name);
+    let group = node.manager().operations(shard.name()).unwrap();
+    loop {
+        shard.read(|_| ()).await.unwrap();
+        if let Some(leader) = group.status().leader {
+            return leader;
+        }
+    }
+}
+
+/// Makes every shard of `node` take a snapshot, by taking a backup.
+async fn snapshot(node: &Node) {
+    let directory = tempfile::tempdir().unwrap();
+    node.backup(directory.path().join("backup")).await.unwrap();
+}
+
+#[track_caller]
+fn assert_error(error: &quicraft::Error, kind: quicraft::ErrorKind, text: &str) {
+    assert!(
+        error.kind() == kind && format!("{error:#}").contains(text),
+        "expected {kind:?} with {text:?}, but got: {error:?}"
+    );
+}

@@ -1,0 +1,72 @@
+//! Runs a simulated node through the `quicraft` crate, with that crate's storage and sessions.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quicraft::{Shard, Simulation};
+use quicraft_manager::{
+    ClusterSpec, FactoryError, GroupName, GroupOperations, RaftManager, SessionLimits,
+};
+
+use crate::disk::Storage;
+use crate::kv::ApiRegisters;
+
+/// The name of the shards, which matches the names of the groups in other runs.
+const FAMILY: &str = "orders";
+/// The limits of the session tables. They are low, so that sessions are evicted in most runs.
+const SESSIONS: SessionLimits = SessionLimits::new(4, 1 << 16);
+/// The request timeout. It is longer than an election and shorter than many faults.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A shard that runs on a node.
+#[derive(Clone)]
+pub struct ApiShard {
+    /// The application's handle.
+    pub shard: Shard<ApiRegisters>,
+    /// The manager's handle.
+    pub group: Arc<dyn GroupOperations>,
+}
+
+impl fmt::Debug for ApiShard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.shard.fmt(f)
+    }
+}
+
+/// Starts the node that `cluster` describes.
+pub(super) async fn start(
+    manager: RaftManager,
+    cluster: ClusterSpec,
+    storage: &Storage,
+) -> Result<quicraft::Node, FactoryError> {
+    let members = cluster.members.iter();
+    let mut builder = quicraft::Node::builder("")
+        .members(members.map(|member| (member.node, &member.addresses[0])))
+        .shards::<ApiRegisters>(FAMILY, u32::try_from(cluster.groups.len())?)
+        .snapshot_after_bytes(2 << 10);
+    if let Some(zone) = cluster.zone {
+        builder = builder.zone(zone);
+    }
+    let started = builder.simulate(Simulation {
+        manager,
+        storage: storage.with_snapshot_files()?,
+        entries_kept: 20,
+        sessions: SESSIONS,
+    });
+    Ok(started.await?)
+}
+
+/// Returns a node's handle to the shard `name`, whether or not the node has a replica of it.
+pub(super) fn shard(node: &quicraft::Node, name: &GroupName) -> Option<Shard<ApiRegisters>> {
+    let shard = node.shards(name.family()).ok()?.get(name.shard()?)?;
+    Some(shard.with_timeout(REQUEST_TIMEOUT))
+}
+
+/// Returns the shard `name` if it runs on `node`.
+pub(super) fn hosted(node: &quicraft::Node, name: &GroupName) -> Option<ApiShard> {
+    Some(ApiShard {
+        shard: shard(node, name)?,
+        group: node.manager().operations(name).ok()?,
+    })
+}
