@@ -50,7 +50,7 @@ upgrade: ## Upgrade a cluster under load from each release in FROM, and roll one
 released-api: ## Compile the examples of each release in FROM against this code, and run some.
 	for release in $(FROM); do tests/released/run $$release || exit 1; done
 
-readme: ## Build and run the README's example in a crate of its own (part of verify).
+readme: ## Run the README's example as three processes, and kill them (part of verify).
 	tests/readme/run locked
 
 latest-deps: ## Build and run the README's example with the newest dependencies that resolve.

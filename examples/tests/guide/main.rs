@@ -99,6 +99,7 @@ fn the_guides_show_nothing_but_code_that_runs() {
     let directories = [
         "examples/src",
         "examples/guide",
+        "quicraft/examples",
         "examples/tests/guide",
         "tests/bench/src/cluster",
     ];
