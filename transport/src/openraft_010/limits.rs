@@ -159,16 +159,12 @@ pub const APPEND_CROWD_WINDOW: Duration = Duration::from_millis(1);
 /// more entries are already waiting.
 pub const APPEND_FULL_ENTRIES: usize = 256;
 
-/// Maximum number of append frames that a follower merges into one openraft request when the frames
-/// arrive together. Any further frame starts a new request.
-///
-/// To merge frames, the follower reads up to this many frames in addition to those that it is
-/// already processing.
+/// The number of append frames that a follower merged into one request in release `b5741c3`.
+#[deprecated(note = "followers no longer merge append frames")]
 pub const APPEND_JOINED_FRAMES_MAX: usize = 16;
 
-/// Maximum total size in bytes of the append frames that a follower merges into one openraft
-/// request. The limit keeps the merged log write from delaying the response to the first frame for
-/// too long. A single frame may be larger than the limit.
+/// The total size of the append frames that a follower merged in release `b5741c3`.
+#[deprecated(note = "followers no longer merge append frames")]
 pub const APPEND_JOINED_BYTES_MAX: usize = 1 << 20;
 
 /// Initial backoff after a reachable peer refuses an append, for example because its group is not

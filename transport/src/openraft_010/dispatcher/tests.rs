@@ -20,7 +20,6 @@ use super::*;
 use crate::Event;
 use crate::link::ReadChunks;
 use crate::openraft_010::compat::{TransferClaim, is_alpha};
-use crate::openraft_010::limits::APPEND_JOINED_FRAMES_MAX;
 use crate::openraft_010::testing::{
     GROUP, Machine, TestConfig, TestRaft, WiredFactory, context, entry, leader_vote, log_id, raft,
     service,
@@ -369,27 +368,23 @@ fn run_of_frames(from: u64, frames: usize) -> Vec<Bytes> {
     (from..).take(frames).map(one).collect()
 }
 
-/// Protocol rule R8: the follower merges consecutive append frames into one openraft request. If
-/// openraft accepts the request, each frame gets its own response. If openraft rejects it, only one
-/// response is sent.
+/// Protocol rule R8: each accepted frame gets its own response, and a rejected frame gets the last.
 #[tokio::test(start_paused = true)]
-async fn merged_frames_are_acknowledged_only_if_accepted() {
-    for frames in [APPEND_JOINED_FRAMES_MAX, APPEND_JOINED_FRAMES_MAX + 1] {
-        let follower = Follower::start().await;
-        let replies = follower.append_stream(1, run_of_frames(5, frames)).await;
-        let replies: Vec<_> = replies.iter().map(matched).collect();
-        assert_eq!(replies, [conflict(log_id(3, 1, 4), Vec::new())]);
+async fn frames_that_arrive_together_are_acknowledged_only_if_accepted() {
+    let follower = Follower::start().await;
+    let replies = follower.append_stream(1, run_of_frames(5, 17)).await;
+    let replies: Vec<_> = replies.iter().map(matched).collect();
+    assert_eq!(replies, [conflict(log_id(3, 1, 4), Vec::new())]);
 
-        let replies = follower.append_stream(1, run_of_frames(0, frames)).await;
-        let each = (0..frames as u64).map(|index| AppendReply::Matched(Some(log_id(3, 1, index))));
-        assert!(replies.iter().map(matched).eq(each));
-    }
+    let replies = follower.append_stream(1, run_of_frames(0, 17)).await;
+    let each = (0..17).map(|index| AppendReply::Matched(Some(log_id(3, 1, index))));
+    assert!(replies.iter().map(matched).eq(each));
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_after_a_refused_batch_are_not_appended() {
+async fn frames_after_a_refused_one_are_not_appended() {
     let follower = Follower::start().await;
-    let mut frames = vec![Bytes::from_static(b"garbage"); APPEND_JOINED_FRAMES_MAX];
+    let mut frames = vec![Bytes::from_static(b"garbage")];
     frames.extend(run_of_frames(0, 1));
     let replies = follower.append_stream(1, frames).await;
     assert_eq!(codes(&replies), [Some(RefusalCode::Undecodable)]);
