@@ -11,7 +11,7 @@ use redb::{Database, Durability};
 use super::commits::commit;
 use super::error::StoreError;
 use super::failure::Failure;
-use super::limits::PART_BYTES;
+use super::limits::{PART_BYTES, STAGE_BYTES};
 use super::memtable::{Frozen, MemTables};
 use super::operation::Queued;
 use super::writer::complete_all;
@@ -53,21 +53,24 @@ impl Behind {
     /// Writes the rows in `applied` to the database.
     ///
     /// The rows are split over several transactions, because redb writes pages twice if they do not
-    /// fit in its cache. Only the last transaction is committed with `durability`, and it also
-    /// stores the applied index of each group.
+    /// fit in its cache. Only the last transaction of each stage is committed with `durability`, and
+    /// it also stores the applied indexes of the stage's groups.
     fn put(&self, applied: &Frozen, durability: Durability) -> Result<(), StoreError> {
         let _partly = self.memtables.all_or_nothing();
-        let mut parts = applied.parts(PART_BYTES);
-        let last = parts.pop().unwrap_or_default();
-        for rows in parts {
-            commit(&self.db, Durability::None, |tables| tables.put(&rows))?;
+        for stage in applied.stages(STAGE_BYTES) {
+            let mut parts = stage.parts(PART_BYTES);
+            let last = parts.pop().unwrap_or_default();
+            for rows in parts {
+                commit(&self.db, Durability::None, |tables| tables.put(&rows))?;
+            }
+            commit(&self.db, durability, |tables| {
+                tables.put(&last)?;
+                tables.record_machines(applied, stage.groups)?;
+                self.memtables.are_stored(tables.rows()?);
+                Ok(())
+            })?;
         }
-        commit(&self.db, durability, |tables| {
-            tables.put(&last)?;
-            tables.record_machines(applied)?;
-            self.memtables.are_stored(tables.rows()?);
-            Ok(())
-        })
+        Ok(())
     }
 }
 

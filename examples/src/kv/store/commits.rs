@@ -130,7 +130,7 @@ impl Commits {
         let applied = self.memtables.freeze();
         commit(&self.db, durability, |tables| {
             tables.put(&applied.sorted())?;
-            tables.record_machines(&applied)?;
+            tables.record_machines(&applied, ..)?;
             for queued in work.iter_mut() {
                 tables.execute(queued, &mut self.garbage)?;
             }

@@ -117,6 +117,13 @@ pub const MEMTABLE_GROWTH: usize = 4;
 /// written twice.
 pub const PART_BYTES: usize = CACHE_BYTES / 4;
 
+/// The approximate size of the modified database pages, in bytes, after which a background write is
+/// synced. The sync waits for the end of the current group's rows.
+///
+/// redb can reuse the old version of a page only after a sync. Rows are scattered over the whole
+/// database, so a write with only one sync would need room for two copies of it.
+pub const STAGE_BYTES: usize = 128 * 1024 * 1024;
+
 /// The number of consecutive unsynced commits after which a commit is synced to disk. redb frees
 /// pages only after a synced commit, so without this limit the database file would keep growing.
 pub const UNSYNCED_COMMITS: u32 = 256;

@@ -5,13 +5,14 @@
 //! active table is started. Readers check both tables before they read the database.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 
 use super::group::Group;
 use super::limits::MEMTABLE_GROWTH;
-use super::schema::{CLUSTER, Machine, user_key};
+use super::schema::{CLUSTER, Machine, group_of, user_key};
 use crate::kv::lock::lock;
 
 /// The approximate number of bytes of memory that a row uses in addition to its key and value.
@@ -49,25 +50,57 @@ impl Frozen {
         rows
     }
 
-    /// Sorts the rows by key and splits them into one or more parts, each to be written in its own
-    /// transaction. `bytes` is the approximate total size of the database pages that one part may
-    /// modify.
+    /// Sorts the rows by key and splits them into one or more stages, between groups. A stage ends
+    /// once it modifies about `bytes` of database pages.
+    pub(super) fn stages(&self, bytes: usize) -> Vec<Stage<'_>> {
+        let (mut stages, mut rows, mut first, mut filled) = (Vec::new(), Vec::new(), 0, 0);
+        for row in self.sorted() {
+            let (group, previous) = (group_of(row.0), rows.last().map(|it: &Row| group_of(it.0)));
+            if let Some(last) = previous.filter(|&last| last != group && filled >= bytes) {
+                let (rows, groups) = (std::mem::take(&mut rows), first..=last);
+                stages.push(Stage { rows, groups });
+                (first, filled) = (last + 1, 0);
+            }
+            filled += modified_bytes(row);
+            rows.push(row);
+        }
+        let groups = first..=u64::MAX;
+        stages.push(Stage { rows, groups });
+        stages
+    }
+}
+
+/// Returns an estimate of the size of the database pages that writing `row` modifies.
+fn modified_bytes((_, value): Row<'_>) -> usize {
+    PAGE_BYTES + value.map_or(0, Bytes::len)
+}
+
+/// All rows of a range of groups, which become durable together with those groups' applied indexes.
+#[derive(Debug)]
+pub(super) struct Stage<'a> {
+    rows: Vec<Row<'a>>,
+    pub(super) groups: RangeInclusive<u64>,
+}
+
+impl<'a> Stage<'a> {
+    /// Splits the rows into one or more parts, each to be written in its own transaction. `bytes` is
+    /// the approximate total size of the database pages that one part may modify.
     ///
     /// The row that holds the cluster state goes in the last part, which is committed together with
     /// the applied index. After a crash between two parts, some entries are applied a second time.
     /// That is harmless for puts and deletes, but changes to the cluster state are not idempotent.
-    pub(super) fn parts(&self, bytes: usize) -> Vec<Vec<Row<'_>>> {
+    pub(super) fn parts(&self, bytes: usize) -> Vec<Vec<Row<'a>>> {
         let (mut parts, mut part, mut filled) = (Vec::new(), Vec::new(), 0);
-        let rows = self.sorted().into_iter();
+        let rows = self.rows.iter().copied();
         let (clusters, rows): (Vec<_>, Vec<_>) =
             rows.partition(|(row, _)| user_key(row) == CLUSTER);
-        for (row, value) in rows {
+        for row in rows {
             if filled >= bytes {
                 parts.push(std::mem::take(&mut part));
                 filled = 0;
             }
-            filled += PAGE_BYTES + value.map_or(0, Bytes::len);
-            part.push((row, value));
+            filled += modified_bytes(row);
+            part.push(row);
         }
         part.extend(clusters);
         parts.push(part);
@@ -302,7 +335,11 @@ mod tests {
     #[test]
     fn parts_contain_all_rows_in_key_order() {
         let tables = MemTables::new(0);
-        assert_eq!(tables.freeze().parts(1).len(), 1, "one empty part");
+        assert_eq!(
+            tables.freeze().stages(1)[0].parts(1).len(),
+            1,
+            "one empty part"
+        );
         tables.written();
         for key in 0..=u8::MAX {
             let row = data_key(1, 1, &[key.reverse_bits()]);
@@ -311,7 +348,7 @@ mod tests {
         let cluster = data_key(1, 1, CLUSTER);
         tables.put(&cluster, Some(b""));
         let frozen = tables.freeze();
-        let parts = frozen.parts(10 * PAGE_BYTES);
+        let parts = frozen.stages(1)[0].parts(10 * PAGE_BYTES);
         assert!(parts.iter().all(|part| part.len() <= 10), "{parts:?}");
         let mut rows = parts.concat();
         let last = rows.pop().map(|(row, _)| row.to_vec());
@@ -322,7 +359,21 @@ mod tests {
         );
         let keys = rows.into_iter().map(|(row, _)| user_key(row)[0]);
         assert!(keys.eq(0..=u8::MAX));
-        assert_eq!(frozen.parts(usize::MAX).len(), 1);
+        assert_eq!(frozen.stages(1)[0].parts(usize::MAX).len(), 1);
+    }
+
+    #[test]
+    fn stages_cover_all_groups_and_never_split_one() {
+        let tables = MemTables::new(0);
+        for (group, keys) in [(1, 3), (4, 1), (5, 1), (9, 2)] {
+            for key in 0..keys {
+                tables.put(&data_key(group, 1, &[key]), Some(b""));
+            }
+        }
+        let frozen = tables.freeze();
+        let stages = frozen.stages(2 * PAGE_BYTES).into_iter();
+        let stages: Vec<_> = stages.map(|it| (it.groups, it.rows.len())).collect();
+        assert_eq!(stages, [(0..=1, 3), (2..=5, 2), (6..=u64::MAX, 2)]);
     }
 
     #[test]

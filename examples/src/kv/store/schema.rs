@@ -95,6 +95,11 @@ pub(super) fn user_key(row: &[u8]) -> &[u8] {
     row.get(16..).unwrap_or_default()
 }
 
+/// Extracts the group's ID from a [`DATA`] key.
+pub(super) fn group_of(row: &[u8]) -> u64 {
+    row.first_chunk().map_or(0, |id| u64::from_be_bytes(*id))
+}
+
 /// Extracts the generation number, which identifies a version of the group's data, from a [`DATA`]
 /// key.
 pub(super) fn generation_of(row: &[u8]) -> u64 {

@@ -1,6 +1,7 @@
 //! Executes operations on the tables within one write transaction.
 
 use std::collections::VecDeque;
+use std::ops::RangeBounds;
 
 use redb::{ReadableTableMetadata as _, Table, WriteTransaction};
 
@@ -111,10 +112,14 @@ impl<'tx> Tables<'tx> {
         Ok(())
     }
 
-    /// Stores the applied index, digest and membership of each group in `applied`. Call this after
-    /// the rows in `applied` have been written.
-    pub(super) fn record_machines(&mut self, applied: &Frozen) -> Result<(), StoreError> {
-        for (&group, machine) in &applied.machines {
+    /// Stores the applied index, digest and membership of those groups in `applied` whose IDs are in
+    /// `groups`. Call this after their rows have been written.
+    pub(super) fn record_machines(
+        &mut self,
+        applied: &Frozen,
+        groups: impl RangeBounds<u64>,
+    ) -> Result<(), StoreError> {
+        for (&group, machine) in applied.machines.range(groups) {
             self.record_machine(group, machine)?;
         }
         Ok(())
