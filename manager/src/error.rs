@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quicraft_transport::{AlreadyRegistered, GroupId, NodeId, TransportHandle};
 
-use crate::group::GroupRefusal;
+use crate::forward::GroupRefusal;
 use crate::{GroupName, InvalidNode};
 
 /// A node's ID and last known address, for use in errors.

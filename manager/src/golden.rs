@@ -23,7 +23,8 @@ use serde::de::DeserializeOwned;
 use crate::cluster::GroupActed;
 use crate::control::wire::{Act, CONTROL, Close, Identity, Links, Neighbours, Seated};
 use crate::forward::Answer;
-use crate::group::{ActionOutcome, Changed, GroupProgress, Transferred};
+use crate::forward::{Changed, GroupProgress, Transferred};
+use crate::group::ActionOutcome;
 use crate::meta::{GroupRecord, NodeEntry};
 use crate::raft_config::{TimingWarning, UnsafeTiming};
 use crate::watch::{FollowerReport, GroupReport, HostFacts, LinkReport, NodeReport};
@@ -182,7 +183,9 @@ fn rows_of_groups() -> Vec<Row> {
             "READ_POINT",
             0x101,
             (
-                vec![crate::group::policy_byte(&openraft::ReadPolicy::LeaseRead)],
+                vec![crate::forward::policy_byte(
+                    &openraft::ReadPolicy::LeaseRead,
+                )],
                 "01",
             ),
             (done(log_id), "00 030107"),

@@ -148,11 +148,11 @@ pub use cluster::{
 };
 pub use config::{InvalidConfig, RaftManagerConfig};
 pub use error::{NodeAt, OperationError, RequestError, StartGroupError};
-pub use forward::{GroupClient, Proposed, RemoteGroup, RequestOptions};
-pub use group::{
-    ActionOutcome, Changed, Group, GroupAction, GroupGoal, GroupOperations, GroupProgress,
-    GroupRefusal, GroupSpec, GroupStatus, GroupStep, Transferred,
+pub use forward::{
+    Changed, GroupClient, GroupGoal, GroupProgress, GroupRefusal, GroupStep, Proposed, RemoteGroup,
+    RequestOptions, Transferred,
 };
+pub use group::{ActionOutcome, Group, GroupAction, GroupOperations, GroupSpec, GroupStatus};
 pub use group_name::{GroupName, InvalidGroupName};
 pub use leaders::LeaderMove;
 pub use manager::{GroupResult, RaftManager};

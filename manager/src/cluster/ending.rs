@@ -22,7 +22,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Cluster;
 use crate::control::wire::Close;
-use crate::group::{GroupGoal, GroupStep, Left};
+use crate::forward::{GroupGoal, GroupStep};
+use crate::group::Left;
 use crate::many::scan_interval;
 use crate::meta::{MetaState, NodeStanding};
 use crate::{GroupName, OperationError};

@@ -15,7 +15,8 @@ use quicraft_transport::GroupId;
 use tokio::time::{Instant, timeout};
 
 use super::Cluster;
-use crate::group::{GroupGoal, GroupOperations, GroupStep};
+use crate::forward::{GroupGoal, GroupStep};
+use crate::group::GroupOperations;
 use crate::many::{Scan, pause_after_scan};
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeRecord};
 use crate::{GroupName, OperationError};

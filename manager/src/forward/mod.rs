@@ -11,6 +11,7 @@
 mod ask;
 mod client;
 mod command;
+mod goal;
 mod guide;
 mod member_error;
 mod origin;
@@ -20,6 +21,7 @@ mod route;
 mod wire;
 
 pub use client::GroupClient;
+pub use goal::{Changed, GroupGoal, GroupProgress, GroupRefusal, GroupStep, Transferred};
 pub use remote_group::RemoteGroup;
 pub use request::{Proposed, RequestOptions};
 
@@ -28,4 +30,4 @@ pub(crate) use guide::{Guide, Members};
 pub(crate) use member_error::MemberError;
 pub(crate) use origin::{Origin, reaches};
 pub(crate) use request::{ProposeHere, Written};
-pub(crate) use wire::{Answer, encoded, method};
+pub(crate) use wire::{Answer, encoded, method, policy_byte};

@@ -9,9 +9,8 @@ use tokio::time::Instant;
 
 use super::ask::{AskHere, Question};
 use super::command::Checked;
-use super::{GroupClient, MemberError, method};
+use super::{GroupClient, MemberError, method, policy_byte};
 use crate::RequestError;
-use crate::group::policy_byte;
 
 /// Options for a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

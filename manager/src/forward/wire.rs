@@ -6,6 +6,7 @@
 //! without field names, depending on the method.
 
 use bytes::{Bytes, BytesMut};
+use openraft::ReadPolicy;
 use quicraft_transport::openraft_010::{
     Codec as _, CodecError, RaftCodec, ValueEncoder, ValueForm, decode_value,
 };
@@ -134,6 +135,14 @@ pub(crate) fn encoded(value: &impl Serialize) -> Result<Bytes, CodecError> {
     let mut bytes = BytesMut::new();
     RaftCodec::encode(value, &mut bytes)?;
     Ok(bytes.freeze())
+}
+
+/// Encodes `policy` as the one-byte body of a `READ_POINT` request.
+pub(crate) const fn policy_byte(policy: &ReadPolicy) -> u8 {
+    match policy {
+        ReadPolicy::ReadIndex => 0,
+        ReadPolicy::LeaseRead => 1,
+    }
 }
 
 #[cfg(test)]

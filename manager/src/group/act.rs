@@ -9,8 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::LocalRaft;
 use super::action::{ActionOutcome, GroupAction};
-use super::goal::GroupRefusal;
-use crate::forward::MemberError;
+use crate::forward::{GroupRefusal, MemberError};
 
 /// Converts every fatal Raft error to a failure, including a graceful shutdown, because an
 /// operator's action is never retried on another node.

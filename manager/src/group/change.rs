@@ -8,9 +8,8 @@ use openraft::{ChangeMembers, RaftTypeConfig, ReadPolicy};
 use tokio::time::{Instant, timeout_at};
 
 use super::LocalRaft;
-use super::goal::{Changed, GroupGoal, GroupRefusal, GroupStep};
 use super::plan::{Aim, next_step};
-use crate::forward::MemberError;
+use crate::forward::{Changed, GroupGoal, GroupRefusal, GroupStep, MemberError};
 use crate::meta::ClusterNode;
 
 impl<C, SM> LocalRaft<C, SM>

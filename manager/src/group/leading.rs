@@ -11,10 +11,9 @@ use quicraft_transport::openraft_010::compat::MembershipTypes;
 use tokio::time::{Instant, timeout};
 
 use super::LocalRaft;
-use super::goal::{GroupProgress, GroupStep};
 use super::plan::View;
 use crate::FollowerSample;
-use crate::forward::{MemberError, reaches};
+use crate::forward::{GroupProgress, GroupStep, MemberError, reaches};
 
 /// How long one step of a membership change waits for a learner to reach the end of the leader's
 /// log. A healthy learner needs one round trip and one disk write. It needs a few of each if it is

@@ -6,7 +6,6 @@ mod action;
 mod answer;
 mod change;
 mod founding;
-mod goal;
 mod leading;
 mod leases;
 mod lent;
@@ -40,7 +39,6 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
 pub use action::{ActionOutcome, GroupAction};
-pub use goal::{Changed, GroupGoal, GroupProgress, GroupRefusal, GroupStep, Transferred};
 pub use operations::{GroupOperations, GroupStatus};
 
 use crate::config::RaftManagerConfig;
@@ -54,7 +52,6 @@ use lent::MachineTracker;
 pub(crate) use local_raft::LocalRaft;
 pub(crate) use returning::{Left, Restrictions, Returned};
 use service::GroupService;
-pub(crate) use service::policy_byte;
 use timers::Timers;
 use writes::Writes;
 

@@ -14,12 +14,9 @@ use quicraft_transport::GroupId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{
-    ActionOutcome, Changed, Group, GroupAction, GroupGoal, GroupInner, GroupProgress, LocalRaft,
-    Transferred,
-};
+use super::{ActionOutcome, Group, GroupAction, GroupInner, LocalRaft};
 use crate::backup::GroupSnapshot;
-use crate::forward::MemberError;
+use crate::forward::{Changed, GroupGoal, GroupProgress, MemberError, Transferred};
 use crate::lock::lock;
 use crate::watch::{self, GroupSample};
 use crate::{ClusterNode, GroupName, NodeRecord, OperationError};

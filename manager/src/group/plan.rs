@@ -13,8 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::goal::{GroupRefusal, GroupStep};
-use crate::forward::MemberError;
+use crate::forward::{GroupRefusal, GroupStep, MemberError};
 use crate::meta::GroupRole;
 
 /// The leader's view of its group.

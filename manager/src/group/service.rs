@@ -27,9 +27,10 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::LocalRaft;
-use super::goal::GroupRefusal;
 use crate::ClusterNode;
-use crate::forward::{Answer, Checked, MemberError, answer_bytes_max, encoded, fits_log, method};
+use crate::forward::{
+    Answer, Checked, GroupRefusal, MemberError, answer_bytes_max, encoded, fits_log, method,
+};
 
 /// The service through which peers reach one group on this node.
 pub(super) struct GroupService<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
@@ -137,14 +138,6 @@ fn or_refusal<T>(result: Result<T, MemberError>) -> Answer<Result<T, GroupRefusa
     match result {
         Err(MemberError::Refused(refusal)) => Answer::Done(Err(refusal)),
         other => other.map(Ok).into(),
-    }
-}
-
-/// Encodes `policy` as the one-byte body of a `READ_POINT` request.
-pub(crate) const fn policy_byte(policy: &ReadPolicy) -> u8 {
-    match policy {
-        ReadPolicy::ReadIndex => 0,
-        ReadPolicy::LeaseRead => 1,
     }
 }
 

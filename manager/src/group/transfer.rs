@@ -8,9 +8,8 @@ use openraft::storage::RaftStateMachine;
 use tokio::time::{Instant, timeout_at};
 
 use super::LocalRaft;
-use super::goal::{GroupRefusal, Transferred};
 use super::plan::View;
-use crate::forward::{MemberError, reaches};
+use crate::forward::{GroupRefusal, MemberError, Transferred, reaches};
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Transfers leadership from this node to the voter `to`.

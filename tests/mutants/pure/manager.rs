@@ -57,7 +57,6 @@ mod control {
 }
 
 mod group {
-    mod goal;
     mod plan;
 }
 
@@ -66,8 +65,11 @@ mod cluster {
 }
 
 mod forward {
+    mod goal;
     mod pause;
     mod route;
+
+    pub(crate) use goal::{GroupRefusal, GroupStep};
 }
 
 mod leaders {

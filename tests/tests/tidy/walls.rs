@@ -319,6 +319,25 @@ fn only_admission_creates_an_authenticated_node() {
     );
 }
 
+/// Checks that the manager's `forward/` does not use `group/`, which is built on it.
+fn forward_below_group(source: &Source) -> Vec<String> {
+    let is_forward = source.path.starts_with("manager/src/forward/");
+    let found = source
+        .code()
+        .filter(|(_, line)| is_forward && line.contains("crate::group::"));
+    found
+        .map(|(line, _)| at(source, line, "forward/ must not use group/"))
+        .collect()
+}
+
+#[test]
+fn forwarding_does_not_depend_on_groups() {
+    let (rule, import) = (forward_below_group, "use crate::group::Group;");
+    assert_tree_passes(rule);
+    assert_rejects(rule, "manager/src/forward/ask.rs", import);
+    assert_accepts(rule, "manager/src/cluster/mod.rs", import);
+}
+
 /// Reports unbounded channels.
 fn bounded(source: &Source) -> Vec<String> {
     let words = [

@@ -17,7 +17,7 @@ use super::step::{ChangePoint, ChangeStep};
 use super::{ChangeOptions, ChangeReport, GroupChange};
 use crate::cluster::{Cluster, ClusterError, at_most};
 use crate::control::wire::{Close, method};
-use crate::group::GroupGoal;
+use crate::forward::GroupGoal;
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
 use crate::{Event, GroupName, OperationError};
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::GroupName;
-use crate::group::GroupStep;
+use crate::forward::GroupStep;
 
 /// One step of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
