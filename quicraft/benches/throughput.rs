@@ -29,9 +29,9 @@ use tokio::time::Instant;
 
 type Outcome<T = ()> = Result<T, FactoryError>;
 
-const PAIRS: usize = 5;
+const PAIRS: usize = 9;
 const WARM_UP: Duration = Duration::from_millis(500);
-const MEASURED: Duration = Duration::from_secs(2);
+const MEASURED: Duration = Duration::from_millis(1_500);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -71,6 +71,11 @@ impl State for Counters {
         *self = LargeValue::decode(&bytes).map_err(io::Error::other)?;
         Ok(())
     }
+}
+
+/// All nodes stop together, so there is no point in transferring leadership.
+const fn stop_quickly(config: &mut RaftManagerConfig) {
+    config.drain_timeout = Duration::ZERO;
 }
 
 /// The addresses, certificates and directory of a cluster.
@@ -134,7 +139,8 @@ async fn through_node(shards: u32, clients: usize) -> Outcome<f64> {
         let node = Node::builder(site.directory.path().join(id.to_string()))
             .credential_store(site.credentials(id)?)
             .members(site.members.clone())
-            .shards::<Counters>("counters", shards);
+            .shards::<Counters>("counters", shards)
+            .configure_manager(stop_quickly);
         nodes.push(node.start().await?);
     }
     for node in &nodes {
@@ -169,7 +175,9 @@ async fn start_manager(
         .incarnation(Incarnation::persisted(&directory.join("incarnation"))?)
         .config(TransportConfig::default().with_timing(RaftTiming::derive(&raft)))
         .start()?;
-    let manager = RaftManager::new(transport.handle(), RaftManagerConfig::adaptive())?;
+    let mut config = RaftManagerConfig::adaptive();
+    stop_quickly(&mut config);
+    let manager = RaftManager::new(transport.handle(), config)?;
     manager.watch_disk(storage.log().disk());
     let members = site.members.iter();
     let members = members.map(|(id, address)| NodeRecord::new(*id, [address]));
@@ -223,9 +231,12 @@ async fn main() -> Outcome {
     println!("shards  clients  node writes/s  manager writes/s  ratio (median of {PAIRS} pairs)");
     for (shards, clients) in [(1, 64), (16, 64), (16, 256)] {
         let (mut node, mut manager) = (Vec::new(), Vec::new());
-        for _ in 0..PAIRS {
-            node.push(through_node(shards, clients).await?);
-            manager.push(through_manager(shards, clients).await?);
+        // The order alternates, so that a machine that drifts favours neither side.
+        for run in 0..2 * PAIRS {
+            match run % 4 {
+                0 | 3 => node.push(through_node(shards, clients).await?),
+                _ => manager.push(through_manager(shards, clients).await?),
+            }
         }
         let ratio = median(node.iter().zip(&manager).map(|(a, b)| a / b).collect());
         let (node, manager) = (median(node), median(manager));
