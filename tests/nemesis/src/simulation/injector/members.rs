@@ -129,10 +129,12 @@ impl Injector {
         for &id in &with_scratch {
             self.delete_group(id);
         }
-        if self.repairs.pending().is_some() {
+        // A restored node cannot catch up in a group until an interrupted change has added it.
+        let is_repairing = self.repairs.pending().is_some();
+        if is_repairing && !self.repairs.is_restoring() {
             return false;
         }
-        let busy = busy || !with_scratch.is_empty();
+        let busy = busy || is_repairing || !with_scratch.is_empty();
         let state = self
             .cluster
             .nodes()

@@ -80,6 +80,12 @@ impl Repairs {
         Some(format!("node {node} is not repaired: {stage:?}"))
     }
 
+    /// Returns whether a restored node is catching up.
+    pub(super) fn is_restoring(&self) -> bool {
+        let stage = self.current.as_ref().map(|repair| &repair.stage);
+        matches!(stage, Some(Stage::Restored))
+    }
+
     fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
