@@ -172,7 +172,7 @@ pub(crate) enum Problem {
     #[error("shard {shard} has stopped on this node")]
     ShardFailed {
         shard: GroupName,
-        source: StorageError,
+        source: Box<dyn StdError + Send + Sync>,
     },
     #[error("shard {shard}: the command cannot be encoded")]
     Unencodable {

@@ -1,12 +1,15 @@
 //! Opens and deletes this node's replicas of shards, when the manager asks for it.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
 use openraft::{Config, Raft, SnapshotPolicy};
 use quicraft_manager::{FactoryError, GroupFactory, GroupName, Meta, RaftManager, StoredGroup};
 use quicraft_storage::Storage;
@@ -164,12 +167,12 @@ impl Host {
             Ok(group) => group,
             // openraft applies the committed entries while it starts.
             Err(error) => match machine.failure() {
-                Some(source) => return Err(failed(source.clone()).into()),
+                Some(source) => return Err(failed(source.clone().into()).into()),
                 None => return Err(error.into()),
             },
         };
-        let snapshots = take_snapshots(group.raft().clone(), machine.clone(), applied_bytes);
-        let task = Arc::clone(&self).supervise(Arc::clone(slot), machine.clone(), snapshots);
+        let (raft, supervised) = (group.raft().clone(), Arc::clone(slot));
+        let task = Arc::clone(&self).supervise(supervised, raft, machine.clone(), applied_bytes);
         slot.set(Local::Running(Arc::new(Replica {
             group,
             machine,
@@ -178,16 +181,32 @@ impl Host {
         Ok(())
     }
 
-    /// Runs `snapshots`, and reports a failure of the shard's state machine.
+    /// Triggers a replica's snapshots until its Raft stops, and reports the cause if that is a
+    /// failure.
     async fn supervise(
         self: Arc<Self>,
         slot: Arc<Slot>,
+        raft: Raft<Types, ShardMachine>,
         machine: ShardMachine,
-        snapshots: impl Future<Output = ()>,
+        applied_bytes: watch::Receiver<u64>,
     ) {
-        let source = tokio::select! {
-            source = machine.failed() => source,
-            () = snapshots => machine.failed().await,
+        // These metrics change rarely, and their channel closes when the Raft stops.
+        let mut changes = raft.server_metrics();
+        let stopped = async { while changes.changed().await.is_ok() {} };
+        let snapshots = take_snapshots(&raft, &machine, applied_bytes).then(|()| pending());
+        tokio::select! {
+            _ = machine.failed() => {}
+            () = stopped => {}
+            () = snapshots => {}
+        }
+        let state = raft.metrics().borrow_watched().running_state.clone();
+        let source: FactoryError = match (machine.failure(), state) {
+            (Some(error), _) => error.clone().into(),
+            (None, Err(Fatal::Stopped)) => return,
+            // A failure of the log is reported once, for the whole node.
+            (None, _) if self.storage.log().failed().now_or_never().is_some() => return,
+            // A Raft that panics does not record its state.
+            (None, state) => state.err().unwrap_or(Fatal::Panicked).into(),
         };
         let shard = slot.name.clone();
         self.fail(&slot, Problem::ShardFailed { shard, source }.into());
@@ -225,8 +244,8 @@ async fn blocking<T: Send + 'static>(
 /// snapshot. The cost of snapshots is then proportional to the writes, whatever the size of the
 /// state. Returns when the Raft has stopped.
 async fn take_snapshots(
-    raft: Raft<Types, ShardMachine>,
-    machine: ShardMachine,
+    raft: &Raft<Types, ShardMachine>,
+    machine: &ShardMachine,
     mut applied_bytes: watch::Receiver<u64>,
 ) {
     let mut covered = 0;

@@ -167,7 +167,7 @@ impl<S: StreamingStateMachine> Shard<S> {
         };
         let value = value.map_err(|source| Problem::ShardFailed {
             shard: self.name().clone(),
-            source,
+            source: Box::new(source),
         })?;
         value.ok_or_else(|| self.client.family.other_type::<S>())
     }

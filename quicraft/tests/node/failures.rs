@@ -6,7 +6,7 @@ use std::path::Path;
 use futures_util::FutureExt as _;
 use quicraft::manager::GroupAction;
 use quicraft::testing::TestCluster;
-use quicraft::{ErrorKind, StateMachine};
+use quicraft::{ErrorKind, Node, StateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -93,16 +93,27 @@ async fn commands_are_refused_while_the_disk_is_low() {
     cluster.stop(1).await.unwrap();
 }
 
+/// Makes the first shard depend on its snapshot.
+async fn snapshot_and_purge(node: &Node) {
+    snapshot(node).await;
+    let group = node.manager().operations(&"counters/0".parse().unwrap());
+    let (purge, deadline) = (GroupAction::Purge { upto: 1 }, Instant::now() + PATIENCE);
+    group.unwrap().act(purge, deadline).await.unwrap();
+}
+
+/// Damages the data in the first shard's snapshot.
+fn flip_a_bit(raft: &Path) {
+    let file = raft.join("snapshots/2.snapshot");
+    let mut bytes = fs::read(&file).unwrap();
+    bytes[20] ^= 1;
+    fs::write(file, bytes).unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_damaged_files_serves_nothing_from_them() {
     type Damage = fn(&Path);
     let damages: [(&str, Damage); 3] = [
-        ("wrong checksum", |raft| {
-            let file = raft.join("snapshots/2.snapshot");
-            let mut bytes = fs::read(&file).unwrap();
-            bytes[20] ^= 1;
-            fs::write(file, bytes).unwrap();
-        }),
+        ("wrong checksum", flip_a_bit),
         ("missing or outdated", |raft| {
             fs::remove_file(raft.join("snapshots/2.snapshot")).unwrap();
         }),
@@ -110,11 +121,7 @@ async fn node_with_damaged_files_serves_nothing_from_them() {
     ];
     for (text, damage) in damages {
         let mut cluster = cluster(1).await;
-        let node = cluster.node(1);
-        snapshot(node).await;
-        let group = node.manager().operations(&"counters/0".parse().unwrap());
-        let (purge, deadline) = (GroupAction::Purge { upto: 1 }, Instant::now() + PATIENCE);
-        group.unwrap().act(purge, deadline).await.unwrap();
+        snapshot_and_purge(cluster.node(1)).await;
         cluster.stop(1).await.unwrap();
         damage(&cluster.directory(1).join("raft"));
         let error = match cluster.restart(1).await {
@@ -130,4 +137,17 @@ async fn node_with_damaged_files_serves_nothing_from_them() {
         assert_error(&error, ErrorKind::Storage, "replace this node");
         cluster.shutdown().await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_snapshot_is_not_sent_to_a_new_node() {
+    let mut cluster = cluster(1).await;
+    let leader = cluster.node(1).clone();
+    snapshot_and_purge(&leader).await;
+    flip_a_bit(&cluster.directory(1).join("raft"));
+    tokio::select! {
+        added = cluster.add_node() => panic!("the damage was not noticed: {added:?}"),
+        error = leader.failed() => assert_error(&error, ErrorKind::ShardFailed, "wrong checksum"),
+    }
+    cluster.shutdown().await.unwrap();
 }
