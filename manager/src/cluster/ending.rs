@@ -33,6 +33,12 @@ impl Cluster {
     /// cluster has deleted, and groups that this node left before a restart without deleting their
     /// data.
     pub(super) fn end_stored(self: &Arc<Self>, state: &MetaState) {
+        // The cluster state keeps only the ID of a deleted group.
+        if let Ok(name) = GroupName::single("deleted") {
+            for id in self.notes.forgotten(&state.retired) {
+                self.end_group(name.clone(), id);
+            }
+        }
         for (id, name) in self.notes.stored() {
             // No group relies on a node that has left it and does not know its floor.
             let left = self.notes.earlier(id) == Left::Noted(String::new());

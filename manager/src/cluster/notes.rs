@@ -4,7 +4,7 @@
 //! the group may still rely on the node's vote. A node that has deleted a group's data must not be
 //! treated as if it still had that data (see [`Returned`](crate::group::Returned)).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::sync::{Mutex, MutexGuard};
 
@@ -34,6 +34,8 @@ pub(super) struct GroupNotes {
     /// Whether every earlier incarnation of this node kept the record up to date. If not, the node
     /// may have left groups that the record does not list.
     complete: bool,
+    /// If the record was lost, the deleted groups that have been accounted for since.
+    swept: Option<Mutex<BTreeSet<u64>>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,6 +96,7 @@ impl GroupNotes {
     /// therefore cannot have left any group.
     pub(super) fn open(handle: &TransportHandle, first: bool) -> Result<Self, String> {
         let text = handle.kept(FILE).map_err(|error| error.to_string())?;
+        let was_lost = text.is_none() && !first;
         let notes = text.map_or_else(|| Some(Notes::default()), |text| Notes::parse(&text));
         let damaged = || format!("the file {FILE} is damaged; restore it from a backup");
         let mut notes = notes.ok_or_else(damaged)?;
@@ -107,6 +110,7 @@ impl GroupNotes {
             notes: Mutex::new(notes),
             written: tokio::sync::Mutex::new(text),
             complete,
+            swept: was_lost.then(Mutex::default),
         })
     }
 
@@ -122,6 +126,18 @@ impl GroupNotes {
     /// Returns the groups for which the application may have local data, by ID.
     pub(super) fn stored(&self) -> BTreeMap<u64, GroupName> {
         self.notes().stored.clone()
+    }
+
+    /// Returns those of the `deleted` groups that this node may store without knowing it, because it
+    /// has lost its record. Each group is returned only once.
+    pub(super) fn forgotten(&self, deleted: &BTreeSet<u64>) -> Vec<u64> {
+        let Some(mut swept) = self.swept.as_ref().map(lock) else {
+            return Vec::new();
+        };
+        let deleted = deleted.iter().copied();
+        deleted
+            .filter(|&id| swept.insert(id) && !self.stores(id))
+            .collect()
     }
 
     /// Returns whether the application may have local data for `group`.

@@ -202,6 +202,9 @@ pub trait GroupFactory: Send + Sync + 'static {
     /// Deletes this node's data for a group that it no longer belongs to. The group has already
     /// been shut down. Deleting data that does not exist must succeed.
     ///
+    /// A node that has lost its incarnation's directory no longer knows which groups it stores. It
+    /// calls this method for every group that the cluster has deleted, with the name `deleted`.
+    ///
     /// The future is dropped if it takes longer than
     /// [`RaftManagerConfig::change_timeout`](crate::RaftManagerConfig::change_timeout). A failed or
     /// dropped call is retried, even after a restart, and no group with the same name is opened on

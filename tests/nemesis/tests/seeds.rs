@@ -30,6 +30,13 @@ fn runs_through_the_node_api_have_no_violations() {
     holds("--seeds 1-6 --kind api --seconds 10 --jobs 2 --shrink 0");
 }
 
+/// In seed 662, a probe waits out a partition and must not delay the next election. In seed 1872, a
+/// group is deleted while a node has lost its list of stored groups.
+#[test]
+fn seeds_that_found_bugs_have_no_violations() {
+    holds("--seeds 662,1872 --jobs 2 --shrink 0");
+}
+
 /// Checks a full-size run: five nodes, eight groups and a minute of faults.
 #[test]
 #[ignore = "takes minutes without optimisation; use `make seeds` instead"]
