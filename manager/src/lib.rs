@@ -119,18 +119,18 @@ mod error;
 mod forward;
 mod group;
 mod group_name;
+mod group_table;
 pub mod health;
 mod leaders;
+mod local_groups;
 mod lock;
 mod manager;
 mod many;
 mod meta;
 pub mod recovery;
-mod renamed;
 mod sessions;
 mod shard_family;
 mod shard_hash;
-mod stopping;
 #[cfg(feature = "log-store")]
 mod stored_group;
 mod timing;
@@ -155,7 +155,10 @@ pub use forward::{
 pub use group::{ActionOutcome, Group, GroupAction, GroupOperations, GroupSpec, GroupStatus};
 pub use group_name::{GroupName, InvalidGroupName};
 pub use leaders::LeaderMove;
-pub use manager::{GroupResult, RaftManager};
+#[expect(deprecated, reason = "this exports the deprecated name")]
+pub use manager::renamed::FarGroup;
+pub use manager::{GroupStopped, RaftManager};
+pub use many::GroupResult;
 pub use meta::{
     ClusterNode, DATA_BYTES_MAX, GroupRecord, GroupRole, GroupSelection, InvalidNode,
     META_VOTERS_MAX, Meta, MetaCommand, MetaRefusal, MetaReply, MetaState, NewGroup, NodeEntry,
@@ -164,12 +167,9 @@ pub use meta::{
 #[cfg(feature = "log-store")]
 pub use quicraft_storage::{self as storage, log_store};
 pub use quicraft_transport::openraft_010::raft_config;
-#[expect(deprecated, reason = "this exports the deprecated name")]
-pub use renamed::FarGroup;
 pub use sessions::{ClientSession, CommandId, Delivery, SessionLimits, SessionTable, StaleCommand};
 pub use shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
 pub use shard_hash::shard_hash;
-pub use stopping::GroupStopped;
 #[cfg(feature = "log-store")]
 pub use stored_group::{MetaTypes, StoredGroup};
 pub use timing::Timing;

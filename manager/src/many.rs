@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
 
-use crate::manager::GroupResult;
 use crate::{GroupName, OperationError};
 
 /// Scans of fewer groups than this are so short that they need no pause.
@@ -13,6 +12,16 @@ const PACED_GROUPS_MIN: usize = 64;
 
 /// The minimum interval of a periodic scan, for each group.
 const SCAN_INTERVAL_PER_GROUP: Duration = Duration::from_micros(2_500);
+
+/// The result of an operation on one group.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GroupResult<T> {
+    /// The group's name.
+    pub group: GroupName,
+    /// The operation's result for this group.
+    pub result: Result<T, OperationError>,
+}
 
 /// The data that a scan reads for each group.
 #[derive(Clone, Copy)]

@@ -57,6 +57,7 @@ pub(crate) use contents::{GroupHead, RaftHead, decode, encode};
 pub use error::BackupError;
 pub use frame::FORMAT_VERSION;
 pub(crate) use limits::{LEADER_WAIT, SNAPSHOT_RETRY};
+pub(crate) use online::write_backup;
 pub(crate) use reader::Reader;
 pub use reader::{BackupFile, verify};
 pub(crate) use remote::Exports;

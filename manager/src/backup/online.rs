@@ -15,73 +15,52 @@ use super::{
     LEADER_WAIT, Writer, remote,
 };
 use crate::cluster::Cluster;
-use crate::{ClusterError, GroupName, GroupRecord, RaftManager};
+use crate::{ClusterError, GroupName, GroupRecord};
 
-impl RaftManager {
-    /// Writes a backup of the whole cluster to `output`, while the cluster keeps serving requests.
-    /// Any node can take a backup. The [`backup`](crate::backup) module describes the guarantees.
-    ///
-    /// Each group builds a snapshot, unless its current snapshot is up to date. The snapshots are
-    /// streamed, so the backup itself needs only a few MiB of memory. `progress` is called at the
-    /// start of each group, and after each MiB.
-    ///
-    /// `step_timeout` limits the time to build one snapshot, and each wait for `output`. It is
-    /// capped at one day. `output` is flushed at the end, but a file still has to be synced.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`BackupError::Cluster`] or [`BackupError::Group`] if a group has no leader for 15
-    /// seconds or its snapshot cannot be read, and [`BackupError::Write`] if `output` fails. The
-    /// output of a failed backup does not pass [verification](crate::backup::verify).
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the output is incomplete and does not pass verification.
-    pub async fn backup(
-        &self,
-        mut output: impl AsyncWrite + Send + Unpin,
-        step_timeout: Duration,
-        mut progress: impl FnMut(BackupProgress<'_>) + Send,
-    ) -> Result<BackupSummary, BackupError> {
-        let limit = step_timeout.min(WAIT_MAX);
-        let unavailable = |error: ClusterError| BackupError::Cluster(Box::new(error));
-        let credentials = self.transport().credentials();
-        let began = credentials.now().as_secs();
-        let cluster = self.cluster().map_err(unavailable)?;
-        let state = cluster.current(Instant::now() + LEADER_WAIT).await;
-        let state = state.map_err(unavailable)?;
-        if state.uid == 0 {
-            return Err(unavailable(crate::MetaRefusal::NotFounded.into()));
-        }
-        let header = BackupHeader {
-            id: chance::random(),
-            kind: BackupKind::Online,
-            cluster: credentials.identity().cluster().to_string(),
-            uid: state.uid,
-            node: cluster.me(),
-            began: Some(began),
-            groups: state.groups.len(),
-        };
-        let mut groups: Vec<_> = state.groups.iter().collect();
-        groups.sort_by_key(|(name, _)| Some(*name) != state.meta.as_ref());
-        let mut writer = Writer::start(&mut output, header, limit).await?;
-        for (name, record) in groups {
-            let written = match snapshot(&cluster, name, record, limit).await {
-                Ok(snapshot) => writer.group(snapshot, &mut progress).await,
-                // The meta group's snapshot may still list the group. It is then restored empty.
-                Err(_) if cluster.meta().state().retired.contains(&record.id) => Ok(()),
-                Err(error) => Err(error),
-            };
-            if let Err(error) = written {
-                if !matches!(error, BackupError::Write(_)) {
-                    // The first error is the one to report.
-                    drop(writer.fail(&error.to_string()).await);
-                }
-                return Err(error);
-            }
-        }
-        writer.finish().await
+/// Writes a backup of the whole cluster to `output`.
+pub(crate) async fn write_backup(
+    cluster: &Cluster,
+    mut output: impl AsyncWrite + Send + Unpin,
+    step_timeout: Duration,
+    mut progress: impl FnMut(BackupProgress<'_>) + Send,
+) -> Result<BackupSummary, BackupError> {
+    let limit = step_timeout.min(WAIT_MAX);
+    let unavailable = |error: ClusterError| BackupError::Cluster(Box::new(error));
+    let credentials = cluster.transport().credentials();
+    let began = credentials.now().as_secs();
+    let state = cluster.current_state(Instant::now() + LEADER_WAIT).await;
+    let state = state.map_err(unavailable)?;
+    if state.uid == 0 {
+        return Err(unavailable(crate::MetaRefusal::NotFounded.into()));
     }
+    let header = BackupHeader {
+        id: chance::random(),
+        kind: BackupKind::Online,
+        cluster: credentials.identity().cluster().to_string(),
+        uid: state.uid,
+        node: cluster.me(),
+        began: Some(began),
+        groups: state.groups.len(),
+    };
+    let mut groups: Vec<_> = state.groups.iter().collect();
+    groups.sort_by_key(|(name, _)| Some(*name) != state.meta.as_ref());
+    let mut writer = Writer::start(&mut output, header, limit).await?;
+    for (name, record) in groups {
+        let written = match snapshot(cluster, name, record, limit).await {
+            Ok(snapshot) => writer.group(snapshot, &mut progress).await,
+            // The meta group's snapshot may still list the group. It is then restored empty.
+            Err(_) if cluster.meta.state().retired.contains(&record.id) => Ok(()),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = written {
+            if !matches!(error, BackupError::Write(_)) {
+                // The first error is the one to report.
+                drop(writer.fail(&error.to_string()).await);
+            }
+            return Err(error);
+        }
+    }
+    writer.finish().await
 }
 
 /// Opens an up-to-date snapshot of a group on the first member that can provide one. This node is
@@ -93,17 +72,17 @@ async fn snapshot(
     limit: Duration,
 ) -> Result<GroupSnapshot, BackupError> {
     // The group may have moved since the backup began.
-    let state = cluster.meta().state();
+    let state = cluster.meta.state();
     let now = state.groups.get(name).filter(|now| now.id == record.id);
     let record = now.unwrap_or(record);
     let mut members: Vec<_> = record.voters.union(&record.learners).copied().collect();
     members.sort_by_key(|&node| node != cluster.me());
     let mut errors = Vec::new();
     for node in members {
-        let (manager, deadline) = (cluster.manager(), Instant::now() + limit);
+        let (local, deadline) = (&cluster.local, Instant::now() + limit);
         let opened = match node == cluster.me() {
-            true => remote::open_here(manager, name, record.id, deadline).await,
-            false => remote::open(manager.transport(), node, name, record.id, deadline).await,
+            true => remote::open_here(local, name, record.id, deadline).await,
+            false => remote::open(&local.transport, node, name, record.id, deadline).await,
         };
         match opened {
             Ok(snapshot) => return Ok(snapshot),

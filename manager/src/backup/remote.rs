@@ -19,8 +19,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::limits::{EXPORT_IDLE, EXPORTS_MAX};
 use super::{GroupHead, GroupSnapshot, decode, encode};
 use crate::control::wire::method;
+use crate::local_groups::LocalGroups;
 use crate::lock::lock;
-use crate::{GroupName, RaftManager, control};
+use crate::{GroupName, control};
 
 /// A request of the `SNAPSHOT` control method.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,12 +42,12 @@ type Response = Result<Bytes, String>;
 
 /// Opens an up-to-date snapshot of a group on this node.
 pub(super) async fn open_here(
-    manager: &RaftManager,
+    local: &LocalGroups,
     name: &GroupName,
     id: u64,
     deadline: Instant,
 ) -> Result<GroupSnapshot, String> {
-    let group = manager.operations(name).ok();
+    let group = local.operations(name).ok();
     let group = group.filter(|group| group.id().get() == id);
     let group = group.ok_or("the group is not running there")?;
     let snapshot = group.snapshot(deadline).await;
@@ -99,15 +100,15 @@ impl Exports {
     /// Serves a request from the node `from`.
     pub(crate) async fn serve(
         self: &Arc<Self>,
-        manager: &RaftManager,
+        local: &LocalGroups,
         from: u64,
         request: Request,
         deadline: Instant,
     ) -> Response {
         match request {
             Request::Open { token, group, id } => {
-                let snapshot = open_here(manager, &group, id, deadline).await?;
-                self.keep(manager.transport().runtime(), (from, token), snapshot)
+                let snapshot = open_here(local, &group, id, deadline).await?;
+                self.keep(local.transport.runtime(), (from, token), snapshot)
             }
             Request::Read { token } => self.read((from, token)).await,
         }

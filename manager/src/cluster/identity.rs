@@ -32,22 +32,22 @@ type Heard = BTreeMap<u64, Result<Identity, String>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// The node is already a member and has restarted, so it can start its groups.
-    Return,
+    Restart,
     /// The node bootstraps the cluster. `uid` is the cluster ID from an interrupted bootstrap, or 0
     /// if a new ID must be generated.
-    Found { uid: u128 },
+    Bootstrap { uid: u128 },
     /// The node joins an existing cluster. It stores the cluster ID `uid`, registers through one of
     /// the peers in `via`, and starts its groups.
-    Sit { uid: u128, via: Vec<u64> },
+    Register { uid: u128, via: Vec<u64> },
     /// The node cannot decide yet. The map gives the reason for waiting on each peer.
     Wait(BTreeMap<u64, String>),
 }
 
 /// Decides whether this node restarts, bootstraps, joins or waits. A node that has cluster data on
 /// disk needs no responses from its peers.
-pub(super) fn judge(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError> {
+pub(super) fn decide(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError> {
     if !disk.blank {
-        return Ok(Verdict::Return);
+        return Ok(Verdict::Restart);
     }
     if let Some(verdict) = known_to_a_cluster(disk, heard)? {
         return Ok(verdict);
@@ -73,8 +73,8 @@ pub(super) fn judge(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError>
     }
     let forced = forced_before(disk, heard);
     let founds = disk.force_found && forced.is_none();
-    if founds || (is_founder(disk.me, &disk.configured) && silent.is_empty()) {
-        return Ok(Verdict::Found { uid: disk.uid });
+    if founds || (is_bootstrap_node(disk.me, &disk.configured) && silent.is_empty()) {
+        return Ok(Verdict::Bootstrap { uid: disk.uid });
     }
     let founder = forced.or_else(|| {
         disk.configured
@@ -92,7 +92,7 @@ pub(super) fn judge(disk: &Disk, heard: &Heard) -> Result<Verdict, ClusterError>
 }
 
 /// Returns whether `me` is the bootstrap node: the configured member with the lowest ID.
-pub(super) fn is_founder(me: u64, configured: &BTreeSet<u64>) -> bool {
+pub(super) fn is_bootstrap_node(me: u64, configured: &BTreeSet<u64>) -> bool {
     configured.first() == Some(&me)
 }
 
@@ -157,7 +157,7 @@ fn known_to_a_cluster(disk: &Disk, heard: &Heard) -> Result<Option<Verdict>, Clu
             }
         }
     }
-    let sits = sits.map(|(uid, via)| Verdict::Sit { uid, via });
+    let sits = sits.map(|(uid, via)| Verdict::Register { uid, via });
     Ok(sits.or_else(|| (!waits.is_empty()).then_some(Verdict::Wait(waits))))
 }
 
@@ -202,14 +202,14 @@ mod tests {
         Err("down".to_owned())
     }
 
-    /// Returns the decision of `judge`, with any error converted to its message.
-    fn judged(disk: &Disk, heard: &Heard) -> Result<Verdict, String> {
-        judge(disk, heard).map_err(|stop| stop.to_string())
+    /// Returns the decision of `decide`, with any error converted to its message.
+    fn decided(disk: &Disk, heard: &Heard) -> Result<Verdict, String> {
+        decide(disk, heard).map_err(|stop| stop.to_string())
     }
 
     fn of(me: u64, heard: [Answer; 2]) -> Result<Verdict, String> {
         let peers = [1, 2, 3].into_iter().filter(|&peer| peer != me);
-        judged(&disk(me), &peers.zip(heard).collect())
+        decided(&disk(me), &peers.zip(heard).collect())
     }
 
     const JOINING: Option<NodeStanding> = Some(NodeStanding::Joining);
@@ -218,7 +218,7 @@ mod tests {
     /// Protocol rule M5: only one node bootstraps, and only if no cluster exists.
     #[test]
     fn only_the_lowest_id_bootstraps_and_only_when_all_are_empty() {
-        let found = Ok(Verdict::Found { uid: 0 });
+        let found = Ok(Verdict::Bootstrap { uid: 0 });
         assert_eq!(of(1, [empty(), empty()]), found);
         assert!(
             matches!(of(1, [empty(), silent()]), Ok(Verdict::Wait(why)) if why.contains_key(&3))
@@ -229,10 +229,10 @@ mod tests {
         let mut forced = disk(2);
         forced.force_found = true;
         let heard = BTreeMap::from([(1, silent()), (3, empty())]);
-        assert_eq!(judged(&forced, &heard), found);
+        assert_eq!(decided(&forced, &heard), found);
         // Even a forced node does not bootstrap if a peer has a cluster.
         let heard = BTreeMap::from([(1, silent()), (3, cluster(7, None, false))]);
-        assert!(matches!(judged(&forced, &heard), Ok(Verdict::Wait(_))));
+        assert!(matches!(decided(&forced, &heard), Ok(Verdict::Wait(_))));
     }
 
     /// If all nodes force a bootstrap, the nodes that can reach each other form a single cluster.
@@ -240,14 +240,16 @@ mod tests {
     fn lowest_forced_node_bootstraps() {
         let mut forced = disk(2);
         forced.force_found = true;
-        let found = Ok(Verdict::Found { uid: 0 });
+        let found = Ok(Verdict::Bootstrap { uid: 0 });
         let before = BTreeMap::from([(1, empty_and(true)), (3, silent())]);
-        assert!(matches!(judged(&forced, &before), Ok(Verdict::Wait(why)) if why.contains_key(&1)));
+        assert!(
+            matches!(decided(&forced, &before), Ok(Verdict::Wait(why)) if why.contains_key(&1))
+        );
         let behind = BTreeMap::from([(1, silent()), (3, empty_and(true))]);
-        assert_eq!(judged(&forced, &behind), found);
+        assert_eq!(decided(&forced, &behind), found);
         // A lower peer that is waiting for a third node does not block a forced one.
         let waiting = BTreeMap::from([(1, empty()), (3, silent())]);
-        assert_eq!(judged(&forced, &waiting), found);
+        assert_eq!(decided(&forced, &waiting), found);
     }
 
     #[test]
@@ -255,7 +257,7 @@ mod tests {
         let mut begun = disk(1);
         begun.uid = 7;
         let heard = BTreeMap::from([(2, empty()), (3, empty())]);
-        assert_eq!(judged(&begun, &heard), Ok(Verdict::Found { uid: 7 }));
+        assert_eq!(decided(&begun, &heard), Ok(Verdict::Bootstrap { uid: 7 }));
     }
 
     /// Protocol rules M3, M4: a node that registered earlier and now has no data has lost its disk.
@@ -263,7 +265,7 @@ mod tests {
     fn joining_node_is_admitted_unless_it_lost_its_disk() {
         let via = |via: &[u64]| {
             let via = via.to_vec();
-            Ok(Verdict::Sit { uid: 7, via })
+            Ok(Verdict::Register { uid: 7, via })
         };
         let sit = via(&[2]);
         // Both peers are listed, because the first may have been removed without knowing it.
@@ -285,10 +287,10 @@ mod tests {
         begun.uid = 7;
         for seated in [false, true] {
             let heard = BTreeMap::from([(2, cluster(7, JOINING, seated))]);
-            assert_eq!(judged(&begun, &heard), sit);
+            assert_eq!(decided(&begun, &heard), sit);
         }
         let heard = BTreeMap::from([(2, cluster(7, MEMBER, true))]);
-        assert_eq!(judged(&begun, &heard), lost);
+        assert_eq!(decided(&begun, &heard), lost);
     }
 
     #[test]
@@ -309,7 +311,7 @@ mod tests {
         ] {
             let heard = BTreeMap::from([(2, empty()), (3, theirs)]);
             assert!(matches!(
-                judge(&ours, &heard),
+                decide(&ours, &heard),
                 Err(ClusterError::OtherCluster {
                     peer: 3,
                     theirs: 7,
@@ -338,7 +340,7 @@ mod tests {
     fn restarting_member_needs_no_responses() {
         let mut member = disk(2);
         member.blank = false;
-        assert_eq!(judged(&member, &BTreeMap::new()), Ok(Verdict::Return));
+        assert_eq!(decided(&member, &BTreeMap::new()), Ok(Verdict::Restart));
     }
 
     fn heard() -> impl Strategy<Value = Answer> {
@@ -378,10 +380,10 @@ mod tests {
             let lost = heard.values().any(|heard| {
                 matches!(heard, Ok(Identity::Cluster { standing: MEMBER, seated: true, .. }))
             });
-            match judge(&disk, &heard) {
-                Ok(Verdict::Found { .. }) => prop_assert!(!belongs),
-                Ok(Verdict::Sit { .. }) => prop_assert!(!lost),
-                Ok(Verdict::Return) => prop_assert!(false, "it is blank"),
+            match decide(&disk, &heard) {
+                Ok(Verdict::Bootstrap { .. }) => prop_assert!(!belongs),
+                Ok(Verdict::Register { .. }) => prop_assert!(!lost),
+                Ok(Verdict::Restart) => prop_assert!(false, "it is blank"),
                 Ok(Verdict::Wait(why)) => prop_assert!(!why.is_empty()),
                 Err(_) => prop_assert!(belongs),
             }

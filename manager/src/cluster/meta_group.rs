@@ -14,7 +14,7 @@ use crate::{GroupOperations, NodeAt, RequestError, RequestOptions};
 pub(crate) trait MetaGroup: GroupOperations {
     /// Proposes a command to the current leader, and returns the command's log index and the reply.
     /// All meta commands are idempotent.
-    fn note(
+    fn record(
         &self,
         command: MetaCommand,
         deadline: Instant,
@@ -39,7 +39,7 @@ where
     C::R: TryInto<MetaReply>,
     SM: RaftStateMachine<C>,
 {
-    fn note(
+    fn record(
         &self,
         command: MetaCommand,
         deadline: Instant,

@@ -1,231 +1,131 @@
 //! Runs this node's part of the cluster: it bootstraps and forms the cluster, admits peers, and
 //! opens the groups assigned to this node.
 //!
-//! The decisions are made by pure functions in the `identity` and `roster` modules and in the
-//! planner for membership steps. The remaining code sends requests, waits and applies the results.
+//! No module depends on a row above its own:
+//!
+//! | Modules | Responsibility |
+//! | --- | --- |
+//! | `runtime` | Builds the other parts and starts their tasks. |
+//! | `formation`, `roster`, `own_address` | Keep the cluster's members and their addresses up to date. |
+//! | `membership`, `change` | Add, move and remove nodes and groups. |
+//! | `placement`, `removal` | React to changes in what the cluster assigns to this node. |
+//! | `replicas`, `group_bootstrap`, `catch_up`, `restore` | Open, bootstrap, catch up and delete replicas. |
+//! | `join`, `admission`, `second_cluster` | Decide whether this node or a peer may enter the cluster. |
+//! | `inventory`, `zones`, `broadcast` | Record the local groups, record zones, and query all nodes. |
+//! | [`Cluster`] | Gives access to the meta group and to peers, and runs tasks. |
+//! | `directory`, `progress` | Look up groups and this node's state, also for other modules. |
 
-mod bootstrap;
+pub(crate) mod admission;
+pub(crate) mod broadcast;
+mod catch_up;
 mod change;
-mod come_back;
-mod ending;
-mod enter;
+mod directory;
 mod error;
-mod everywhere;
-mod form;
+mod files;
+mod formation;
+mod group_bootstrap;
 mod identity;
+mod inventory;
+mod join;
 mod membership;
 mod meta_group;
-mod notes;
 mod own_address;
-mod place;
+mod placement;
+mod progress;
 mod removal;
-mod report;
+mod replicas;
 mod restore;
 mod roster;
+mod runtime;
 mod second_cluster;
-mod sight;
 mod spec;
 mod zones;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quicraft_transport::{Registration, TransportHandle, chance};
+use quicraft_transport::{TransportHandle, chance};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub use broadcast::{GroupActed, NodeActed};
 pub use change::{
     ChangeObserver, ChangeOptions, ChangePoint, ChangeReport, ChangeStep, GroupChange,
 };
+pub(crate) use directory::{ClusterSlot, Directory};
 pub use error::ClusterError;
-pub use everywhere::{GroupActed, NodeActed};
-pub use report::{FormationReport, FormationState};
+pub(crate) use inventory::{needs_cluster, reset_inventory, stored_groups};
+pub(crate) use join::MetaStartup;
+pub(crate) use membership::Membership;
+pub(crate) use meta_group::MetaGroup;
+pub(crate) use progress::Progress;
+pub use progress::{FormationReport, FormationState};
+pub(crate) use runtime::ClusterRuntime;
 pub use spec::{ClusterSpec, FactoryError, GroupFactory, group_factory};
+pub(crate) use zones::record_zones;
 
-use crate::control::ControlService;
-use crate::control::wire::{CONTROL, Identity, Seated};
-use crate::lock::lock;
+use crate::local_groups::LocalGroups;
+use crate::many::{Scan, pause_after_scan};
 use crate::meta::{Meta, MetaCommand, MetaReply, MetaState};
-use crate::{GroupName, RaftManager, RaftManagerConfig, RequestError, control};
-use enter::Entrance;
-use meta_group::MetaGroup;
-use notes::GroupNotes;
-pub(crate) use notes::{needs_cluster, reset_notes, stored_groups};
+use crate::{GroupName, RaftManagerConfig, control};
+use progress::Phase;
 
-/// This node's progress in joining the cluster.
-#[derive(Clone, Debug)]
-pub(crate) enum Phase {
-    /// The node is still asking its peers whether a cluster exists and knows this node. The map
-    /// gives the reason for waiting on each peer.
-    Asking(BTreeMap<u64, String>),
-    /// The local meta group is running.
-    Running,
-    /// The node must not take part in the cluster.
-    Failed(ClusterError),
-}
-
-/// This node's state as a participant in the cluster.
+/// The core that all parts of the cluster share: access to the meta group and to peers, and the
+/// tasks that end when the cluster stops. State that only one part needs belongs in that part.
 pub(crate) struct Cluster {
-    manager: RaftManager,
-    spec: ClusterSpec,
-    meta: Meta,
+    pub(crate) local: Arc<LocalGroups>,
+    pub(crate) directory: Directory,
+    pub(crate) progress: Arc<Progress>,
+    pub(crate) meta: Meta,
     meta_name: GroupName,
-    former: own_address::FormerAddresses,
-    factory: Arc<dyn GroupFactory>,
+    spec: ClusterSpec,
     group: OnceLock<Arc<dyn MetaGroup>>,
-    phase: watch::Sender<Phase>,
-    /// The groups that the application's factory is currently opening.
-    opening: watch::Sender<BTreeSet<GroupName>>,
-    /// Limits how many groups the factory opens concurrently.
-    opening_turns: Semaphore,
-    /// The groups that are being deleted on this node, by ID. A group stays in the map until the
-    /// application has deleted its data.
-    ending: watch::Sender<BTreeMap<u64, GroupName>>,
-    /// The on-disk record of the groups that this node stores and the groups that it has left.
-    notes: GroupNotes,
-    /// The IDs of the groups in which this node has caught up with the leader since the node was
-    /// restored from an older copy of its data.
-    repaired: Mutex<BTreeSet<u64>>,
-    /// Whether this node has applied the meta group's log at least up to its own admission to the
-    /// cluster. Until then, the local meta state may be missing some nodes.
-    current: AtomicBool,
-    /// The problem that currently blocks each node or group, keyed by the name of that node or
-    /// group.
-    problems: Mutex<BTreeMap<String, String>>,
-    registration: Mutex<Option<Registration>>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
 
-impl fmt::Debug for Cluster {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cluster")
-            .field("node", &self.spec.me)
-            .field("phase", &*self.phase.borrow())
-            .finish_non_exhaustive()
-    }
-}
-
 impl Cluster {
-    /// Starts participating in the cluster. Background tasks do the remaining work.
-    pub(crate) fn start(
-        manager: RaftManager,
-        spec: ClusterSpec,
-        meta: Meta,
-        meta_name: GroupName,
-        factory: Arc<dyn GroupFactory>,
-        entrance: Entrance,
-    ) -> Result<Arc<Self>, ClusterError> {
-        // Without a directory, nothing records which logs are incomplete after a restart.
-        if !entrance.blank && manager.transport().epoch() == 0 {
-            return Err(ClusterError::NotPersisted { node: spec.me });
-        }
-        let notes = GroupNotes::open(manager.transport(), entrance.blank);
-        let notes = notes.map_err(ClusterError::GroupNotes)?;
-        manager.follow_meta(&meta);
-        let (phase, _) = watch::channel(Phase::Asking(BTreeMap::new()));
-        let opening_turns = Semaphore::new(manager.config().parallelism);
-        let former = own_address::FormerAddresses::open(manager.transport());
-        let cluster = Arc::new(Self {
-            manager,
-            spec,
+    fn new(directory: Directory, spec: ClusterSpec, meta: Meta, meta_name: GroupName) -> Self {
+        let local = Arc::clone(&directory.local);
+        Self {
+            progress: Arc::new(Progress::new(Arc::clone(&local), &spec, meta.clone())),
+            local,
+            directory,
             meta,
             meta_name,
-            former,
-            factory,
+            spec,
             group: OnceLock::new(),
-            phase,
-            opening: watch::Sender::default(),
-            opening_turns,
-            ending: watch::Sender::default(),
-            notes,
-            repaired: Mutex::default(),
-            current: AtomicBool::new(false),
-            problems: Mutex::default(),
-            registration: Mutex::default(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
-        });
-        let service = Arc::new(ControlService::new(Arc::downgrade(&cluster)));
-        let registration = cluster.handle().register(CONTROL, service)?;
-        *lock(&cluster.registration) = Some(registration);
-        cluster.seed_roster();
-        cluster.spawn(Arc::clone(&cluster).place_groups());
-        cluster.spawn(Arc::clone(&cluster).hear_removal());
-        cluster.spawn(Arc::clone(&cluster).run(entrance));
-        Ok(cluster)
+        }
     }
 
-    /// Joins the cluster, then spawns the tasks that need the meta group.
-    async fn run(self: Arc<Self>, entrance: Entrance) {
-        let (group, floor) = match self.enter(entrance).await {
-            Ok(entered) => entered,
-            Err(error) => {
-                tracing::error!(
-                    target: "quicraft::cluster",
-                    node = self.me(), %error, "cannot join the cluster"
-                );
-                self.phase.send_replace(Phase::Failed(error));
-                return;
-            }
-        };
-        // A cluster is entered only once, so the cell is still empty.
-        let group = self.group.get_or_init(|| group);
-        self.phase.send_replace(Phase::Running);
-        self.spawn(Arc::clone(&self).follow_roster(Arc::clone(group), floor));
-        self.spawn(Arc::clone(&self).tell_address());
-        self.spawn(Arc::clone(&self).tell_zone());
-        self.spawn(Arc::clone(&self).keep_spread(Arc::clone(group)));
-        self.spawn(self.manager.clone().steer_leaders(self.meta.clone()));
-        self.spawn(Arc::clone(&self).end_left());
-        self.spawn(Arc::clone(&self).watch_for_first_cluster());
-        self.spawn(Arc::clone(&self).finish_restore());
-        self.spawn(Arc::clone(&self).form(Arc::clone(group)));
-    }
-
+    /// Runs `task` until the cluster stops.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         let until_stopped = async move {
             stop.run_until_cancelled_owned(task).await;
         };
-        let runtime = self.handle().runtime();
+        let runtime = self.transport().runtime();
         drop(self.tasks.spawn_on(until_stopped, runtime));
-    }
-
-    /// Stops all tasks and unregisters the control service.
-    pub(crate) async fn shutdown(&self) {
-        self.stop.cancel();
-        drop(lock(&self.registration).take());
-        self.tasks.close();
-        self.tasks.wait().await;
     }
 
     pub(crate) fn me(&self) -> u64 {
         self.spec.me
     }
 
-    pub(crate) fn manager(&self) -> &RaftManager {
-        &self.manager
-    }
-
-    pub(crate) fn meta(&self) -> &Meta {
-        &self.meta
-    }
-
-    pub(crate) fn handle(&self) -> &TransportHandle {
-        self.manager.transport()
+    pub(crate) fn transport(&self) -> &TransportHandle {
+        &self.local.transport
     }
 
     fn config(&self) -> &RaftManagerConfig {
-        self.manager.config()
+        &self.local.config
     }
 
     /// Returns the meta group if it is running locally.
@@ -236,33 +136,79 @@ impl Cluster {
     /// Waits until the meta group is running locally, and returns it.
     async fn running(&self, deadline: Instant) -> Result<&Arc<dyn MetaGroup>, ClusterError> {
         let started = Instant::now();
-        let mut phases = self.phase.subscribe();
-        let entered = phases.wait_for(|phase| !matches!(phase, Phase::Asking(_)));
-        let entered = timeout_at(deadline, entered).await;
-        let entered = entered.map_err(|_| self.not_formed(started))?;
-        match entered.as_deref() {
+        let mut phases = self.progress.phase.subscribe();
+        let joined = phases.wait_for(|phase| !matches!(phase, Phase::Asking(_)));
+        let joined = timeout_at(deadline, joined).await;
+        let joined = joined.map_err(|_| self.progress.not_formed(started))?;
+        match joined.as_deref() {
             Ok(Phase::Failed(error)) => Err(error.clone()),
             _ => self.group().ok_or(ClusterError::ShuttingDown),
         }
     }
 
-    fn not_formed(&self, started: Instant) -> ClusterError {
-        ClusterError::NotFormed {
-            waited: started.elapsed(),
-            pending: self.report().pending(),
+    /// Waits until the cluster is formed.
+    pub(crate) async fn formed(&self, deadline: Instant) -> Result<FormationReport, ClusterError> {
+        let started = Instant::now();
+        let mut changes = self.meta.changes();
+        let formed = async {
+            loop {
+                changes.mark_unchanged();
+                if let Phase::Failed(error) = &*self.progress.phase.borrow() {
+                    return Err(error.clone());
+                }
+                let report = self.progress.report();
+                if report.is_done() {
+                    return Ok(report);
+                }
+                pause_after_scan(Scan::Status, report.groups.len()).await;
+                tokio::select! {
+                    _ = changes.changed() => {}
+                    // Poll as well, because a leader can become known without a state change.
+                    () = self.pause() => {}
+                    () = self.stop.cancelled() => return Err(ClusterError::ShuttingDown),
+                }
+            }
+        };
+        let formed = timeout_at(deadline, formed).await;
+        formed.unwrap_or_else(|_| Err(self.progress.not_formed(started)))
+    }
+
+    /// Waits until this node learns that it is excluded from the cluster, or is shut down.
+    pub(crate) async fn excluded(&self) -> ClusterError {
+        let mut phases = self.progress.phase.subscribe();
+        tokio::select! {
+            // Prefer the failure, so that an application that shuts down because of it still gets
+            // the reason.
+            biased;
+            failed = phases.wait_for(|phase| matches!(phase, Phase::Failed(_))) => {
+                match failed.as_deref() {
+                    Ok(Phase::Failed(error)) => error.clone(),
+                    _ => ClusterError::ShuttingDown,
+                }
+            }
+            // The caller keeps the cluster alive, so the phase channel never closes.
+            () = self.stop.cancelled() => ClusterError::ShuttingDown,
         }
     }
 
-    /// Waits until the locally applied meta state satisfies the predicate `is_so`, and returns that
+    /// Returns whether the locally applied state assigns this node to the group with this name and
+    /// ID.
+    fn has_role(&self, name: &GroupName, id: u64) -> bool {
+        let state = self.meta.state();
+        let group = state.groups.get(name).filter(|group| group.id == id);
+        group.is_some_and(|group| group.role(self.me()).is_some())
+    }
+
+    /// Waits until the locally applied meta state satisfies the predicate `holds`, and returns that
     /// state. Returns `None` if the deadline passes first.
-    async fn once(
+    async fn wait_until(
         &self,
         deadline: Instant,
-        is_so: impl Fn(&MetaState) -> bool,
+        holds: impl Fn(&MetaState) -> bool,
     ) -> Option<Arc<MetaState>> {
         let mut changes = self.meta.changes();
-        let so = changes.wait_for(|state| is_so(state));
-        let state = timeout_at(deadline, so).await.ok()?.ok()?;
+        let reached = changes.wait_for(|state| holds(state));
+        let state = timeout_at(deadline, reached).await.ok()?.ok()?;
         Some(Arc::clone(&state))
     }
 
@@ -271,11 +217,11 @@ impl Cluster {
         &self,
         node: u64,
         method: u16,
-        question: &(impl Serialize + Sync),
+        request: &(impl Serialize + Sync),
         deadline: Instant,
     ) -> Result<A, String> {
-        let answer = control::ask(self.handle(), node, method, question, deadline);
-        answer.await.map_err(|error| error.to_string())
+        let response = control::ask(self.transport(), node, method, request, deadline);
+        response.await.map_err(|error| error.to_string())
     }
 
     /// Sends a control request concurrently to every node in `nodes` except the local node, and
@@ -284,73 +230,32 @@ impl Cluster {
         &self,
         nodes: impl IntoIterator<Item = u64>,
         method: u16,
-        question: &(impl Serialize + Sync),
+        request: &(impl Serialize + Sync),
         deadline: Instant,
     ) -> BTreeMap<u64, Result<A, String>> {
         let others = nodes.into_iter().filter(|&node| node != self.me());
         let asked = others.map(|node| async move {
-            let answer = self.ask(node, method, question, deadline);
-            (node, answer.await)
+            let response = self.ask(node, method, request, deadline);
+            (node, response.await)
         });
         join_all(asked).await.into_iter().collect()
     }
 
     /// Records a change in the meta group, and returns its log index.
-    async fn note(&self, command: MetaCommand, deadline: Instant) -> Result<u64, ClusterError> {
+    async fn record(&self, command: MetaCommand, deadline: Instant) -> Result<u64, ClusterError> {
         let group = self.running(deadline).await?;
-        let noted = group.note(command, deadline).await;
-        match noted.map_err(ClusterError::Meta)? {
+        let recorded = group.record(command, deadline).await;
+        match recorded.map_err(ClusterError::Meta)? {
             (index, MetaReply::Done) => Ok(index),
             (_, MetaReply::Refused(refusal)) => Err(refusal.into()),
         }
     }
 
-    /// Builds the response to an identity request from the node `from`.
-    pub(crate) async fn identify(&self, from: u64, deadline: Instant) -> Identity {
-        let uid = self.handle().cluster_uid();
-        let Some(group) = self.group() else {
-            let configured = self.spec.configured();
-            return match uid {
-                0 => Identity::Empty {
-                    configured,
-                    forced: self.spec.force_found,
-                },
-                uid => Identity::Starting { uid },
-            };
-        };
-        let current = group.read(self.answer_by(deadline)).await.is_ok();
-        let state = self.meta.state();
-        let entry = state.nodes.get(&from);
-        let seated = entry.is_some_and(|entry| entry.seated);
-        // A possibly stale state is reliable on one point only: a node that registered stays
-        // registered.
-        if state.uid == 0 || !(current || seated) {
-            return Identity::Starting { uid };
-        }
-        Identity::Cluster {
-            uid: state.uid,
-            standing: entry.map(|entry| entry.standing),
-            seated,
-        }
-    }
-
-    /// Records in the meta group that `node` has stored the cluster ID, which registers the node.
-    pub(crate) async fn seat(&self, node: u64, deadline: Instant) -> Result<Seated, RequestError> {
-        let deadline = self.answer_by(deadline);
-        let seat = MetaCommand::Seat { node };
-        match self.group() {
-            Some(group) => Ok(match group.note(seat, deadline).await? {
-                (floor, MetaReply::Done) => Seated::Done { floor },
-                (_, MetaReply::Refused(refusal)) => Seated::Refused(refusal),
-            }),
-            None => Err(RequestError::Stopped {
-                group: self.meta_name.clone(),
-            }),
-        }
-    }
-
     /// Returns an up-to-date meta state, which includes every change recorded before this call.
-    pub(crate) async fn current(&self, deadline: Instant) -> Result<Arc<MetaState>, ClusterError> {
+    pub(crate) async fn current_state(
+        &self,
+        deadline: Instant,
+    ) -> Result<Arc<MetaState>, ClusterError> {
         let group = self.running(deadline).await?;
         group.read(deadline).await.map_err(ClusterError::Meta)?;
         Ok(self.meta.state())
@@ -358,28 +263,27 @@ impl Cluster {
 
     /// Returns the time by which this node should finish serving a peer's request. This leaves time
     /// for the response and a retry before the peer gives up.
-    fn answer_by(&self, deadline: Instant) -> Instant {
+    fn reply_deadline(&self, deadline: Instant) -> Instant {
         at_most(deadline, self.config().ask_timeout / 2)
     }
 
     /// Returns the deadline for a request to another node or to the meta group.
-    fn ask_by(&self) -> Instant {
+    fn ask_deadline(&self) -> Instant {
         Instant::now() + self.config().ask_timeout
     }
 
-    /// Records the problem that blocks a node or a group, or clears the problem if `why` is `None`.
-    /// Returns whether a problem was already recorded.
-    fn problem(&self, what: impl fmt::Display, why: Option<String>) -> bool {
-        let mut problems = lock(&self.problems);
-        let before = match why {
-            Some(why) => problems.insert(what.to_string(), why),
-            None => problems.remove(&what.to_string()),
-        };
-        before.is_some()
+    /// Publishes this node's new phase.
+    fn set_phase(&self, phase: Phase) {
+        self.progress.phase.send_replace(phase);
+    }
+
+    /// Records or clears the problem that blocks a node or group. See [`Progress::set_problem`].
+    fn set_problem(&self, what: impl fmt::Display, why: Option<String>) -> bool {
+        self.progress.set_problem(what, why)
     }
 
     /// Formats the error message for a failure of the application's group factory.
-    fn factory_fails(&self, group: &GroupName, reason: impl ToString) -> String {
+    fn factory_error(&self, group: &GroupName, reason: impl ToString) -> String {
         let failed = ClusterError::Factory {
             node: self.me(),
             group: group.clone(),

@@ -11,7 +11,6 @@
 //!   starts keeps its old address in the cluster state.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use quicraft_transport::{LinkState, NodeId, PeerAddress, TransportHandle};
@@ -20,24 +19,17 @@ use tokio::time::Instant;
 use super::Cluster;
 use super::change::ChangeOptions;
 use super::error::ClusterError;
-use super::notes::keep;
+use super::files::{ADDRESSES, FORMER_ADDRESSES, keep};
+use super::membership::Membership;
 use crate::lock::lock;
 use crate::meta::{MetaCommand, MetaRefusal, MetaState, NodeRecord};
-
-/// The name of the file that holds the addresses that this node last reported to the cluster, one
-/// per line. The file is in the transport's incarnation directory.
-pub(super) const FILE: &str = "addresses";
-
-/// The name of the file that lists the stored addresses that this node must not dial. Each line has
-/// a node ID and an address.
-pub(super) const FORMER_FILE: &str = "former-addresses";
 
 /// The addresses that this node and its peers had before they moved or were copied.
 #[derive(Debug)]
 pub(super) struct FormerAddresses {
     /// This node's addresses before it started, one per line. `None` at the first start.
-    own: Option<String>,
-    /// The lines of [`FORMER_FILE`].
+    pub(super) own: Option<String>,
+    /// The lines of [`FORMER_ADDRESSES`].
     peers: Mutex<BTreeSet<String>>,
 }
 
@@ -51,41 +43,36 @@ impl FormerAddresses {
                 None
             })
         };
-        let peers = read(FORMER_FILE).unwrap_or_default();
+        let peers = read(FORMER_ADDRESSES).unwrap_or_default();
         Self {
-            own: read(FILE),
+            own: read(ADDRESSES),
             peers: Mutex::new(peers.lines().map(str::to_owned).collect()),
         }
     }
-}
 
-/// Returns whether `members` lists a node other than `me` at an address that `state` has for it.
-fn lists_a_stored_peer(state: &MetaState, me: u64, members: &[NodeRecord]) -> bool {
-    members.iter().filter(|it| it.node != me).any(|member| {
-        let stored = state.nodes.get(&member.node).into_iter();
-        let mut stored = stored.flat_map(|entry| &entry.record.addresses);
-        stored.any(|address| member.addresses.contains(address))
-    })
-}
-
-impl Cluster {
-    /// Returns the addresses in a peer's stored `record` that this node may dial.
-    pub(super) fn dialable(&self, record: &NodeRecord) -> Vec<PeerAddress> {
+    /// Returns the addresses in a peer's stored `record` that this node may dial. `current` is
+    /// whether the local meta state is up to date.
+    pub(super) fn dialable(
+        &self,
+        cluster: &Cluster,
+        record: &NodeRecord,
+        current: bool,
+    ) -> Vec<PeerAddress> {
         let line = |address: &String| format!("{} {address}", record.node);
-        let mut former = lock(&self.former.peers);
+        let mut former = lock(&self.peers);
         let known = former.len();
-        if self.has_left_stored_peers() {
+        if !current && self.has_left_stored_peers(cluster) {
             former.extend(record.addresses.iter().map(line));
         }
         if former.len() > known {
-            let (node, peer) = (self.me(), record.node);
+            let (node, peer) = (cluster.me(), record.node);
             tracing::warn!(
                 target: "quicraft::cluster", node, peer, stored = ?record.addresses,
                 "not dialling a peer's stored address, because this node has a new address and may \
                  be a copy; if the peer is still there, list it among this node's members"
             );
             let text = Vec::from_iter(former.iter().map(String::as_str)).join("\n");
-            if let Err(error) = self.handle().keep(FORMER_FILE, &text) {
+            if let Err(error) = cluster.transport().keep(FORMER_ADDRESSES, &text) {
                 tracing::warn!(
                     target: "quicraft::cluster",
                     node, %error, "cannot store the former addresses of this node's peers"
@@ -98,86 +85,95 @@ impl Cluster {
     }
 
     /// Returns whether this node has started at a new address, and its configuration lists no peer
-    /// where the stored cluster state does. Only a state from before this start counts.
-    fn has_left_stored_peers(&self) -> bool {
-        let (before, now) = (self.former.own.as_ref(), self.spec.own());
+    /// where the stored cluster state does. The state must be from before this start.
+    fn has_left_stored_peers(&self, cluster: &Cluster) -> bool {
+        let (before, now) = (self.own.as_ref(), cluster.spec.own());
         before.zip(now).is_some_and(|(before, now)| {
-            !self.current.load(Ordering::Acquire)
-                && *before != now.addresses.join("\n")
-                && !lists_a_stored_peer(&self.meta.state(), self.me(), &self.spec.members)
+            *before != now.addresses.join("\n")
+                && !lists_a_stored_peer(&cluster.meta.state(), cluster.me(), &cluster.spec.members)
         })
     }
+}
 
-    /// Records this node's addresses in the cluster if its configuration has changed since the last
-    /// start.
-    ///
-    /// If the configuration is unchanged, any address set with
-    /// [`change_address`](crate::RaftManager::change_address) stays in effect.
-    pub(super) async fn tell_address(self: Arc<Self>) {
-        let Some(addresses) = self.spec.own().map(|me| me.addresses.clone()) else {
-            return;
+/// Returns whether `members` lists a node other than `me` at an address that `state` has for it.
+fn lists_a_stored_peer(state: &MetaState, me: u64, members: &[NodeRecord]) -> bool {
+    members.iter().filter(|it| it.node != me).any(|member| {
+        let stored = state.nodes.get(&member.node).into_iter();
+        let mut stored = stored.flat_map(|entry| &entry.record.addresses);
+        stored.any(|address| member.addresses.contains(address))
+    })
+}
+
+/// Records this node's addresses in the cluster if its configuration has changed since the last
+/// start. `before` holds the addresses of that start.
+///
+/// If the configuration is unchanged, any address set with
+/// [`change_address`](crate::RaftManager::change_address) stays in effect.
+pub(super) async fn announce_address(
+    cluster: Arc<Cluster>,
+    membership: Arc<Membership>,
+    before: Option<String>,
+) {
+    let Some(addresses) = cluster.spec.own().map(|me| me.addresses.clone()) else {
+        return;
+    };
+    let text = addresses.join("\n");
+    if before.as_ref() == Some(&text) {
+        return;
+    }
+    let mut last = String::new();
+    // Without the file this is the first start, and bootstrapping or joining records the
+    // address.
+    while before.is_some() {
+        let options = ChangeOptions::until(Instant::now() + cluster.config().change_timeout);
+        let moved = membership.change_address(cluster.me(), addresses.clone(), &options);
+        let Err(error) = moved.await else {
+            break;
         };
-        let text = addresses.join("\n");
-        let before = self.former.own.as_ref();
-        if before == Some(&text) {
-            return;
+        if let ClusterError::Refused(MetaRefusal::AddressTaken {
+            address, holder, ..
+        }) = &error
+            && !is_at(&cluster, *holder, address)
+        {
+            give_up_address(&cluster).await;
         }
-        let mut last = String::new();
-        // Without the file this is the first start, and bootstrapping or joining records the
-        // address.
-        while before.is_some() {
-            let options = ChangeOptions::until(Instant::now() + self.config().change_timeout);
-            let told = self
-                .manager
-                .change_address(self.me(), addresses.clone(), &options);
-            let Err(error) = told.await else {
-                break;
-            };
-            if let ClusterError::Refused(MetaRefusal::AddressTaken {
-                address, holder, ..
-            }) = &error
-                && !self.is_at(*holder, address)
-            {
-                self.give_up_address().await;
-            }
-            if error.to_string() != last {
-                last = error.to_string();
-                tracing::warn!(
-                    target: "quicraft::cluster",
-                    node = self.me(), %error, "this node's new address is not recorded yet"
-                );
-            }
-            self.pause().await;
-        }
-        if let Err(error) = keep(self.handle(), FILE, text).await {
-            // The next start reports the same addresses again.
+        if error.to_string() != last {
+            last = error.to_string();
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.me(), error, "cannot store this node's addresses"
+                node = cluster.me(), %error, "this node's new address is not recorded yet"
             );
         }
+        cluster.pause().await;
     }
+    if let Err(error) = keep(cluster.transport(), ADDRESSES, text).await {
+        // The next start reports the same addresses again.
+        tracing::warn!(
+            target: "quicraft::cluster",
+            node = cluster.me(), error, "cannot store this node's addresses"
+        );
+    }
+}
 
-    /// Returns whether `node` could be at `address`. Returns `false` only if this node has a link
-    /// to `node` at a different address.
-    fn is_at(&self, node: u64, address: &str) -> bool {
-        let linked = NodeId::new(node).ok().and_then(|node| {
-            let status = self.handle().peer(node).status();
-            status.address.filter(|_| status.state == LinkState::Up)
-        });
-        linked.is_none_or(|linked| linked.to_string() == address)
-    }
+/// Returns whether `node` could be at `address`. Returns `false` only if this node has a link
+/// to `node` at a different address.
+fn is_at(cluster: &Cluster, node: u64, address: &str) -> bool {
+    let linked = NodeId::new(node).ok().and_then(|node| {
+        let status = cluster.transport().peer(node).status();
+        status.address.filter(|_| status.state == LinkState::Up)
+    });
+    linked.is_none_or(|linked| linked.to_string() == address)
+}
 
-    /// Replaces this node's address in the meta group with a placeholder, so that another node can
-    /// take the address.
-    ///
-    /// Without this step, two nodes that swapped addresses would wait for each other forever. Peers
-    /// keep trying the old address as well as the placeholder.
-    async fn give_up_address(&self) {
-        let node = self.me();
-        let addresses = vec![format!("node-{node}.moves.invalid:1")];
-        let given_up = MetaCommand::Move { node, addresses };
-        // A failure is retried after the next refusal.
-        drop(self.note(given_up, self.ask_by()).await);
-    }
+/// Replaces this node's address in the meta group with a placeholder, so that another node can
+/// take the address.
+///
+/// Without this step, two nodes that swapped addresses would wait for each other forever. Peers
+/// keep trying the old address as well as the placeholder.
+async fn give_up_address(cluster: &Cluster) {
+    let node = cluster.me();
+    let addresses = vec![format!("node-{node}.moves.invalid:1")];
+    let given_up = MetaCommand::Move { node, addresses };
+    // A failure is retried after the next refusal.
+    drop(cluster.record(given_up, cluster.ask_deadline()).await);
 }

@@ -11,11 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quicraft_transport::{LinkState, NodeId, RosterEntry};
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::own_address::FormerAddresses;
 use super::{Cluster, MetaGroup};
 use crate::control::wire::{Neighbours, method};
 use crate::meta::{MetaState, NodeRecord, NodeStanding};
@@ -55,21 +56,21 @@ fn admissions(state: &MetaState, me: u64, known: &[u64], current: bool) -> Vec<A
 enum Source {
     /// The address is known to be current. It comes from this node's configuration, or from an
     /// address change that this node applied while its meta state was up to date.
-    Said,
+    Current,
     /// The address is from a stored state, and may be older than this node's configuration.
-    Remembered,
+    Stored,
 }
 
 /// The parts of the meta state that have already been applied to the roster.
 #[derive(Debug, Default)]
-struct Seen {
+struct Applied {
     /// The nodes that have been removed from the roster.
     removed: BTreeSet<u64>,
     /// The addresses of each node, or `None` while the meta state may be stale.
     addresses: Option<BTreeMap<u64, Vec<String>>>,
 }
 
-impl Seen {
+impl Applied {
     /// Returns the nodes whose addresses have changed since the last call. Changes that are
     /// replayed while the node is catching up are ignored, because they happened before this node
     /// started.
@@ -88,23 +89,40 @@ impl Seen {
     }
 }
 
-impl Cluster {
+/// Keeps the transport's roster in sync with the meta state.
+pub(crate) struct RosterSync {
+    cluster: Arc<Cluster>,
+    pub(super) former: FormerAddresses,
+    /// Whether this node has applied the meta group's log at least up to its own admission to the
+    /// cluster. Until then, the local meta state may be missing some nodes.
+    current: AtomicBool,
+}
+
+impl RosterSync {
+    pub(super) fn new(cluster: Arc<Cluster>) -> Self {
+        Self {
+            former: FormerAddresses::open(cluster.transport()),
+            current: AtomicBool::new(false),
+            cluster,
+        }
+    }
+
     /// Updates the roster from the meta state until the cluster stops.
     ///
     /// A node that was offline, or that was configured with only some members, may not know the
     /// current leader and would refuse the leader's connection. A node that has no link to a leader
     /// therefore asks its known peers for the list of nodes.
-    pub(super) async fn follow_roster(self: Arc<Self>, group: Arc<dyn MetaGroup>, mut floor: u64) {
-        let mut changes = self.meta.changes();
-        let mut seen = Seen::default();
+    pub(super) async fn run(self: Arc<Self>, group: Arc<dyn MetaGroup>, mut floor: u64) {
+        let mut changes = self.cluster.meta.changes();
+        let mut applied = Applied::default();
         let mut current = false;
-        let mut asks = interval(self.config().ask_timeout);
+        let mut asks = interval(self.cluster.config().ask_timeout);
         asks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let state = Arc::clone(&changes.borrow_and_update());
             if state.uid != 0 {
                 self.adopt_uid(state.uid);
-                self.admit(&state, current, &mut seen);
+                self.admit(&state, current, &mut applied);
             }
             self.current
                 .store(current && state.uid != 0, Ordering::Release);
@@ -122,21 +140,21 @@ impl Cluster {
     /// Returns the lowest release number that any admitted node runs. Returns `None` while the
     /// local meta state may be missing some nodes.
     pub(crate) fn lowest_release(&self) -> Option<u64> {
-        if !self.current.load(Ordering::Acquire) {
+        if !self.is_current() {
             return None;
         }
-        let state = self.meta.state();
+        let state = self.cluster.meta.state();
         let nodes = state.admitted().map(|entry| entry.record.node);
         let nodes = nodes.filter_map(|node| NodeId::new(node).ok());
-        self.handle().lowest_release_of(nodes)
+        self.cluster.transport().lowest_release_of(nodes)
     }
 
     /// Returns the admitted nodes in the local meta state, as the response to a peer that asks for
     /// the node list. Returns `None` if the meta group is not running on this node.
     pub(crate) fn neighbours(&self) -> Option<Neighbours> {
-        let group = self.group()?;
+        let group = self.cluster.group()?;
         // Read the state before the index, so that the index covers everything in the state.
-        let state = self.meta.state();
+        let state = self.cluster.meta.state();
         let nodes = state.admitted().map(|entry| entry.record.clone());
         Some(Neighbours {
             nodes: nodes.collect(),
@@ -150,64 +168,72 @@ impl Cluster {
     /// If a peer has a newer meta state, adds that peer's nodes to the roster and returns the log
     /// index that this node must apply to catch up.
     async fn ask_neighbours(&self, group: &dyn MetaGroup) -> Option<u64> {
+        let cluster = &self.cluster;
         if group.leader().is_some_and(|leader| self.reaches(leader)) {
             return None;
         }
-        let peers = self.handle().roster().members().into_iter();
+        let peers = cluster.transport().roster().members().into_iter();
         let asked = peers.map(NodeId::get);
-        let told = self.ask_all::<Neighbours>(asked, method::NEIGHBOURS, &(), self.ask_by());
-        let told = told.await.into_values().flatten();
-        let newest = told.max_by_key(|told| told.floor)?;
+        let responses =
+            cluster.ask_all::<Neighbours>(asked, method::NEIGHBOURS, &(), cluster.ask_deadline());
+        let responses = responses.await.into_values().flatten();
+        let newest = responses.max_by_key(|response| response.floor)?;
         if newest.floor <= applied_index(group) {
             return None;
         }
-        for record in newest.nodes.iter().filter(|it| it.node != self.me()) {
-            self.let_in(record, Source::Remembered);
+        for record in newest.nodes.iter().filter(|it| it.node != cluster.me()) {
+            self.insert(record, Source::Stored);
         }
         Some(newest.floor)
     }
 
+    fn is_current(&self) -> bool {
+        self.current.load(Ordering::Acquire)
+    }
+
     fn reaches(&self, node: u64) -> bool {
-        let up = |id| self.handle().peer(id).status().state == LinkState::Up;
-        node == self.me() || NodeId::new(node).is_ok_and(up)
+        let up = |id| self.cluster.transport().peer(id).status().state == LinkState::Up;
+        node == self.cluster.me() || NodeId::new(node).is_ok_and(up)
     }
 
     /// Adds the configured members to the roster, so that this node accepts and dials them before
     /// it has a meta state.
-    pub(super) fn seed_roster(&self) {
-        for member in &self.spec.members {
-            let known = NodeId::new(member.node).map(|id| self.handle().roster().get(id));
-            if member.node == self.me() || known.is_ok_and(|known| known.is_some()) {
+    pub(super) fn seed(&self) {
+        let cluster = &self.cluster;
+        for member in &cluster.spec.members {
+            let known = NodeId::new(member.node).map(|id| cluster.transport().roster().get(id));
+            if member.node == cluster.me() || known.is_ok_and(|known| known.is_some()) {
                 continue;
             }
-            self.let_in(member, Source::Said);
+            self.insert(member, Source::Current);
         }
     }
 
     fn adopt_uid(&self, uid: u128) {
-        if self.handle().cluster_uid() != uid
-            && let Err(error) = self.handle().set_cluster_uid(uid)
-            && !self.problem("uid", Some(error.to_string()))
+        let cluster = &self.cluster;
+        if cluster.transport().cluster_uid() != uid
+            && let Err(error) = cluster.transport().set_cluster_uid(uid)
+            && !cluster.set_problem("uid", Some(error.to_string()))
         {
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.me(), %error, "cannot store the cluster ID"
+                node = cluster.me(), %error, "cannot store the cluster ID"
             );
         }
     }
 
-    fn admit(&self, state: &MetaState, current: bool, seen: &mut Seen) {
-        let roster = self.handle().roster();
-        let moved = seen.moved(state, current);
+    fn admit(&self, state: &MetaState, current: bool, applied: &mut Applied) {
+        let roster = self.cluster.transport().roster();
+        let moved = applied.moved(state, current);
         let known: Vec<_> = roster.members().into_iter().map(NodeId::get).collect();
-        for step in admissions(state, self.me(), &known, current) {
+        for step in admissions(state, self.cluster.me(), &known, current) {
             match step {
                 Admit::In(record) if moved.contains(&record.node) => {
-                    self.let_in(&record, Source::Said);
+                    self.insert(&record, Source::Current);
                 }
-                Admit::In(record) => self.let_in(&record, Source::Remembered),
+                Admit::In(record) => self.insert(&record, Source::Stored),
                 Admit::Removed(node) => {
-                    if let (Ok(id), true) = (NodeId::new(node), seen.removed.insert(node)) {
+                    if let (Ok(id), true) = (NodeId::new(node), applied.removed.insert(node)) {
                         roster.remove(id);
                     }
                 }
@@ -220,31 +246,32 @@ impl Cluster {
         }
     }
 
-    fn let_in(&self, record: &NodeRecord, source: Source) {
-        let roster = self.handle().roster();
+    fn insert(&self, record: &NodeRecord, source: Source) {
+        let cluster = &self.cluster;
+        let roster = cluster.transport().roster();
         let addresses = match source {
-            Source::Said => record.peer_addresses(),
-            Source::Remembered => self.dialable(record),
+            Source::Current => record.peer_addresses(),
+            Source::Stored => self.former.dialable(cluster, record, self.is_current()),
         };
         let Ok(node) = NodeId::new(record.node) else {
             return;
         };
-        let let_in = match (record.pin, source) {
+        let inserted = match (record.pin, source) {
             // Insert a new node together with its pin, so that it is never admitted unpinned.
             (Some(pin), _) if !roster.pin(node, pin) => {
                 roster.insert(RosterEntry::new(node, addresses).pinned(pin))
             }
             // Keep the rest of the entry, including any key that was pinned on first use.
-            (_, Source::Said) => roster.learn(node, addresses),
-            (_, Source::Remembered) => roster.remember(node, addresses),
+            (_, Source::Current) => roster.learn(node, addresses),
+            (_, Source::Stored) => roster.remember(node, addresses),
         };
-        let problem = let_in.err().map(|error| error.to_string());
-        if !self.problem(format_args!("roster, node {node}"), problem.clone())
+        let problem = inserted.err().map(|error| error.to_string());
+        if !cluster.set_problem(format_args!("roster, node {node}"), problem.clone())
             && let Some(error) = problem
         {
             tracing::warn!(
                 target: "quicraft::cluster",
-                node = self.me(), peer = node.get(), error, "cannot add a node to the roster"
+                node = cluster.me(), peer = node.get(), error, "cannot add a node to the roster"
             );
         }
     }
@@ -301,7 +328,7 @@ mod tests {
             node.record.addresses = vec![address.to_owned()];
             state
         };
-        let mut seen = Seen::default();
+        let mut applied = Applied::default();
         for (address, current, moved) in [
             ("a:1", false, false),
             ("b:1", false, false),
@@ -312,7 +339,7 @@ mod tests {
             ("f:1", false, false),
         ] {
             let expected: BTreeSet<_> = moved.then_some(2).into_iter().collect();
-            assert_eq!(seen.moved(&at(address), current), expected, "{address}");
+            assert_eq!(applied.moved(&at(address), current), expected, "{address}");
         }
     }
 

@@ -10,71 +10,66 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::Cluster;
 use super::error::ClusterError;
-use super::notes::keep;
-use super::{Cluster, Phase};
+use super::files::{FIRST_CLUSTER, keep, last_recovery};
+use super::progress::Phase;
 
-/// The name of the file that marks this node as having bootstrapped a second cluster after losing
-/// its disk. The file is in the incarnation directory, and holds the ID of the node's original
-/// cluster.
-pub(super) const FILE: &str = "first-cluster.uid";
+/// Returns an error if this node discovered, before a restart, that it had lost its disk and
+/// bootstrapped a second cluster.
+pub(super) fn check(cluster: &Cluster) -> Result<(), ClusterError> {
+    let text = cluster.transport().kept(FIRST_CLUSTER);
+    let text = text.map_err(|error| ClusterError::Uid(error.to_string()))?;
+    let uid = text.map(|text| u128::from_str_radix(text.trim_end(), 16).unwrap_or(0));
+    uid.map_or(Ok(()), |uid| Err(lost_identity(cluster.me(), uid)))
+}
 
-impl Cluster {
-    /// Returns an error if this node discovered, before a restart, that it had lost its disk and
-    /// bootstrapped a second cluster.
-    pub(super) fn check_first_cluster(&self) -> Result<(), ClusterError> {
-        let text = self.handle().kept(FILE);
-        let text = text.map_err(|error| ClusterError::Uid(error.to_string()))?;
-        let uid = text.map(|text| u128::from_str_radix(text.trim_end(), 16).unwrap_or(0));
-        uid.map_or(Ok(()), |uid| Err(self.lost_to(uid)))
+/// Detects that this node has lost its disk and bootstrapped a second cluster, and marks the
+/// node as failed.
+///
+/// The sign is that a peer from another cluster dials this node and expects it to be a member.
+/// The sign is ignored if this node's current cluster has ever had another node, or was created
+/// from that other cluster by a restore or recovery.
+pub(super) async fn watch(cluster: Arc<Cluster>) {
+    if cluster.spec.configured() != BTreeSet::from([cluster.me()]) {
+        return;
     }
-
-    /// Detects that this node has lost its disk and bootstrapped a second cluster, and marks the
-    /// node as failed.
-    ///
-    /// The sign is that a peer from another cluster dials this node and expects it to be a member.
-    /// The sign is ignored if this node's current cluster has ever had another node, or was created
-    /// from that other cluster by a restore or recovery.
-    pub(super) async fn watch_for_first_cluster(self: Arc<Self>) {
-        if self.spec.configured() != BTreeSet::from([self.me()]) {
-            return;
+    let mut expected = cluster.transport().expected_by();
+    let recovery = last_recovery(cluster.transport()).ok().flatten();
+    let former = recovery.map(|it| it.former);
+    let is_sign = |uid: &Option<u128>| uid.is_some() && *uid != former;
+    let Ok(Some(uid)) = expected.wait_for(is_sign).await.map(|uid| *uid) else {
+        return;
+    };
+    // The applied state may predate the other nodes.
+    let state = loop {
+        match cluster.current_state(cluster.ask_deadline()).await {
+            Ok(state) => break state,
+            Err(_) => cluster.pause().await,
         }
-        let mut expected = self.handle().expected_by();
-        let former = self.last_recovery().ok().flatten().map(|it| it.former);
-        let is_sign = |uid: &Option<u128>| uid.is_some() && *uid != former;
-        let Ok(Some(uid)) = expected.wait_for(is_sign).await.map(|uid| *uid) else {
-            return;
-        };
-        // The applied state may predate the other nodes.
-        let state = loop {
-            match self.current(self.ask_by()).await {
-                Ok(state) => break state,
-                Err(_) => self.pause().await,
-            }
-        };
-        if state.nodes.keys().any(|&node| node != self.me()) {
-            return;
-        }
-        if let Err(error) = keep(self.handle(), FILE, format!("{uid:032x}\n")).await {
-            tracing::warn!(
-                target: "quicraft::cluster",
-                node = self.me(), error, "cannot store the ID of the first cluster"
-            );
-        }
-        self.phase.send_replace(Phase::Failed(self.lost_to(uid)));
+    };
+    if state.nodes.keys().any(|&node| node != cluster.me()) {
+        return;
     }
-
-    /// Logs that this node has bootstrapped a second cluster although it belongs to the cluster
-    /// `uid`. Returns the corresponding `LostIdentity` error.
-    fn lost_to(&self, uid: u128) -> ClusterError {
-        let node = self.me();
-        let error = ClusterError::LostIdentity { node, uid };
-        tracing::error!(
+    if let Err(error) = keep(cluster.transport(), FIRST_CLUSTER, format!("{uid:032x}\n")).await {
+        tracing::warn!(
             target: "quicraft::cluster",
-            node, %error,
-            "this node has bootstrapped a second cluster; if that is intended, stop the other \
-             cluster from dialling it, delete {FILE} in the incarnation's directory, and restart"
+            node = cluster.me(), error, "cannot store the ID of the first cluster"
         );
-        error
     }
+    cluster.set_phase(Phase::Failed(lost_identity(cluster.me(), uid)));
+}
+
+/// Logs that this node has bootstrapped a second cluster although it belongs to the cluster
+/// `uid`. Returns the corresponding `LostIdentity` error.
+fn lost_identity(node: u64, uid: u128) -> ClusterError {
+    let error = ClusterError::LostIdentity { node, uid };
+    tracing::error!(
+        target: "quicraft::cluster",
+        node, %error,
+        "this node has bootstrapped a second cluster; if that is intended, stop the other \
+         cluster from dialling it, delete {FIRST_CLUSTER} in the incarnation's directory, and \
+         restart"
+    );
+    error
 }

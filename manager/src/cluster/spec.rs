@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use quicraft_transport::GroupId;
 
 use super::error::ClusterError;
-use super::identity::is_founder;
+use super::identity::is_bootstrap_node;
 use crate::meta::{MetaCommand, MetaRefusal, MetaState, NUMBERS_END, NewGroup, NodeRecord};
 use crate::zones::Zone;
 use crate::{GroupName, RaftManager};
@@ -103,8 +103,15 @@ impl ClusterSpec {
         self.members.iter().find(|member| member.node == self.me)
     }
 
+    /// Returns whether a group existed before the cluster and is being taken over. A later group
+    /// with the same name has another ID.
+    pub(super) fn takes_over(&self, name: &GroupName, id: u64) -> bool {
+        let mut groups = self.groups.iter();
+        self.taken_over.contains(name) && groups.any(|it| it.name == *name && it.id == Some(id))
+    }
+
     /// Validates the member list. `own` is the node ID in this node's certificate.
-    pub(super) fn validate(&self, own: u64) -> Result<(), ClusterError> {
+    pub(crate) fn validate(&self, own: u64) -> Result<(), ClusterError> {
         let misconfigured = |node| Err(ClusterError::Misconfigured { node, own });
         let mut ids = BTreeSet::new();
         for member in &self.members {
@@ -127,21 +134,26 @@ impl ClusterSpec {
     ///
     /// The check runs only on a node that may bootstrap the cluster. Any other node may have an
     /// outdated configuration, in which invalid groups and duplicate addresses do not matter.
-    pub(super) fn validate_founding(
+    pub(crate) fn validate_bootstrap(
         &self,
         meta: &GroupName,
         id: GroupId,
     ) -> Result<(), MetaRefusal> {
-        if !self.force_found && !is_founder(self.me, &self.configured()) {
+        if !self.force_found && !is_bootstrap_node(self.me, &self.configured()) {
             return Ok(());
         }
-        self.groups.iter().try_for_each(free_number)?;
-        MetaState::default().check(&self.founding(1, meta, Some(id.get())))
+        self.groups.iter().try_for_each(check_group_id)?;
+        MetaState::default().check(&self.bootstrap_command(1, meta, Some(id.get())))
     }
 
     /// Builds the bootstrap command from this configuration. This node becomes a member
     /// immediately, and all others start as joining.
-    pub(super) fn founding(&self, uid: u128, meta: &GroupName, id: Option<u64>) -> MetaCommand {
+    pub(super) fn bootstrap_command(
+        &self,
+        uid: u128,
+        meta: &GroupName,
+        id: Option<u64>,
+    ) -> MetaCommand {
         let own = || NodeRecord::new(self.me, Vec::<String>::new());
         let others = self.members.iter().filter(|it| it.node != self.me);
         let mut meta = NewGroup::new(meta.clone(), self.configured()).bootstrapped_by(self.me);
@@ -158,7 +170,7 @@ impl ClusterSpec {
 
 /// Returns an error if `group` asks for one of the two highest group IDs, which are reserved (see
 /// [`GroupId`]).
-pub(super) fn free_number(group: &NewGroup) -> Result<(), MetaRefusal> {
+pub(super) fn check_group_id(group: &NewGroup) -> Result<(), MetaRefusal> {
     if let Some(id) = group.id
         && id >= NUMBERS_END
     {
@@ -305,7 +317,7 @@ mod tests {
             let mut spec = ClusterSpec::new(me, [1, 2, 3].map(node)).with_groups(groups);
             change(&mut spec);
             spec.validate(me).unwrap();
-            let tried = spec.validate_founding(&GroupName::meta(), GroupId::new(5));
+            let tried = spec.validate_bootstrap(&GroupName::meta(), GroupId::new(5));
             tried.err().map(|refusal| refusal.to_string())
         };
         let wrong: [(&str, Change); 7] = [

@@ -14,19 +14,19 @@ use serde::de::DeserializeOwned;
 
 use super::wire::{Act, Close, method};
 use crate::backup::Exports;
-use crate::cluster::Cluster;
-use crate::forward;
+use crate::cluster::{ClusterRuntime, admission, broadcast};
+use crate::{forward, leaders};
 
 /// The control service of this node.
 pub(crate) struct ControlService {
-    cluster: Weak<Cluster>,
+    runtime: Weak<ClusterRuntime>,
     exports: Arc<Exports>,
 }
 
 impl ControlService {
-    pub(crate) fn new(cluster: Weak<Cluster>) -> Self {
+    pub(crate) fn new(runtime: Weak<ClusterRuntime>) -> Self {
         let exports = Arc::default();
-        Self { cluster, exports }
+        Self { runtime, exports }
     }
 }
 
@@ -36,52 +36,49 @@ impl Service for ControlService {
         context: CallContext,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let (cluster, exports) = (self.cluster.upgrade(), Arc::clone(&self.exports));
+        let (runtime, exports) = (self.runtime.upgrade(), Arc::clone(&self.exports));
         async move {
             let stopped =
                 || Refusal::new(RefusalCode::Stopped, "this node's manager has shut down");
-            let cluster = cluster.ok_or_else(stopped)?;
+            let runtime = runtime.ok_or_else(stopped)?;
+            let (cluster, deadline) = (&runtime.cluster, context.deadline);
             let from = context.from.node().get();
             if matches!(context.method, method::IDENTITY | method::SEAT) {
-                let checked = cluster.check_newcomer(from, context.version);
+                let checked = admission::check_version(cluster, from, context.version);
                 checked.map_err(not_now)?;
             }
             match context.method {
-                method::IDENTITY => encoded(&cluster.identify(from, context.deadline).await),
+                method::IDENTITY => encoded(&admission::identify(cluster, from, deadline).await),
                 method::SEAT => {
-                    let seated = cluster.seat(from, context.deadline).await;
-                    encoded(&seated.map_err(not_now)?)
+                    let registered = admission::register(cluster, from, deadline).await;
+                    encoded(&registered.map_err(not_now)?)
                 }
                 method::CLOSE => {
                     let close: Close = decoded(&body)?;
-                    let closed = cluster.close_group(&close, context.deadline).await;
+                    let closed = runtime.replicas.close(&close, deadline).await;
                     encoded(&closed.map_err(not_now)?)
                 }
                 method::ACT => {
                     let act: Act = decoded(&body)?;
-                    let manager = cluster.manager();
-                    let acted = manager.act_here(&act.groups, act.action, context.deadline);
+                    let acted =
+                        broadcast::act_locally(&cluster.local, &act.groups, act.action, deadline);
                     encoded(&acted.await)
                 }
                 method::NEIGHBOURS => {
                     let starting =
                         || Refusal::new(RefusalCode::Busy, "the meta group is not running");
-                    encoded(&cluster.neighbours().ok_or_else(starting)?)
+                    encoded(&runtime.roster.neighbours().ok_or_else(starting)?)
                 }
-                method::STATUS => encoded(&cluster.manager().report()),
+                method::STATUS => encoded(&runtime.manager.report()),
                 method::SNAPSHOT => {
-                    let (manager, request) = (cluster.manager(), decoded(&body)?);
-                    encoded(
-                        &exports
-                            .serve(manager, from, request, context.deadline)
-                            .await,
-                    )
+                    let request = decoded(&body)?;
+                    encoded(&exports.serve(&cluster.local, from, request, deadline).await)
                 }
                 method::LINKS => {
-                    let (manager, doubted) = (cluster.manager(), decoded(&body)?);
-                    encoded(&manager.checked_links(&doubted, context.deadline).await)
+                    let doubted = decoded(&body)?;
+                    encoded(&leaders::checked_links(&cluster.directory, &doubted, deadline).await)
                 }
-                method::HEALTH => encoded(&cluster.manager().probe_response()),
+                method::HEALTH => encoded(&runtime.manager.monitor().peer_report()),
                 other => Err(Refusal::new(
                     RefusalCode::UnknownMethod,
                     format!("the control service has no method {other}"),

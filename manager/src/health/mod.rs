@@ -20,6 +20,10 @@
 //! [`RaftManager::check_space`] before you propose a command that adds data. The probes tell every
 //! node which nodes are low on space, because a follower's disk fills with writes that were accepted
 //! elsewhere.
+//!
+//! [`RaftManager::health`]: crate::RaftManager::health
+//! [`RaftManager::watch_disk`]: crate::RaftManager::watch_disk
+//! [`RaftManager::check_space`]: crate::RaftManager::check_space
 
 mod assess;
 mod gauges;
@@ -30,104 +34,16 @@ mod quorum;
 mod report;
 mod tasks;
 
-use std::collections::BTreeSet;
-
 use sysinfo::System;
-use tokio::time::Instant;
 
 pub use quicraft_storage::{DiskOperation, DiskSpace, DiskWatch, LogSizes, SpaceClaim};
 
 pub use self::report::{Health, LowDiskSpace, Reason};
-use crate::{GroupName, NodeAt, RaftManager};
 
 pub(crate) use self::monitor::Monitor;
+#[cfg(test)]
 pub(crate) use self::probe::PeerReport;
-pub(crate) use self::tasks::monitor_health;
-
-impl RaftManager {
-    /// Returns the current health of this node. This does not block or contact a peer.
-    pub fn health(&self) -> Health {
-        self.monitor().assess(self)
-    }
-
-    /// Asks `node`, which may be this node, for the reasons in its health report that need an
-    /// operator's attention. Returns `None` if the node does not respond by `deadline`, or runs
-    /// release `b5741c3` or older.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe.
-    pub async fn health_of(&self, node: u64, deadline: Instant) -> Option<Vec<String>> {
-        if node == self.transport().node_id().get() {
-            return Some(self.health().concerns().map(Reason::to_string).collect());
-        }
-        let response = probe::send(self.transport(), node, deadline).await?;
-        Some(response.report?.concerns)
-    }
-
-    /// Includes `disk` in the health report until the manager shuts down. Call this once for each
-    /// disk that holds logs or state machines.
-    ///
-    /// While the disk has less free space than
-    /// [`disk_reserve_bytes`](crate::RaftManagerConfig::disk_reserve_bytes),
-    /// [`check_space`](Self::check_space) fails on every node. While an operation on the disk
-    /// exceeds [`disk_deadline`](crate::RaftManagerConfig::disk_deadline), this node is not ready
-    /// and transfers its leaderships to other nodes.
-    pub fn watch_disk(&self, disk: &DiskWatch) {
-        if self.monitor().add_disk(disk) {
-            self.spawn(tasks::measure_space(self.downgrade(), disk.clone()));
-        }
-    }
-
-    /// Checks that every member of `group` has room for more data. Call this before you propose a
-    /// command that adds data, but not before one that deletes data.
-    ///
-    /// The check costs one atomic load while no node is low on space. A node learns of a change on
-    /// another node within about two seconds. Members that do not respond are ignored.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`LowDiskSpace`] if a member has less free space than its reserve.
-    pub fn check_space(&self, group: &GroupName) -> Result<(), LowDiskSpace> {
-        let low = self.monitor().low_on_space();
-        if low.is_empty() {
-            return Ok(());
-        }
-        match low.intersection(&self.members_of(group)).next() {
-            None => Ok(()),
-            Some(&node) => Err(LowDiskSpace {
-                group: group.clone(),
-                node: NodeAt::of(self.transport(), node),
-            }),
-        }
-    }
-
-    /// Returns whether any node is known to be low on disk space. If none is,
-    /// [`check_space`](Self::check_space) succeeds for every group.
-    pub fn is_any_disk_low(&self) -> bool {
-        !self.monitor().low_on_space().is_empty()
-    }
-
-    /// Returns the voters and learners of `group`, whether or not this node hosts the group.
-    fn members_of(&self, group: &GroupName) -> BTreeSet<u64> {
-        if let Ok(hosted) = self.operations(group) {
-            let status = hosted.status();
-            return status.voters.into_iter().chain(status.learners).collect();
-        }
-        let Ok(cluster) = self.cluster() else {
-            return BTreeSet::new();
-        };
-        let state = cluster.meta().state();
-        let record = state.groups.get(group);
-        let is_member = |&node: &u64| record.is_some_and(|it| it.role(node).is_some());
-        state.nodes.keys().copied().filter(is_member).collect()
-    }
-
-    /// Returns the response to a peer's health probe.
-    pub(crate) fn probe_response(&self) -> PeerReport {
-        self.monitor().peer_report()
-    }
-}
+pub(crate) use self::tasks::{monitor_health, watch_disk};
 
 /// Returns how many file descriptors the application's client connections may use, or `None` if the
 /// system reports no limit.

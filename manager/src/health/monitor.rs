@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use quicraft_transport::{GroupId, LinkState, NodeId, TransportHandle};
 use tokio::time::Instant;
@@ -12,15 +11,17 @@ use super::DiskWatch;
 use super::assess::{Assessment, Assessor};
 use super::gauges::HealthGauges;
 use super::limits::FORMATION_INTERVAL;
-use super::probe::{PeerReport, Response};
-use super::report::{Health, Reason};
+use super::probe::{self, PeerReport, Response};
+use super::report::{Health, LowDiskSpace, Reason};
+use crate::cluster::Directory;
+use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::many::scan_interval;
-use crate::{Event, FormationState, GroupName, NodeStanding, RaftManager};
+use crate::{Event, FormationState, GroupName, NodeAt, NodeStanding};
 
 /// The health state of one node.
-#[derive(Debug)]
 pub(crate) struct Monitor {
+    pub(super) directory: Directory,
     me: u64,
     /// Whether any node is low on space, so that writes need no lock while none is.
     is_any_low: AtomicBool,
@@ -41,8 +42,10 @@ struct State {
 }
 
 impl Monitor {
-    pub(crate) fn new(me: u64, grace: Duration) -> Self {
+    pub(crate) fn new(directory: Directory) -> Self {
+        let (me, grace) = (directory.local.me(), directory.local.config.health_grace);
         Self {
+            directory,
             me,
             is_any_low: AtomicBool::new(false),
             state: Mutex::new(State {
@@ -53,6 +56,34 @@ impl Monitor {
                 health: Health::default(),
                 was_ready: false,
                 formed_at: None,
+            }),
+        }
+    }
+
+    pub(super) fn local(&self) -> &LocalGroups {
+        &self.directory.local
+    }
+
+    /// Returns the reasons in the health report of `node` that need an operator's attention.
+    pub(crate) async fn concerns_of(&self, node: u64, deadline: Instant) -> Option<Vec<String>> {
+        if node == self.local().me() {
+            return Some(self.assess().concerns().map(Reason::to_string).collect());
+        }
+        let response = probe::send(&self.local().transport, node, deadline).await?;
+        Some(response.report?.concerns)
+    }
+
+    /// Checks that no member of `group` is known to be low on disk space.
+    pub(crate) fn check_space(&self, group: &GroupName) -> Result<(), LowDiskSpace> {
+        let low = self.low_on_space();
+        if low.is_empty() {
+            return Ok(());
+        }
+        match low.intersection(&self.directory.members_of(group)).next() {
+            None => Ok(()),
+            Some(&node) => Err(LowDiskSpace {
+                group: group.clone(),
+                node: NodeAt::of(&self.local().transport, node),
             }),
         }
     }
@@ -83,7 +114,7 @@ impl Monitor {
     }
 
     /// Returns the nodes that are known to be low on disk space.
-    pub(super) fn low_on_space(&self) -> BTreeSet<u64> {
+    pub(crate) fn low_on_space(&self) -> BTreeSet<u64> {
         match self.is_any_low.load(Ordering::Relaxed) {
             true => lock(&self.state).low_on_space(self.me),
             false => BTreeSet::new(),
@@ -91,7 +122,7 @@ impl Monitor {
     }
 
     /// Returns this node's response to a probe, based on the latest assessment.
-    pub(super) fn peer_report(&self) -> PeerReport {
+    pub(crate) fn peer_report(&self) -> PeerReport {
         let state = lock(&self.state);
         let led = state.groups.led.iter().map(|(&id, evidence)| {
             let age = u32::try_from(evidence.at.elapsed().as_millis()).unwrap_or(u32::MAX);
@@ -110,23 +141,23 @@ impl Monitor {
     }
 
     /// Builds a new report, and updates the gauges and the log from it.
-    pub(super) fn assess(&self, manager: &RaftManager) -> Health {
-        let table = manager.table();
+    pub(crate) fn assess(&self) -> Health {
+        let (local, table) = (self.local(), &self.local().table);
         // A follower whose Raft is stuck seems to be at rest. Only its leader knows better.
         let awake = lock(&self.state).assessor.awake_elsewhere();
         let groups = table.active_and(awake.into_iter().map(GroupId::new));
         let samples = groups.into_iter().map(|group| group.sample());
         let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
         let counts = table.counts();
-        let of_node = match manager.is_stopping() {
+        let of_node = match table.is_stopping() {
             true => Some(Reason::Stopping),
-            false => membership(manager, samples.len() + counts.resting),
+            false => membership(&self.directory, samples.len() + counts.resting),
         };
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
         let formed_at = lock(&self.state).formed_at;
         let formed_at = formed_at.filter(|at| at.elapsed() < interval);
         let pending = match (&of_node, formed_at) {
-            (None, None) => pending_groups(manager),
+            (None, None) => pending_groups(&self.directory),
             _ => BTreeMap::new(),
         };
         let mut state = lock(&self.state);
@@ -136,9 +167,9 @@ impl Monitor {
         let assessor = &mut state.assessor;
         let mut groups = assessor.assess(&samples, pending, was_ready, has_rested, Instant::now());
         groups.asleep += counts.resting_led;
-        groups.to_probe.extend(manager.probed_peers());
+        groups.to_probe.extend(local.probed_peers());
 
-        let deadline = manager.config().disk_deadline;
+        let deadline = local.config.disk_deadline;
         let of_disks = state
             .disks
             .iter()
@@ -149,7 +180,7 @@ impl Monitor {
             Some(reason @ (Reason::Stopping | Reason::Excluded { .. })) => reasons.push(reason),
             of_node => {
                 reasons.extend(of_node);
-                reasons.extend(state.reasons_of(&groups, manager.transport()));
+                reasons.extend(state.reasons_of(&groups, &local.transport));
             }
         }
         let low = state.low_on_space(self.me);
@@ -161,7 +192,7 @@ impl Monitor {
             reasons,
             groups_without_leader: groups.without_leader.clone(),
         };
-        state.publish(manager, groups, &health);
+        state.publish(local, groups, &health);
         health
     }
 }
@@ -206,10 +237,10 @@ impl State {
     }
 
     /// Stores a new report, and reflects it in the gauges, the events and the errors of requests.
-    fn publish(&mut self, manager: &RaftManager, groups: Assessment, health: &Health) {
+    fn publish(&mut self, local: &LocalGroups, groups: Assessment, health: &Health) {
         self.gauges.set(health, groups.asleep);
         for (names, lacks_quorum) in [(&self.groups.no_quorum, false), (&groups.no_quorum, true)] {
-            for (_, client) in names.iter().flat_map(|name| manager.hosted(name)) {
+            for (_, client) in names.iter().flat_map(|name| local.hosted(name)) {
                 let origin = &client.origin;
                 origin.lacks_quorum.store(lacks_quorum, Ordering::Relaxed);
             }
@@ -218,7 +249,7 @@ impl State {
         let is_stopping = health.reasons.contains(&Reason::Stopping);
         if labels(health) != labels(&self.health) && !is_stopping {
             let reasons = health.concerns().cloned().collect();
-            manager.raise(Event::HealthChanged { reasons });
+            local.raise(Event::HealthChanged { reasons });
         }
         self.was_ready = health.is_ready();
         (self.groups, self.health) = (groups, health.clone());
@@ -232,13 +263,13 @@ pub(super) fn is_stalled(health: &Health) -> bool {
 
 /// Returns the reason why this node as a whole cannot serve, if there is one. `running` is the number
 /// of its groups.
-fn membership(manager: &RaftManager, running: usize) -> Option<Reason> {
+fn membership(directory: &Directory, running: usize) -> Option<Reason> {
     let starting = |detail: String| Reason::Starting { detail };
     let excluded = |detail: String| Reason::Excluded { detail };
-    let Ok(cluster) = manager.cluster() else {
+    let Some(cluster) = directory.cluster() else {
         return (running == 0).then(|| starting("no group is running".to_owned()));
     };
-    let (me, state) = (cluster.me(), cluster.meta().state());
+    let (me, state) = (directory.local.me(), cluster.meta.state());
     match (cluster.node_state(&state, me), state.standing(me)) {
         (FormationState::Failed(cause), _) => Some(excluded(cause)),
         (_, Some(NodeStanding::Removed)) => Some(excluded("it was removed".to_owned())),
@@ -249,8 +280,8 @@ fn membership(manager: &RaftManager, running: usize) -> Option<Reason> {
 }
 
 /// Returns the groups whose formation is incomplete, each with the cause.
-fn pending_groups(manager: &RaftManager) -> BTreeMap<GroupName, String> {
-    let groups = manager
+fn pending_groups(directory: &Directory) -> BTreeMap<GroupName, String> {
+    let groups = directory
         .cluster()
         .into_iter()
         .flat_map(|it| it.report().groups);

@@ -2,7 +2,7 @@
 //! disk has stalled. The tasks do not keep the manager alive.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -11,15 +11,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use super::DiskWatch;
 use super::gauges::DiskGauges;
 use super::limits::PROBE_INTERVAL;
-use super::monitor::is_stalled;
+use super::monitor::{Monitor, is_stalled};
 use super::probe::{self, Response};
+use crate::GroupOperations;
 use crate::forward::reaches;
-use crate::manager::WeakManager;
-use crate::{GroupOperations, RaftManager};
 
 /// Assesses the node's health periodically, and acts on the result. Each peer has at most one probe
 /// in flight, and each group at most one leadership transfer.
-pub(crate) async fn monitor_health(manager: WeakManager) {
+pub(crate) async fn monitor_health(monitor: Weak<Monitor>) {
     let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut probes, mut probed) = (FuturesUnordered::new(), BTreeSet::new());
@@ -28,33 +27,31 @@ pub(crate) async fn monitor_health(manager: WeakManager) {
         tokio::select! {
             biased;
             Some((peer, response)) = probes.next() => {
-                let Some(manager) = manager.upgrade() else { return };
+                let Some(monitor) = monitor.upgrade() else { return };
                 probed.remove(&peer);
                 if let Some(response) = response {
-                    manager.monitor().record(peer, response);
+                    monitor.record(peer, response);
                 }
             }
             Some(()) = transfers.next() => {}
             _ = ticks.tick() => {
-                let Some(manager) = manager.upgrade() else { return };
-                if is_stalled(&manager.health()) && transfers.is_empty() {
-                    let groups = manager.running().into_iter();
-                    transfers.extend(groups.filter_map(|group| resign(&manager, group)));
+                let Some(monitor) = monitor.upgrade() else { return };
+                if is_stalled(&monitor.assess()) && transfers.is_empty() {
+                    let groups = monitor.local().running().into_iter();
+                    transfers.extend(groups.filter_map(|group| resign(&monitor, group)));
                 }
-                let peers = manager.monitor().peers_to_probe().into_iter();
+                let peers = monitor.peers_to_probe().into_iter();
                 let peers = peers.filter(|&peer| probed.insert(peer));
-                probes.extend(peers.map(|peer| probe(&manager, peer)));
+                probes.extend(peers.map(|peer| probe(&monitor, peer)));
             }
         }
     }
 }
 
-fn probe(
-    manager: &RaftManager,
-    peer: u64,
-) -> impl Future<Output = (u64, Option<Response>)> + use<> {
-    let (transport, in_cluster) = (manager.transport().clone(), manager.cluster().is_ok());
-    let deadline = Instant::now() + manager.config().health_grace;
+fn probe(monitor: &Monitor, peer: u64) -> impl Future<Output = (u64, Option<Response>)> + use<> {
+    let transport = monitor.local().transport.clone();
+    let in_cluster = monitor.directory.cluster().is_some();
+    let deadline = Instant::now() + monitor.local().config.health_grace;
     async move {
         if in_cluster {
             return (peer, probe::send(&transport, peer, deadline).await);
@@ -69,39 +66,46 @@ fn probe(
 /// Returns a future that transfers this node's leadership of `group`, or `None` if this node is not
 /// the leader or no other voter could do better.
 ///
-/// [`RaftManager::drain`] would be too slow here. It waits for the outcome of each transfer, which
+/// `RaftManager::drain` would be too slow here. It waits for the outcome of each transfer, which
 /// this node cannot learn until its disk has stored the new leader's vote.
 fn resign(
-    manager: &RaftManager,
+    monitor: &Monitor,
     group: Arc<dyn GroupOperations>,
 ) -> Option<impl Future<Output = ()> + use<>> {
     let sample = group.sample();
     let mut fit = sample.followers?;
-    fit.retain(|it| {
-        sample.status.voters.contains(&it.node) && manager.monitor().is_available(it.node)
-    });
+    fit.retain(|it| sample.status.voters.contains(&it.node) && monitor.is_available(it.node));
     // The group ID breaks ties, which spreads the groups over the followers.
     let best = fit
         .iter()
         .max_by_key(|it| (it.matched, it.node ^ group.id().get()));
     let (to, deadline) = (
         best?.node,
-        Instant::now() + manager.config().transfer_timeout,
+        Instant::now() + monitor.local().config.transfer_timeout,
     );
     // A failed transfer is repeated for as long as the disk is stalled.
     Some(async move { drop(group.transfer(to, deadline).await) })
 }
 
+/// Includes `disk` in the health report, and starts measuring its free space.
+pub(crate) fn watch_disk(monitor: &Arc<Monitor>, disk: &DiskWatch) {
+    if monitor.add_disk(disk) {
+        let task = measure_space(Arc::downgrade(monitor), disk.clone());
+        monitor.local().watcher.spawn(task);
+    }
+}
+
 /// Measures the free space of `disk`, more often as it approaches the reserve.
-pub(super) async fn measure_space(manager: WeakManager, disk: DiskWatch) {
+async fn measure_space(monitor: Weak<Monitor>, disk: DiskWatch) {
     let (gauges, mut has_warned) = (DiskGauges::new(&disk), false);
-    while let Some(reserve) = manager.upgrade().map(|it| it.config().disk_reserve_bytes) {
+    let reserve = |monitor: Arc<Monitor>| monitor.local().config.disk_reserve_bytes;
+    while let Some(reserve) = monitor.upgrade().map(reserve) {
         let was_low = disk.is_low();
         let measured = disk.update(reserve).await;
         gauges.set(&disk);
         if disk.is_low() != was_low {
             // Writes must stop now, rather than after the next periodic assessment.
-            drop(manager.upgrade().map(|manager| manager.health()));
+            drop(monitor.upgrade().map(|monitor| monitor.assess()));
         }
         if let (Err(error), false) = (&measured, has_warned) {
             tracing::warn!(

@@ -13,15 +13,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::join;
 use tokio::time::Instant;
 
-use crate::cluster::at_most;
+use crate::cluster::{Directory, at_most};
 use crate::forward::{GroupClient, reaches};
+use crate::local_groups::LocalGroups;
 use crate::many::each_group;
 use crate::{
     GroupName, GroupProgress, GroupRefusal, GroupResult, InvalidNode, NodeAt, NodeStanding,
-    OperationError, RaftManager, Transferred,
+    OperationError, Transferred,
 };
+use links::{connectivity, own_links};
 use plan::{Handover, LedGroup};
 use rank::{Connectivity, Rank};
+
+pub(crate) use drain::drain;
+pub(crate) use links::checked_links;
+pub(crate) use steer::steer_leaders;
 
 /// The number of leadership transfers that run concurrently while leaders are balanced. A transfer
 /// leaves a group without a leader for about one round trip, so a value of one ensures that only
@@ -42,7 +48,7 @@ pub enum LeaderMove {
 }
 
 /// A group's client, and the progress that its leader reported.
-type Seen = (GroupClient, GroupProgress);
+type Observed = (GroupClient, GroupProgress);
 
 /// Returns the number of entries that a member lacks, if the leader knows it.
 fn lag(progress: &GroupProgress, node: u64) -> Option<u64> {
@@ -55,111 +61,77 @@ fn others(progress: &GroupProgress) -> impl Iterator<Item = u64> {
     voters.filter(|&node| node != progress.leader)
 }
 
-impl RaftManager {
-    /// Transfers a group's leadership to the voter `to`, and waits until it is the leader. The
-    /// current leader may be on any node. Transferring to the current leader succeeds without
-    /// effect.
-    ///
-    /// # Errors
-    ///
-    /// - [`OperationError::UnknownGroup`] if there is no such group.
-    /// - [`OperationError::InvalidNode`] if `to` is 0.
-    /// - [`OperationError::Refused`] if `to` cannot become the leader now, or another node became
-    ///   the leader instead.
-    /// - [`OperationError::NoLeader`] if no leader responded in time. Leadership may still have
-    ///   moved.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, leadership may or may not be transferred.
-    pub async fn transfer(
+/// Inspects and moves the leaders of all groups that this node knows.
+#[derive(Clone, Copy)]
+pub(crate) struct Leaders<'a> {
+    directory: &'a Directory,
+    local: &'a LocalGroups,
+}
+
+impl<'a> Leaders<'a> {
+    pub(crate) fn new(directory: &'a Directory) -> Self {
+        let local = &directory.local;
+        Self { directory, local }
+    }
+
+    /// Transfers a group's leadership to the voter `to`.
+    pub(crate) async fn transfer(
         &self,
         group: &GroupName,
         to: u64,
         deadline: Instant,
     ) -> Result<Transferred, OperationError> {
-        let seen = self.seen_group(group)?;
+        let client = self.directory.find(group)?;
         if to == 0 {
             return Err(OperationError::InvalidNode {
                 group: group.clone(),
                 source: InvalidNode::Zero,
             });
         }
-        seen.transfer(to, deadline).await
+        client.transfer(to, deadline).await
     }
 
-    /// Transfers a group's leadership to the voter with the least replication lag. The current
-    /// leader may be on any node.
-    ///
-    /// # Errors
-    ///
-    /// See [`RaftManager::transfer`]. Also returns [`OperationError::Refused`] if no other voter is
-    /// able to lead.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, leadership may or may not be transferred.
-    pub async fn step_down(
+    /// Transfers a group's leadership to the voter with the least replication lag.
+    pub(crate) async fn step_down(
         &self,
         group: &GroupName,
         deadline: Instant,
     ) -> Result<Transferred, OperationError> {
-        let seen = self.seen_group(group)?;
-        let progress = seen.progress(deadline).await?;
+        let client = self.directory.find(group)?;
+        let progress = client.progress(deadline).await?;
         let fit = others(&progress).filter(|&node| self.could_lead(&progress, node));
         let successor = fit.min_by_key(|&node| (lag(&progress, node), node));
         let successor = successor.ok_or_else(|| self.no_successor(group, &progress))?;
-        seen.transfer(successor, deadline).await
+        client.transfer(successor, deadline).await
     }
 
-    /// Transfers leaderships until every node leads its share of all known groups. Returns a result
-    /// for each group, sorted by name.
-    ///
-    /// A group goes to a voter that reaches as many nodes as possible and, among those, to a voter
-    /// in its most [preferred zone](crate::zones::ZonePolicy::leader_zones). The result is as even
-    /// as these rules and the groups' voter sets allow, with as few transfers as possible.
-    ///
-    /// Groups are transferred one at a time, each after the previous one has a leader again. A
-    /// group whose leader changes in the meantime is skipped. Unresponsive or lagging nodes receive
-    /// no groups, so call this again after they recover.
-    ///
-    /// # Errors
-    ///
-    /// Each group has its own result, and a failure does not normally affect the others. However,
-    /// if a group is left without a leader for
-    /// [`RaftManagerConfig::transfer_timeout`](crate::RaftManagerConfig::transfer_timeout), the
-    /// balance stops and reports the remaining groups as [`LeaderMove::Kept`].
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped, the transfer in progress may or may not complete, and no more are
-    /// started.
-    pub async fn balance(&self, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
-        let peers = self.links().into_keys();
-        let looking = self.look(self.seen_groups(), deadline);
-        let (looked, links) = join(looking, self.connectivity(peers, deadline)).await;
-        let seen = looked.iter().filter_map(|one| one.result.as_ref().ok());
-        let led: Vec<_> = seen.map(|seen| self.led(seen, &links)).collect();
+    /// Transfers leaderships until every node leads its share of all known groups.
+    pub(crate) async fn balance(&self, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
+        let peers = own_links(self.directory).into_keys();
+        let fetching = self.fetch_progress(self.directory.all(), deadline);
+        let (fetched, links) = join(fetching, connectivity(self.directory, peers, deadline)).await;
+        let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
+        let led: Vec<_> = observed.map(|it| self.plan_input(it, &links)).collect();
         let plan = plan::balance(&led, &self.unfit_nodes());
         let plan = plan.into_iter().map(|step| (step.group.clone(), step));
         let plan: BTreeMap<GroupName, Handover> = plan.collect();
         let ended = AtomicBool::new(false);
-        let groups = looked.into_iter().map(|one| (one.group, one.result));
-        each_group(groups.collect(), BALANCE_CONCURRENCY, |seen| async {
-            let (group, progress) = seen?;
+        let groups = fetched.into_iter().map(|one| (one.group, one.result));
+        each_group(groups.collect(), BALANCE_CONCURRENCY, |observed| async {
+            let (group, progress) = observed?;
             let leader = Some(progress.leader);
             let Some(step) = plan.get(group.name()) else {
                 return Ok(LeaderMove::Kept { leader });
             };
-            let now = self.leader_here(group.name());
+            let now = self.local_leader(group.name());
             let moved_by_itself = now.is_some_and(|now| now != step.from);
             if moved_by_itself || ended.load(Ordering::Relaxed) || Instant::now() >= deadline {
                 return Ok(LeaderMove::Kept {
                     leader: now.or(leader),
                 });
             }
-            let moved = group.transfer(step.to, self.turn(deadline)).await;
-            if moved.is_err() && group.progress(self.turn(deadline)).await.is_err() {
+            let moved = group.transfer(step.to, self.step_deadline(deadline)).await;
+            if moved.is_err() && group.progress(self.step_deadline(deadline)).await.is_err() {
                 ended.store(true, Ordering::Relaxed);
             }
             moved.map(LeaderMove::Moved)
@@ -169,17 +141,16 @@ impl RaftManager {
 
     /// Returns the leader of `group` as known to the local replica, without contacting another
     /// node.
-    fn leader_here(&self, group: &GroupName) -> Option<u64> {
-        self.operations(group).ok()?.status().leader
+    fn local_leader(&self, group: &GroupName) -> Option<u64> {
+        self.local.operations(group).ok()?.status().leader
     }
 
     /// Returns the nodes that are leaving the cluster or have been removed. Leadership is never
     /// transferred to these nodes, even in groups where they are still voters.
     fn unfit_nodes(&self) -> BTreeSet<u64> {
-        let Ok(cluster) = self.cluster() else {
+        let Some(state) = self.directory.state() else {
             return BTreeSet::new();
         };
-        let state = cluster.meta().state();
         let leaves = |standing| matches!(standing, NodeStanding::Leaving | NodeStanding::Removed);
         let nodes = state.nodes.iter();
         let leaving = nodes.filter(|(node, it)| leaves(it.standing) || state.is_vacating(**node));
@@ -187,20 +158,23 @@ impl RaftManager {
     }
 
     /// Fetches each group's progress from its leader.
-    async fn look(&self, groups: Vec<GroupClient>, deadline: Instant) -> Vec<GroupResult<Seen>> {
-        let named = groups.into_iter();
+    async fn fetch_progress(
+        &self,
+        groups: Vec<GroupClient>,
+        deadline: Instant,
+    ) -> Vec<GroupResult<Observed>> {
+        let (named, parallelism) = (groups.into_iter(), self.local.config.parallelism);
         let named = named.map(|group| (group.name().clone(), group));
-        each_group(named.collect(), self.config().parallelism, |group| async {
-            let progress = group.progress(self.turn(deadline)).await?;
+        each_group(named.collect(), parallelism, |group| async {
+            let progress = group.progress(self.step_deadline(deadline)).await?;
             Ok((group, progress))
         })
         .await
     }
 
     /// Converts a group's replication progress into the input for planning leadership transfers.
-    fn led(&self, (group, progress): &Seen, links: &Connectivity) -> LedGroup {
-        let state = self.cluster().map(|cluster| cluster.meta().state());
-        let state = state.unwrap_or_default();
+    fn plan_input(&self, (group, progress): &Observed, links: &Connectivity) -> LedGroup {
+        let state = self.directory.state().unwrap_or_default();
         let voters = progress.voters.iter().copied();
         let rank = |node| (node, Rank::of(&state, links, group.name(), node));
         LedGroup {
@@ -218,30 +192,16 @@ impl RaftManager {
     fn could_lead(&self, progress: &GroupProgress, node: u64) -> bool {
         let silent = progress.since_acked.get(&node).copied().flatten();
         // Check the link too, because a node that has just stopped still responded recently.
-        let is_gone =
-            progress.leader == self.transport().node_id().get() && !reaches(self.transport(), node);
+        let is_gone = progress.leader == self.local.me() && !reaches(&self.local.transport, node);
         node == progress.leader
             || (!is_gone
-                && lag(progress, node).is_some_and(|lag| lag <= self.config().promote_lag_max)
-                && silent.is_some_and(|silent| silent <= self.config().candidate_silence_max))
-    }
-
-    /// Returns whether this node can reach a majority of the voters of a local group. Without a
-    /// majority, the group cannot elect a leader.
-    fn reaches_majority(&self, group: &GroupName) -> bool {
-        let Ok(group) = self.operations(group) else {
-            return false;
-        };
-        let voters = group.status().voters;
-        let reached = voters
-            .iter()
-            .filter(|&&node| reaches(self.transport(), node));
-        reached.count() * 2 > voters.len()
+                && lag(progress, node).is_some_and(|lag| lag <= self.local.config.promote_lag_max)
+                && silent.is_some_and(|silent| silent <= self.local.config.candidate_silence_max))
     }
 
     /// Returns the deadline for a request to one group.
-    fn turn(&self, deadline: Instant) -> Instant {
-        at_most(deadline, self.config().transfer_timeout)
+    fn step_deadline(&self, deadline: Instant) -> Instant {
+        at_most(deadline, self.local.config.transfer_timeout)
     }
 
     /// Builds the error for a group in which no other voter can take over as leader. Either there
@@ -261,24 +221,8 @@ impl RaftManager {
         };
         OperationError::Refused {
             group: group.clone(),
-            leader: NodeAt::of(self.transport(), leader),
+            leader: NodeAt::of(&self.local.transport, leader),
             refusal,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Checks that an application can run each of these futures in a spawned task.
-    #[expect(dead_code, reason = "this only needs to compile")]
-    fn every_future_can_be_sent(manager: &RaftManager, group: &GroupName, deadline: Instant) {
-        fn sent<T: Send>(_: T) {}
-        sent(manager.transfer(group, 1, deadline));
-        sent(manager.step_down(group, deadline));
-        sent(manager.balance(deadline));
-        sent(manager.drain(1, deadline));
-        sent(manager.shutdown());
     }
 }

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::links::{connectivity, own_links};
 use super::plan::{self, LedGroup};
 use super::rank::{Connectivity, Rank};
-use super::{Seen, lag};
+use super::{Leaders, Observed, lag};
+use crate::cluster::Directory;
 use crate::many::each_group;
-use crate::{GroupName, GroupStatus, Meta, MetaState, RaftManager};
+use crate::{GroupName, GroupStatus, Meta, MetaState};
 
 /// How long a group is left alone after a failed transfer. A failed transfer may pause the group
 /// for an election timeout, so it must not be repeated often.
@@ -31,14 +33,14 @@ struct Tenure {
 }
 
 /// The state that is kept from one round to the next.
-#[derive(Debug, Default)]
-struct Steering {
+struct Steering<'a> {
+    leaders: Leaders<'a>,
     tenures: BTreeMap<GroupName, Tenure>,
     /// The time of each recently failed transfer.
     failed: BTreeMap<GroupName, Instant>,
 }
 
-impl Steering {
+impl Steering<'_> {
     /// Records the groups that this node leads in this round, and forgets all other groups.
     fn observe(&mut self, led: &[GroupStatus]) {
         let mut before = std::mem::take(&mut self.tenures);
@@ -55,30 +57,12 @@ impl Steering {
             self.tenures.insert(status.name.clone(), tenure);
         }
     }
-}
-
-impl RaftManager {
-    /// Looks for better leaders once per watch interval. Runs until the cluster stops.
-    pub(crate) async fn steer_leaders(self, meta: Meta) {
-        let mut rounds = interval(self.config().watch_interval);
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut steering = Steering::default();
-        while self.cluster().is_ok() {
-            rounds.tick().await;
-            steering.failed.retain(|_, at| at.elapsed() < RETRY_AFTER);
-            let mut led = self.improvable(&meta.state());
-            led.retain(|status| !steering.failed.contains_key(&status.name));
-            steering.observe(&led);
-            if !led.is_empty() {
-                self.steer(&meta.state(), &led, &mut steering).await;
-            }
-        }
-    }
 
     /// Returns the groups that this node leads and that another voter might lead better.
     fn improvable(&self, state: &MetaState) -> Vec<GroupStatus> {
-        let me = self.transport().node_id().get();
-        let is_cut = self.links().values().any(Option::is_none);
+        let leaders = self.leaders;
+        let me = leaders.local.me();
+        let is_cut = own_links(leaders.directory).values().any(Option::is_none);
         if !is_cut && state.zones.is_none() {
             return Vec::new();
         }
@@ -87,7 +71,7 @@ impl RaftManager {
             let is_preferred = |&node: &u64| zone(name, node) < zone(name, me);
             is_cut || group.voters.iter().any(is_preferred)
         });
-        let hosted = groups.filter_map(|(name, _)| self.operations(name).ok());
+        let hosted = groups.filter_map(|(name, _)| leaders.local.operations(name).ok());
         let statuses = hosted.map(|group| group.status());
         statuses
             .filter(|it| it.leader == Some(me) && it.failure.is_none())
@@ -95,25 +79,27 @@ impl RaftManager {
     }
 
     /// Transfers the leadership of those groups in `led` that have a better leader.
-    async fn steer(&self, state: &MetaState, led: &[GroupStatus], steering: &mut Steering) {
-        let deadline = Instant::now() + self.config().transfer_timeout;
+    async fn steer(&mut self, state: &MetaState, led: &[GroupStatus]) {
+        let leaders = self.leaders;
+        let deadline = Instant::now() + leaders.local.config.transfer_timeout;
         let voters: BTreeSet<u64> = led.iter().flat_map(|it| it.voters.clone()).collect();
-        let links = self.connectivity(voters, deadline).await;
+        let links = connectivity(leaders.directory, voters, deadline).await;
         let rank = |group: &GroupStatus, node| Rank::of(state, &links, &group.name, node);
-        let me = self.transport().node_id().get();
+        let me = leaders.local.me();
         // A dead peer makes no voter better than another, and must not cause work in every group.
         let led = led.iter();
         let led = led.filter(|it| it.voters.iter().any(|&node| rank(it, node) < rank(it, me)));
-        let groups = led.filter_map(|it| self.seen_group(&it.name).ok());
-        let looked = self.look(groups.collect(), deadline).await;
-        let seen = looked.iter().filter_map(|one| one.result.as_ref().ok());
-        let movable = seen
-            .filter_map(|seen| self.movable(seen, &links, steering.tenures.get(seen.0.name())?));
-        let plan = plan::balance(&movable.collect::<Vec<_>>(), &self.unfit_nodes());
+        let groups = led.filter_map(|it| leaders.directory.find(&it.name).ok());
+        let fetched = leaders.fetch_progress(groups.collect(), deadline).await;
+        let observed = fetched.iter().filter_map(|one| one.result.as_ref().ok());
+        let movable = observed.filter_map(|observed| {
+            self.movable(observed, &links, self.tenures.get(observed.0.name())?)
+        });
+        let plan = plan::balance(&movable.collect::<Vec<_>>(), &leaders.unfit_nodes());
         let plan = plan.into_iter().map(|step| (step.group.clone(), step));
-        let parallelism = self.config().drain_parallelism;
+        let parallelism = leaders.local.config.drain_parallelism;
         let moved = each_group(plan.collect(), parallelism, |step| async move {
-            if self.leader_here(&step.group) != Some(step.from) {
+            if leaders.local_leader(&step.group) != Some(step.from) {
                 return Ok(());
             }
             tracing::info!(
@@ -121,24 +107,29 @@ impl RaftManager {
                 node = step.from, peer = step.to, group = %step.group,
                 "moving leadership to a node that reaches more nodes or is in a preferred zone"
             );
-            let deadline = Instant::now() + self.config().transfer_timeout;
-            self.transfer(&step.group, step.to, deadline)
-                .await
-                .map(drop)
+            let deadline = Instant::now() + leaders.local.config.transfer_timeout;
+            let moved = leaders.transfer(&step.group, step.to, deadline);
+            moved.await.map(drop)
         });
         for moved in moved.await {
             if let Err(error) = moved.result {
                 tracing::warn!(target: "quicraft::cluster", %error, "cannot move a leader");
-                steering.failed.insert(moved.group, Instant::now());
+                self.failed.insert(moved.group, Instant::now());
             }
         }
     }
 
     /// Returns the planner's view of a group that this node leads, with only the better voters as
     /// candidates. Returns `None` if there is no better voter.
-    fn movable(&self, seen: &Seen, links: &Connectivity, tenure: &Tenure) -> Option<LedGroup> {
-        let (progress, mut group) = (&seen.1, self.led(seen, links));
-        let me = self.transport().node_id().get();
+    fn movable(
+        &self,
+        observed: &Observed,
+        links: &Connectivity,
+        tenure: &Tenure,
+    ) -> Option<LedGroup> {
+        let leaders = self.leaders;
+        let (progress, mut group) = (&observed.1, leaders.plan_input(observed, links));
+        let me = leaders.local.me();
         if group.leader != me || progress.joint {
             return None;
         }
@@ -152,5 +143,26 @@ impl RaftManager {
                 && links.should_move(ranked(me), ranked(node), tenure.since.elapsed())
         });
         (!group.candidates.is_empty()).then_some(group)
+    }
+}
+
+/// Looks for better leaders once per watch interval. Runs until the cluster stops.
+pub(crate) async fn steer_leaders(directory: Directory, meta: Meta) {
+    let mut rounds = interval(directory.local.config.watch_interval);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut steering = Steering {
+        leaders: Leaders::new(&directory),
+        tenures: BTreeMap::new(),
+        failed: BTreeMap::new(),
+    };
+    while directory.cluster().is_some() {
+        rounds.tick().await;
+        steering.failed.retain(|_, at| at.elapsed() < RETRY_AFTER);
+        let mut led = steering.improvable(&meta.state());
+        led.retain(|status| !steering.failed.contains_key(&status.name));
+        steering.observe(&led);
+        if !led.is_empty() {
+            steering.steer(&meta.state(), &led).await;
+        }
     }
 }

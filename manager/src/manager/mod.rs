@@ -1,29 +1,38 @@
-//! The manager, which owns a node's groups of any type and runs operations across them.
+//! [`RaftManager`], the public facade. Its methods hold the documentation, and leave the work to
+//! other modules.
+//!
+//! This file covers the manager's lifetime and its local groups, `cluster` covers formation and
+//! membership, and `operations` covers leadership, health, status and backups.
 
-mod table;
+mod cluster;
+mod operations;
+pub(crate) mod renamed;
 
 use std::any::Any;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::BoxFuture;
 use openraft::RaftTypeConfig;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
-use quicraft_transport::{GroupId, Registration, TransportHandle};
+use quicraft_transport::{GroupId, TransportHandle};
 use tokio::sync::broadcast;
+use tokio::time::Instant;
 
-use crate::cluster::{Cluster, ClusterError, FormationReport, needs_cluster};
+use crate::cluster::{
+    ClusterError, ClusterRuntime, ClusterSlot, Directory, FormationReport, Progress, needs_cluster,
+};
 use crate::config::{InvalidConfig, RaftManagerConfig};
-use crate::forward::{GroupClient, Members, Origin, RemoteGroup};
+use crate::forward::{GroupClient, RemoteGroup};
 use crate::group::{Group, GroupOperations, GroupSpec, GroupStatus, InCluster};
+use crate::group_table::GroupTable;
 use crate::health::{Monitor, monitor_health};
+use crate::local_groups::LocalGroups;
 use crate::lock::lock;
-use crate::many::each_group;
-use crate::timing::{PROBES, Probes, Timing};
-use crate::watch::{Event, NodeReport, Watched, Watcher};
-use crate::{ClusterNode, GroupName, Meta, OperationError, StartGroupError};
-
-pub(crate) use table::{GroupCounts, GroupTable};
+use crate::many::{GroupResult, each_group};
+use crate::watch::{Event, NodeReport, Watched};
+use crate::{ClusterNode, GroupName, LeaderMove, OperationError, StartGroupError};
 
 /// Runs any number of Raft groups, with any type configs, on one transport.
 ///
@@ -41,39 +50,27 @@ pub struct RaftManager {
 }
 
 struct Shared {
-    transport: TransportHandle,
-    config: Arc<RaftManagerConfig>,
-    groups: GroupTable,
-    cluster: Mutex<Option<Arc<Cluster>>>,
-    watcher: Watcher,
-    /// The probes of adaptive timing, which peers can reach until the manager shuts down.
-    probes: Mutex<Option<(Arc<Probes>, Registration)>>,
-    monitor: Monitor,
+    directory: Directory,
+    cluster: Mutex<Option<Arc<ClusterRuntime>>>,
+    monitor: Arc<Monitor>,
 }
 
-/// A handle to a manager that does not keep the manager alive.
-pub(crate) struct WeakManager(Weak<Shared>);
-
-impl WeakManager {
-    pub(crate) fn upgrade(&self) -> Option<RaftManager> {
-        self.0.upgrade().map(|shared| RaftManager { shared })
-    }
-}
-
-/// The result of an operation on one group.
+/// The result of shutting down one group.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct GroupResult<T> {
-    /// The group's name.
-    pub group: GroupName,
-    /// The operation's result for this group.
-    pub result: Result<T, OperationError>,
+pub struct GroupStopped {
+    /// The result of the leadership transfer. An error means that this node stayed the leader until
+    /// it stopped, so the other nodes have to hold an election.
+    pub leadership: Result<LeaderMove, OperationError>,
+    /// The number of the application's proposals and reads that were still in flight when the group
+    /// stopped. Those requests fail with an error.
+    pub requests_cut: usize,
 }
 
 impl std::fmt::Debug for RaftManager {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RaftManager")
-            .field("node", &self.shared.transport.node_id())
+            .field("node", &self.transport().node_id())
             .field("groups", &self.group_names())
             .finish_non_exhaustive()
     }
@@ -90,68 +87,46 @@ impl RaftManager {
         config: RaftManagerConfig,
     ) -> Result<Self, InvalidConfig> {
         config.validate()?;
-        let every = config.watch_interval;
-        let probes = (config.timing == Timing::Adaptive).then(|| {
-            let probes = Arc::new(Probes::new(transport.clone(), config.failure_timeout_min));
-            let registration = transport.register(PROBES, Arc::clone(&probes) as _);
-            let registration = registration.map_err(|_| InvalidConfig::ProbesTaken)?;
-            Ok((probes, registration))
-        });
-        let shared = Arc::new(Shared {
-            probes: Mutex::new(probes.transpose()?),
-            watcher: Watcher::new(&transport),
-            monitor: Monitor::new(transport.node_id().get(), config.health_grace),
-            transport,
-            config: Arc::new(config),
-            groups: GroupTable::default(),
-            cluster: Mutex::default(),
+        let local = Arc::new(LocalGroups::new(transport, config)?);
+        let shared = Arc::new_cyclic(|shared: &Weak<Shared>| {
+            let (local, slot) = (Arc::clone(&local), Weak::<Shared>::clone(shared));
+            let directory = Directory { local, slot };
+            Shared {
+                monitor: Arc::new(Monitor::new(directory.clone())),
+                directory,
+                cluster: Mutex::default(),
+            }
         });
         // Start the watcher last: its task exits if it runs before `shared` exists.
         let watched: Weak<dyn Watched> = Arc::<Shared>::downgrade(&shared);
-        shared.watcher.start(every, watched);
-        let manager = Self { shared };
-        manager.spawn(monitor_health(manager.downgrade()));
-        Ok(manager)
+        let monitor = Arc::downgrade(&shared.monitor);
+        local.watcher.start(local.config.watch_interval, watched);
+        local.watcher.spawn(monitor_health(monitor));
+        Ok(Self { shared })
     }
 
-    pub(crate) fn downgrade(&self) -> WeakManager {
-        WeakManager(Arc::downgrade(&self.shared))
-    }
-
-    /// Runs `task` until the manager is shut down or dropped.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.shared.watcher.spawn(task);
-    }
-
-    pub(crate) fn monitor(&self) -> &Monitor {
+    pub(crate) fn monitor(&self) -> &Arc<Monitor> {
         &self.shared.monitor
     }
 
-    pub(crate) fn table(&self) -> &GroupTable {
-        &self.shared.groups
+    pub(crate) fn directory(&self) -> &Directory {
+        &self.shared.directory
     }
 
-    /// Returns the peers that adaptive timing probes.
-    pub(crate) fn probed_peers(&self) -> Vec<u64> {
-        let probes = lock(&self.shared.probes);
-        probes.as_ref().map_or_else(Vec::new, |it| it.0.peers())
-    }
-
-    /// Returns whether the manager has begun to shut down.
-    pub(crate) fn is_stopping(&self) -> bool {
-        self.shared.groups.is_stopping()
+    fn local(&self) -> &LocalGroups {
+        &self.shared.directory.local
     }
 
     /// Subscribes to future events about this node's groups and about the cluster as this node sees
     /// it. A receiver that falls more than [`EVENTS_KEPT_MAX`](crate::EVENTS_KEPT_MAX) events
     /// behind misses the oldest events.
     pub fn events(&self) -> broadcast::Receiver<Event> {
-        self.shared.watcher.events().subscribe()
+        self.local().watcher.events().subscribe()
     }
 
     /// Returns a report of this node's machine, groups and links.
     pub fn report(&self) -> NodeReport {
-        self.shared.watcher.report(&*self.shared)
+        self.local().watcher.report(&*self.shared)
     }
 
     /// Returns the lowest application release in the cluster. Every node ran this release or a
@@ -170,48 +145,19 @@ impl RaftManager {
         Watched::lowest_release(&*self.shared)
     }
 
-    /// Emits an event on behalf of another part of the manager.
-    pub(crate) fn raise(&self, event: Event) {
-        self.shared.watcher.events().raise(event);
-    }
-
-    /// Starts watching the `meta` group's applied state, for events and reports.
-    pub(crate) fn follow_meta(&self, meta: &Meta) {
-        self.shared.watcher.follow(meta);
-    }
-
     /// Returns the manager's settings.
     pub fn config(&self) -> &RaftManagerConfig {
-        &self.shared.config
+        &self.local().config
     }
 
     /// Returns the transport that the manager runs on.
     pub fn transport(&self) -> &TransportHandle {
-        &self.shared.transport
+        &self.local().transport
     }
 
     /// Returns the cluster, if it has been started.
-    pub(crate) fn cluster(&self) -> Result<Arc<Cluster>, ClusterError> {
-        let cluster = self.shared.cluster();
-        cluster
-            .as_ref()
-            .map(Arc::clone)
-            .ok_or(ClusterError::NotStarted)
-    }
-
-    /// Starts the cluster, unless it has already been started.
-    pub(crate) fn begin_cluster(
-        &self,
-        start: impl FnOnce() -> Result<Arc<Cluster>, ClusterError>,
-    ) -> Result<(), ClusterError> {
-        if self.shared.groups.is_stopping() {
-            return Err(ClusterError::ShuttingDown);
-        }
-        let mut slot = self.shared.cluster();
-        if slot.is_none() {
-            *slot = Some(start()?);
-        }
-        Ok(())
+    fn runtime(&self) -> Result<Arc<ClusterRuntime>, ClusterError> {
+        self.shared.runtime().ok_or(ClusterError::NotStarted)
     }
 
     /// Starts a group on this node. Peers can reach the group before it can start an election.
@@ -265,18 +211,19 @@ impl RaftManager {
         SM: RaftStateMachine<C, SnapshotData = S::Data>,
         S: SnapshotIo + Clone,
     {
-        let reservation = self.shared.groups.reserve(&spec.name, spec.id)?;
-        let config = Arc::clone(&self.shared.config);
-        let cluster = self.cluster().ok();
-        let (transport, id) = (&self.shared.transport, spec.id.get());
+        let local = self.local();
+        let reservation = local.table.reserve(&spec.name, spec.id)?;
+        let config = Arc::clone(&local.config);
+        let cluster = self.shared.runtime();
+        let (transport, id) = (&local.transport, spec.id.get());
         if cluster.is_none() && needs_cluster(transport, id) {
             return Err(StartGroupError::NeedsCluster { group: spec.name });
         }
-        let in_cluster = cluster.as_ref().map(|it| it.knows(&spec.name, spec.id));
-        let in_cluster = in_cluster.unwrap_or(InCluster::NO);
-        let probes = lock(&self.shared.probes)
+        let in_cluster = cluster
             .as_ref()
-            .map(|it| Arc::clone(&it.0));
+            .map(|it| it.in_cluster(&spec.name, spec.id));
+        let in_cluster = in_cluster.unwrap_or(InCluster::NO);
+        let probes = local.probes();
         let group = Group::start(transport, config, spec, ids, in_cluster, probes).await?;
         let operations: Arc<dyn GroupOperations> = Arc::new(group.clone());
         let watched = Arc::downgrade(&operations);
@@ -284,13 +231,13 @@ impl RaftManager {
             drop(group.shutdown().await);
             return Err(stopping);
         }
-        self.raise(Event::GroupOpened {
+        local.raise(Event::GroupOpened {
             group: group.name().clone(),
             id: group.id(),
         });
-        self.shared.watcher.add(watched);
+        local.watcher.add(watched);
         if let Some(cluster) = cluster {
-            cluster.bring_back(group.clone());
+            cluster.catch_up(group.clone());
         }
         Ok(group)
     }
@@ -306,26 +253,7 @@ impl RaftManager {
         id: GroupId,
         members: impl Fn() -> Vec<u64> + Send + Sync + 'static,
     ) -> GroupClient {
-        let config = Arc::clone(&self.shared.config);
-        let handle = self.shared.transport.clone();
-        let (shared, named) = (Arc::downgrade(&self.shared), name.clone());
-        let hosted = move || {
-            let (_, client) = shared.upgrade()?.groups.get(&named)?;
-            // Use the other members if the local replica no longer accepts requests.
-            let serves = !client.origin.is_closed() && client.origin.accepts().is_ok();
-            (client.id() == id && serves).then_some(client)
-        };
-        let origin = Origin::new(name, id, handle, config);
-        let shared = Arc::downgrade(&self.shared);
-        let removed = move || {
-            let cluster = shared.upgrade().and_then(|shared| shared.cluster().clone());
-            cluster.is_some_and(|cluster| cluster.is_removed())
-        };
-        GroupClient::new(
-            origin,
-            Arc::new(Members::new(members, hosted, removed)),
-            false,
-        )
+        self.directory().client(name, id, members)
     }
 
     /// Returns a typed handle for proposing to a group that this node does not host. See
@@ -337,6 +265,19 @@ impl RaftManager {
         members: impl Fn() -> Vec<u64> + Send + Sync + 'static,
     ) -> RemoteGroup<C> {
         RemoteGroup::new(self.group_client(name, id, members))
+    }
+
+    /// Returns a handle for proposing to any group of the cluster, whether or not this node hosts
+    /// it. The group's ID and members come from the `meta` group.
+    ///
+    /// If this node hosts the group, [`RaftManager::group`] is more direct and also supports reads.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`OperationError::UnknownGroup`] if the cluster has no such group, or was not
+    /// started on this node.
+    pub fn placed<C>(&self, name: &GroupName) -> Result<RemoteGroup<C>, OperationError> {
+        self.directory().placed(name).map(RemoteGroup::new)
     }
 
     /// Stops a group on this node only: makes it unreachable for peers, then shuts down its Raft.
@@ -356,22 +297,12 @@ impl RaftManager {
     /// If the future is dropped, the group is closed and its Raft continues to shut down, but its
     /// name and ID stay reserved. Call again to release them.
     pub async fn stop_group(&self, name: &GroupName) -> Result<(), OperationError> {
-        let group = self.operations(name)?;
-        // The ID stays reserved until the Raft has shut down.
-        let result = group.shutdown().await;
-        self.shared.groups.remove(name);
-        self.raise(Event::GroupClosed {
-            group: name.clone(),
-        });
-        result
+        self.local().stop_group(name).await
     }
 
     /// Returns the names of all groups on this node, sorted.
     pub fn group_names(&self) -> Vec<GroupName> {
-        self.running()
-            .iter()
-            .map(|group| group.name().clone())
-            .collect()
+        self.local().group_names()
     }
 
     /// Returns a type-erased handle to a local group.
@@ -380,19 +311,7 @@ impl RaftManager {
     ///
     /// Returns [`OperationError::UnknownGroup`] if the group is not running on this node.
     pub fn operations(&self, name: &GroupName) -> Result<Arc<dyn GroupOperations>, OperationError> {
-        let hosted = self.hosted(name);
-        hosted.map(|(group, _)| group)
-    }
-
-    /// Returns a local group and the client that reaches its leader.
-    pub(crate) fn hosted(
-        &self,
-        name: &GroupName,
-    ) -> Result<(Arc<dyn GroupOperations>, GroupClient), OperationError> {
-        let hosted = self.shared.groups.get(name);
-        hosted.ok_or_else(|| OperationError::UnknownGroup {
-            group: name.clone(),
-        })
+        self.local().operations(name)
     }
 
     /// Returns the typed handle to a local group, as returned by [`RaftManager::start_group`].
@@ -417,7 +336,8 @@ impl RaftManager {
 
     /// Returns the status of every group on this node, sorted by name.
     pub fn group_status(&self) -> Vec<GroupStatus> {
-        self.running().iter().map(|group| group.status()).collect()
+        let groups = self.local().running();
+        groups.iter().map(|group| group.status()).collect()
     }
 
     /// Runs `operation` on every group on this node, [`RaftManagerConfig::parallelism`] at a time,
@@ -433,71 +353,94 @@ impl RaftManager {
     {
         // Create the futures up front, because rustc cannot prove that a stream of closures over
         // `dyn GroupOperations` is `Send`.
-        let pending: Vec<_> = self
-            .running()
-            .into_iter()
+        let groups = self.local().running().into_iter();
+        let pending: Vec<_> = groups
             .map(|group| (group.name().clone(), operation(group)))
             .collect();
-        each_group(pending, self.shared.config.parallelism, |done| done).await
+        each_group(pending, self.config().parallelism, |done| done).await
     }
 
-    /// Prevents new groups from starting, and returns the running ones.
-    pub(crate) fn begin_stopping(&self) -> Vec<Arc<dyn GroupOperations>> {
-        self.shared.groups.stop();
-        self.running()
-    }
-
-    /// Stops the cluster's tasks on this node, so that the node no longer sends or serves control
-    /// requests.
-    pub(crate) async fn end_cluster(&self) {
-        let cluster = self.shared.cluster().take();
-        if let Some(cluster) = cluster {
-            cluster.shutdown().await;
+    /// Shuts down all groups gracefully, and returns their results sorted by name. Call this before
+    /// shutting down the transport, which notifies the peers and closes the links.
+    ///
+    /// The shutdown has three stages:
+    ///
+    /// 1. No new group can start, and existing groups refuse the application's proposals and reads.
+    ///    Requests from peers are still served.
+    /// 2. Leadership is transferred to other nodes ([`RaftManager::drain`]), and in-flight requests
+    ///    may finish. This stage takes at most [`RaftManagerConfig::drain_timeout`].
+    /// 3. Each group is made unreachable for peers and its Raft is shut down. Each group may take
+    ///    up to [`RaftManagerConfig::shutdown_timeout`], and up to
+    ///    [`RaftManagerConfig::parallelism`] groups stop concurrently.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, call again to continue the shutdown.
+    pub async fn shutdown(&self) -> Vec<GroupResult<GroupStopped>> {
+        let local = self.local();
+        local.table.stop();
+        let groups = local.running();
+        for group in &groups {
+            group.refuse_requests();
         }
-    }
-
-    /// Removes the named groups from the manager, and stops the task that watches groups for events
-    /// and metrics.
-    pub(crate) fn forget<'a>(&self, names: impl Iterator<Item = &'a GroupName>) {
-        for name in names {
-            self.shared.groups.remove(name);
-            self.raise(Event::GroupClosed {
-                group: name.clone(),
-            });
+        let deadline = Instant::now() + self.config().drain_timeout;
+        let drained = self.drain(local.me(), deadline).await.into_iter();
+        let drained = drained.map(|drained| (drained.group, drained.result));
+        let drained: BTreeMap<_, _> = drained.collect();
+        let runtime = lock(&self.shared.cluster).take();
+        if let Some(runtime) = runtime {
+            runtime.shutdown().await;
         }
-        self.shared.watcher.stop();
-        drop(lock(&self.shared.probes).take());
+        let named = groups
+            .into_iter()
+            .map(|group| (group.name().clone(), group));
+        let results = each_group(named.collect(), self.config().parallelism, |group| {
+            let leadership = drained.get(group.name()).cloned();
+            async move {
+                let requests_cut = group.settle(deadline).await;
+                group.shutdown().await?;
+                Ok(GroupStopped {
+                    leadership: leadership.unwrap_or(Ok(LeaderMove::Kept { leader: None })),
+                    requests_cut,
+                })
+            }
+        })
+        .await;
+        for result in &results {
+            local.remove(&result.group);
+        }
+        local.stop_services();
         // The gauges keep the values of this last report.
         drop(self.health());
-    }
-
-    /// Returns the groups running on this node, sorted by name.
-    pub(crate) fn running(&self) -> Vec<Arc<dyn GroupOperations>> {
-        self.shared.groups.running()
+        results
     }
 }
 
 impl Shared {
-    fn cluster(&self) -> MutexGuard<'_, Option<Arc<Cluster>>> {
-        lock(&self.cluster)
+    fn runtime(&self) -> Option<Arc<ClusterRuntime>> {
+        lock(&self.cluster).clone()
+    }
+}
+
+impl ClusterSlot for Shared {
+    fn progress(&self) -> Option<Arc<Progress>> {
+        Some(Arc::clone(&self.runtime()?.cluster.progress))
     }
 }
 
 impl Watched for Shared {
     fn groups(&self) -> &GroupTable {
-        &self.groups
+        &self.directory.local.table
     }
 
     fn formation(&self) -> Option<FormationReport> {
-        let cluster = self.cluster().as_ref().map(Arc::clone);
-        cluster.map(|cluster| cluster.report())
+        Some(self.progress()?.report())
     }
 
     fn lowest_release(&self) -> Option<u64> {
-        let cluster = self.cluster().as_ref().map(Arc::clone);
-        match cluster {
-            Some(cluster) => cluster.lowest_release(),
-            None => self.transport.lowest_release(),
+        match self.runtime() {
+            Some(runtime) => runtime.roster.lowest_release(),
+            None => self.directory.local.transport.lowest_release(),
         }
     }
 }

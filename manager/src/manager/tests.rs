@@ -1,6 +1,5 @@
-//! Tests the lifetime of the tasks that a manager spawns.
+//! Tests the lifetime of the tasks that a manager spawns, and that its futures are `Send`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -11,7 +10,8 @@ use quicraft_transport::{Roster, Transport};
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::raft_config;
+use crate::group_table::GroupCounts;
+use crate::{ChangeOptions, GroupAction, GroupSelection, NewGroup, NodeRecord, raft_config};
 
 fn transport() -> Transport {
     let authority = Authority::new(ClusterName::new("watched.test").unwrap()).unwrap();
@@ -57,7 +57,7 @@ async fn a_manager_is_watched_until_it_is_dropped() {
     let shared = Arc::downgrade(&manager.shared);
     for _ in 0..100 {
         tokio::task::yield_now().await;
-        assert!(manager.shared.watcher.runs());
+        assert!(manager.local().watcher.runs());
     }
     drop(manager);
     // The watcher task holds the manager only while it takes a sample.
@@ -91,8 +91,8 @@ async fn sleeping_group_is_not_polled_until_it_is_used() {
     };
     for serial in 0..2 {
         sleep(Duration::from_secs(5)).await;
-        assert_eq!(manager.table().counts(), counts(1, 1));
-        assert!(manager.table().active().is_empty() && manager.health().is_ready());
+        assert_eq!(manager.local().table.counts(), counts(1, 1));
+        assert!(manager.local().table.active().is_empty() && manager.health().is_ready());
         assert_eq!(manager.report().groups.len(), 1);
 
         let (client, status) = ("client".to_owned(), String::new());
@@ -103,9 +103,33 @@ async fn sleeping_group_is_not_polled_until_it_is_used() {
         };
         group.raft().client_write(request).await.unwrap();
         sleep(Duration::from_millis(1)).await;
-        assert_eq!(manager.table().counts(), counts(1, 0));
+        assert_eq!(manager.local().table.counts(), counts(1, 0));
     }
     sleep(Duration::from_secs(5)).await;
     manager.stop_group(&name).await.unwrap();
-    assert_eq!(manager.table().counts(), counts(0, 0));
+    assert_eq!(manager.local().table.counts(), counts(0, 0));
+}
+
+/// Checks that an application can run each of these futures in a spawned task.
+#[expect(dead_code, reason = "this only needs to compile")]
+fn every_future_can_be_sent(manager: &RaftManager, group: &GroupName, options: &ChangeOptions) {
+    fn sent<T: Send>(_: T) {}
+    let (deadline, node) = (options.deadline, || NodeRecord::new(1, ["a:1"]));
+    let all = || GroupSelection::All;
+    sent(manager.wait_for_cluster_formation(Duration::ZERO));
+    sent(manager.add_node(node(), all(), options));
+    sent(manager.place(1, all(), None, options));
+    sent(manager.replace_node(2, node(), options));
+    sent(manager.create_group(NewGroup::new(group.clone(), [1]), deadline));
+    sent(manager.delete_group(group, deadline));
+    sent(manager.set_zone(1, None, deadline));
+    sent(manager.transfer(group, 1, deadline));
+    sent(manager.step_down(group, deadline));
+    sent(manager.balance(deadline));
+    sent(manager.drain(1, deadline));
+    sent(manager.status(deadline));
+    sent(manager.act_everywhere(None, all(), GroupAction::Snapshot, deadline));
+    sent(manager.health_of(1, deadline));
+    sent(manager.backup(Vec::new(), Duration::ZERO, |_| {}));
+    sent(manager.shutdown());
 }

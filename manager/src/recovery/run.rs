@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Journal, Recovery, RecoveryError, RecoveryReport, StoppedNode, state};
-use crate::cluster::reset_notes;
+use crate::cluster::reset_inventory;
 use crate::{GroupName, MetaCommand};
 
 /// A change that a restore or recovery makes to a node's storage.
@@ -86,7 +86,7 @@ impl RecoveryPlan {
         done(RecoveryAction::ChangeClusterId, None);
         self.import(&mut done).await?;
         self.take_over(&mut done).await?;
-        reset_notes(&self.node.directory, self.node.opened())?;
+        reset_inventory(&self.node.directory, self.node.opened())?;
         self.journal.finished = Some(self.node.directory.epoch());
         self.journal.write(&self.node.directory)?;
         done(RecoveryAction::Finish, None);

@@ -10,7 +10,7 @@ use quicraft_transport::link::LaneStatus;
 
 use super::report::GroupReport;
 use crate::GroupName;
-use crate::manager::GroupCounts;
+use crate::group_table::GroupCounts;
 
 /// The number of elections that an unused group may have without getting metrics. Starting a group
 /// may take a few.

@@ -15,20 +15,22 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::step::{ChangePoint, ChangeStep};
 use super::{ChangeOptions, ChangeReport, GroupChange};
+use crate::cluster::replicas::Replicas;
 use crate::cluster::{Cluster, ClusterError, at_most};
 use crate::control::wire::{Close, method};
 use crate::forward::GroupGoal;
 use crate::meta::{GroupRecord, GroupRole, MetaCommand, MetaState, NodeStanding};
+use crate::zones::ZoneCommand;
 use crate::{Event, GroupName, OperationError};
 
 /// The role that a membership change should give a node in each of its groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Towards {
+pub(super) enum Target {
     /// The role recorded in the meta group.
-    Noted,
-    /// Like `Noted`, but the change also waits until the node has received part of the group's log.
+    Recorded,
+    /// Like `Recorded`, but the change also waits until the node has received part of the group's log.
     /// A joining node cannot become a full member before that.
-    Begun,
+    Replicating,
     /// The voter role in every group that the node belongs to, regardless of the recorded role.
     Vote,
     /// The learner role in every group that the node belongs to, regardless of the recorded role.
@@ -37,21 +39,25 @@ pub(super) enum Towards {
 
 /// An in-progress membership change of one node, and the steps taken so far.
 pub(in crate::cluster) struct Change<'a> {
-    pub(in crate::cluster) cluster: &'a Arc<Cluster>,
-    pub(in crate::cluster) node: u64,
-    pub(in crate::cluster) options: &'a ChangeOptions,
+    pub(super) cluster: &'a Cluster,
+    /// Used when this node removes itself from a group.
+    pub(super) replicas: &'a Arc<Replicas>,
+    pub(super) node: u64,
+    pub(super) options: &'a ChangeOptions,
     started: Instant,
     groups: BTreeMap<GroupName, GroupChange>,
 }
 
 impl<'a> Change<'a> {
     pub(in crate::cluster) fn new(
-        cluster: &'a Arc<Cluster>,
+        cluster: &'a Cluster,
+        replicas: &'a Arc<Replicas>,
         node: u64,
         options: &'a ChangeOptions,
     ) -> Self {
         Self {
             cluster,
+            replicas,
             node,
             options,
             started: Instant::now(),
@@ -68,6 +74,11 @@ impl<'a> Change<'a> {
         }
     }
 
+    /// Returns an up-to-date meta state.
+    pub(in crate::cluster) async fn current_state(&self) -> Result<Arc<MetaState>, ClusterError> {
+        self.cluster.current_state(self.options.deadline).await
+    }
+
     /// Notifies the observer that a step is starting or done, and emits an event for a completed
     /// step.
     async fn at(&self, group: Option<&GroupName>, step: ChangeStep, done: bool) {
@@ -75,7 +86,7 @@ impl<'a> Change<'a> {
         if done && step != ChangeStep::AwaitLag {
             let group = group.clone();
             self.cluster
-                .manager
+                .local
                 .raise(Event::StepTaken { node, group, step });
         }
         if let Some(observer) = &self.options.observer {
@@ -90,14 +101,14 @@ impl<'a> Change<'a> {
     }
 
     /// Records a change in the meta group.
-    pub(in crate::cluster) async fn note(
+    pub(in crate::cluster) async fn record(
         &self,
         step: ChangeStep,
         command: MetaCommand,
     ) -> Result<(), ClusterError> {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
         self.at(None, step, false).await;
-        let index = cluster.note(command, deadline).await?;
+        let index = cluster.record(command, deadline).await?;
         // Wait for the change to be applied locally, because the next steps read the local state.
         let group = cluster.running(deadline).await?;
         let started = Instant::now();
@@ -111,27 +122,42 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
+    /// Records that `node` is about to be removed, and that `successor` replaces it. Does nothing
+    /// unless the cluster uses zones.
+    pub(in crate::cluster) async fn record_vacating(
+        &self,
+        node: u64,
+        successor: Option<u64>,
+    ) -> Result<(), ClusterError> {
+        if self.cluster.meta.state().zones.is_none() {
+            return Ok(());
+        }
+        let vacate = MetaCommand::Zones(ZoneCommand::Vacate { node, successor });
+        self.record(ChangeStep::NotePlace, vacate).await
+    }
+
     /// Adds an admitted node to all of its groups, starting with the meta group.
-    pub(in crate::cluster) async fn take_in(&mut self) -> Result<(), ClusterError> {
+    pub(in crate::cluster) async fn add_to_groups(&mut self) -> Result<(), ClusterError> {
         let (cluster, node) = (self.cluster, self.node);
         // Read the current state first. If the local meta group has failed, its state is stale.
-        cluster.current(self.options.deadline).await?;
+        cluster.current_state(self.options.deadline).await?;
         self.await_registration().await?;
         let is_meta = |name: &GroupName| *name == cluster.meta_name;
-        self.drive(Towards::Begun, |name, _| is_meta(name)).await?;
+        self.drive(Target::Replicating, |name, _| is_meta(name))
+            .await?;
         self.settle(|name, group| !is_meta(name) && group.role(node).is_some())
             .await?;
         if cluster.meta.state().standing(node) == Some(NodeStanding::Joining) {
             let joined = MetaCommand::Joined { node };
-            self.note(ChangeStep::NoteMember, joined).await?;
+            self.record(ChangeStep::NoteMember, joined).await?;
             let took = self.started.elapsed();
-            cluster.manager.raise(Event::NodeAdded { node, took });
+            cluster.local.raise(Event::NodeAdded { node, took });
         }
         Ok(())
     }
 
     /// Removes a leaving node from all of its groups. The node is removed from the meta group last.
-    pub(in crate::cluster) async fn take_out(&mut self) -> Result<(), ClusterError> {
+    pub(in crate::cluster) async fn remove_from_groups(&mut self) -> Result<(), ClusterError> {
         let (cluster, node) = (self.cluster, self.node);
         self.settle(|name, _| *name != cluster.meta_name).await?;
         self.settle(|name, _| *name == cluster.meta_name).await?;
@@ -140,15 +166,15 @@ impl<'a> Change<'a> {
             biased;
             // This node no longer receives the log, so learning that it is excluded is its
             // confirmation.
-            told = cluster.excluded(), if node == cluster.me() => match told {
+            result = cluster.excluded(), if node == cluster.me() => match result {
                 ClusterError::Gone { .. } => {}
                 other => return Err(other),
             },
-            noted = self.note(ChangeStep::NoteRemoved, MetaCommand::Left { node }) => noted?,
+            recorded = self.record(ChangeStep::NoteRemoved, MetaCommand::Left { node }) => recorded?,
         }
         if !again {
             let took = self.started.elapsed();
-            cluster.manager.raise(Event::NodeRemoved { node, took });
+            cluster.local.raise(Event::NodeRemoved { node, took });
         }
         Ok(())
     }
@@ -158,9 +184,12 @@ impl<'a> Change<'a> {
     async fn await_registration(&self) -> Result<(), ClusterError> {
         let (node, started) = (self.node, Instant::now());
         self.at(None, ChangeStep::AwaitSeat, false).await;
-        let is_seated = |state: &MetaState| state.nodes.get(&node).is_some_and(|it| it.seated);
-        let seated = self.cluster.once(self.options.deadline, is_seated).await;
-        seated.ok_or_else(|| ClusterError::NotSeated {
+        let is_registered = |state: &MetaState| state.nodes.get(&node).is_some_and(|it| it.seated);
+        let registered = self
+            .cluster
+            .wait_until(self.options.deadline, is_registered)
+            .await;
+        registered.ok_or_else(|| ClusterError::NotSeated {
             node,
             waited: started.elapsed(),
         })?;
@@ -174,14 +203,14 @@ impl<'a> Change<'a> {
         &mut self,
         chosen: impl Fn(&GroupName, &GroupRecord) -> bool,
     ) -> Result<(), ClusterError> {
-        self.drive(Towards::Noted, chosen).await
+        self.drive(Target::Recorded, chosen).await
     }
 
-    /// Gives the node the role that `towards` describes, in each group that `chosen` selects.
+    /// Gives the node the role that `target` describes, in each group that `chosen` selects.
     /// Several groups are changed concurrently.
     pub(super) async fn drive(
         &mut self,
-        towards: Towards,
+        target: Target,
         chosen: impl Fn(&GroupName, &GroupRecord) -> bool,
     ) -> Result<(), ClusterError> {
         let state = self.cluster.meta.state();
@@ -191,14 +220,13 @@ impl<'a> Change<'a> {
             .filter(|(name, group)| chosen(name, group));
         let groups: Vec<_> = groups.map(|(name, _)| name.clone()).collect();
         let total = groups.len();
-        let parallelism = self.options.parallelism;
-        let parallelism = parallelism.unwrap_or_else(|| self.cluster.config().parallelism);
+        let parallelism = self.options.concurrency(self.cluster.config());
         let change = &*self;
         let all = stream::iter(groups).map(|group| async move {
-            let changed = change.drive_group(towards, &group).await;
+            let changed = change.drive_group(target, &group).await;
             (group, changed)
         });
-        let all: Vec<_> = all.buffer_unordered(parallelism.max(1)).collect().await;
+        let all: Vec<_> = all.buffer_unordered(parallelism).collect().await;
         let mut failed = BTreeMap::new();
         for (group, changed) in all {
             match changed {
@@ -222,7 +250,7 @@ impl<'a> Change<'a> {
 
     async fn drive_group(
         &self,
-        towards: Towards,
+        target: Target,
         group: &GroupName,
     ) -> Result<GroupChange, OperationError> {
         let config = self.cluster.config();
@@ -232,13 +260,13 @@ impl<'a> Change<'a> {
         let mut backoff = Backoff::new(config.retry_min, config.retry_max);
         while Instant::now() < self.options.deadline {
             // Read the state on every iteration, because the goal may have changed.
-            let state = self.founded(group).await?;
-            let goal = goal(&state, self.node, towards, group);
+            let state = self.await_bootstrap(group).await?;
+            let goal = goal(&state, self.node, target, group);
             let removed_from = removed_from(&state, self.node, group);
             // The next change would have to copy a state that is still in use.
             drop(state);
             let next = match goal {
-                Some(goal) => self.step(group, goal, towards).await,
+                Some(goal) => self.step(group, goal, target).await,
                 // The group has been deleted, so it has no members.
                 None => Ok(None),
             };
@@ -283,13 +311,13 @@ impl<'a> Change<'a> {
         &self,
         group: &GroupName,
         goal: GroupGoal,
-        towards: Towards,
+        target: Target,
     ) -> Result<Option<ChangeStep>, OperationError> {
-        let seen = self.cluster.manager.seen_group(group)?;
+        let client = self.cluster.directory.find(group)?;
         // Limit each request, so that a failed one leaves time for retries.
         let deadline = at_most(self.options.deadline, self.cluster.config().step_timeout);
         if self.options.observer.is_some() {
-            let next = seen.change(goal.clone().dry(), deadline).await?;
+            let next = client.change(goal.clone().dry(), deadline).await?;
             if let Some(step) = ChangeStep::of(&next.step) {
                 self.at(Some(group), step, false).await;
                 // If the learner caught up now, it would be promoted without notice to the observer.
@@ -299,12 +327,12 @@ impl<'a> Change<'a> {
                 }
             }
         }
-        let changed = seen.change(goal, deadline).await?;
+        let changed = client.change(goal, deadline).await?;
         if let Some(step) = ChangeStep::of(&changed.step) {
             self.at(Some(group), step, true).await;
             return Ok(Some(step));
         }
-        if towards != Towards::Begun || self.has_log(group).await? {
+        if target != Target::Replicating || self.has_log(group).await? {
             return Ok(None);
         }
         for done in [false, true] {
@@ -323,17 +351,21 @@ impl<'a> Change<'a> {
             return Ok(true);
         }
         let deadline = at_most(self.options.deadline, cluster.config().step_timeout);
-        let here = cluster.manager.operations(group)?;
+        let here = cluster.local.operations(group)?;
         let progress = here.progress(deadline).await?;
         Ok(progress.lag.get(&self.node).is_some_and(Option::is_some))
     }
 
     /// Waits until `group` is bootstrapped, and returns the cluster state. Before the bootstrap,
     /// the group has no leader that could change its membership.
-    async fn founded(&self, group: &GroupName) -> Result<Arc<MetaState>, OperationError> {
+    async fn await_bootstrap(&self, group: &GroupName) -> Result<Arc<MetaState>, OperationError> {
         let started = Instant::now();
-        let is_founded = |state: &MetaState| state.groups.get(group).is_none_or(|it| it.founded);
-        let state = self.cluster.once(self.options.deadline, is_founded).await;
+        let is_bootstrapped =
+            |state: &MetaState| state.groups.get(group).is_none_or(|it| it.founded);
+        let state = self
+            .cluster
+            .wait_until(self.options.deadline, is_bootstrapped)
+            .await;
         let last = "the group is not bootstrapped yet";
         state.ok_or_else(|| self.unfinished(group, started, last.to_owned()))
     }
@@ -357,12 +389,12 @@ impl<'a> Change<'a> {
             id,
         };
         let deadline = at_most(self.options.deadline, cluster.config().ask_timeout);
-        let told = if node == cluster.me() {
-            cluster.close_group(&close, deadline).await
+        let result = if node == cluster.me() {
+            self.replicas.close(&close, deadline).await
         } else {
             cluster.ask(node, method::CLOSE, &close, deadline).await
         };
-        match told {
+        match result {
             Ok(()) if out => steps.push(ChangeStep::Close),
             Ok(()) => {}
             Err(error) => tracing::debug!(
@@ -377,13 +409,13 @@ impl<'a> Change<'a> {
 
 /// Returns the role that `node` should have in `group`, as a goal to send to the group's leader.
 /// Returns `None` if the group or the node no longer exists.
-fn goal(state: &MetaState, node: u64, towards: Towards, group: &GroupName) -> Option<GroupGoal> {
+fn goal(state: &MetaState, node: u64, target: Target, group: &GroupName) -> Option<GroupGoal> {
     let record = state.nodes.get(&node)?.record.clone();
-    let noted = state.groups.get(group)?.role(node);
-    let role = match towards {
-        Towards::Noted | Towards::Begun => noted,
-        Towards::Vote => noted.and(Some(GroupRole::Voter)),
-        Towards::NoVote => noted.and(Some(GroupRole::Learner)),
+    let recorded = state.groups.get(group)?.role(node);
+    let role = match target {
+        Target::Recorded | Target::Replicating => recorded,
+        Target::Vote => recorded.and(Some(GroupRole::Voter)),
+        Target::NoVote => recorded.and(Some(GroupRole::Learner)),
     };
     Some(GroupGoal::new(record, role))
 }

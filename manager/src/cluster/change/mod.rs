@@ -22,9 +22,10 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 pub(super) use drive::Change;
+pub(super) use spread::Spreader;
 pub use step::{ChangePoint, ChangeStep};
 
-use crate::GroupName;
+use crate::{GroupName, RaftManagerConfig};
 
 /// A callback that runs before and after each step of a membership change. The change waits for the
 /// callback to finish, so an observer can report progress or pause the change.
@@ -78,6 +79,11 @@ impl ChangeOptions {
     pub fn observed(mut self, observer: Arc<dyn ChangeObserver>) -> Self {
         self.observer = Some(observer);
         self
+    }
+
+    /// Returns the number of groups to change concurrently, which is at least 1.
+    fn concurrency(&self, config: &RaftManagerConfig) -> usize {
+        self.parallelism.unwrap_or(config.parallelism).max(1)
     }
 }
 

@@ -13,28 +13,37 @@ use tokio::time::{Instant, timeout};
 use super::drive::Change;
 use super::{ChangeOptions, ChangeStep};
 use crate::GroupName;
+use crate::cluster::replicas::Replicas;
 use crate::cluster::{Cluster, ClusterError, MetaGroup, at_most};
 use crate::forward::reaches;
 use crate::many::{Scan, pause_after_scan};
 use crate::meta::{GroupRole, MetaCommand, NodeStanding};
+use crate::zones::SpreadRole;
 use crate::zones::spread::{Step, plan};
-use crate::zones::{SpreadRole, ZoneCommand};
 
 /// The work for each group: the group completes its recorded steps, and then takes the given step.
 type Work = BTreeMap<GroupName, Option<Step>>;
 
-impl Cluster {
+/// Changes the roles of nodes until the voters of each group are spread across zones.
+#[derive(Clone)]
+pub(in crate::cluster) struct Spreader {
+    pub(in crate::cluster) cluster: Arc<Cluster>,
+    pub(in crate::cluster) replicas: Arc<Replicas>,
+}
+
+impl Spreader {
     /// Spreads the voters of all groups while this node leads the meta group. Runs until the
     /// cluster stops.
-    pub(in crate::cluster) async fn keep_spread(self: Arc<Self>, meta: Arc<dyn MetaGroup>) {
-        let mut changes = self.meta.changes();
+    pub(in crate::cluster) async fn run(self, meta: Arc<dyn MetaGroup>) {
+        let cluster = &self.cluster;
+        let mut changes = cluster.meta.changes();
         drop(changes.wait_for(|state| state.zones.is_some()).await);
         // An earlier leader, or a failed attempt, may have recorded steps without completing them.
         let mut is_interrupted = true;
-        while !self.stop.is_cancelled() {
+        while !cluster.stop.is_cancelled() {
             let state = Arc::clone(&changes.borrow_and_update());
             let mut work = Work::new();
-            if meta.leader() == Some(self.me()) {
+            if meta.leader() == Some(cluster.me()) {
                 if std::mem::take(&mut is_interrupted) {
                     let spread = state.zones.iter().flat_map(|zones| &zones.groups);
                     let spread = spread.filter(|(_, group)| group.policy.spread);
@@ -44,37 +53,35 @@ impl Cluster {
             } else {
                 is_interrupted = true;
             }
-            let options = ChangeOptions::until(Instant::now() + self.config().change_timeout);
+            let options = ChangeOptions::until(Instant::now() + cluster.config().change_timeout);
             if let Err(error) = self.spread(work, &options).await {
                 is_interrupted = true;
                 tracing::warn!(
                     target: "quicraft::cluster",
-                    node = self.me(), %error, "cannot spread voters across zones yet"
+                    node = cluster.me(), %error, "cannot spread voters across zones yet"
                 );
-                self.pause().await;
+                cluster.pause().await;
             }
             pause_after_scan(Scan::Records, state.groups.len()).await;
             // Poll as well, because the plan also depends on which nodes are reachable.
-            drop(timeout(self.config().ask_timeout, changes.changed()).await);
+            drop(timeout(cluster.config().ask_timeout, changes.changed()).await);
         }
     }
 
     /// Returns the next step for each group, according to the locally applied state.
     fn planned(&self) -> impl Iterator<Item = Step> {
-        plan(&self.meta.state(), |node| reaches(self.handle(), node)).into_iter()
+        let transport = self.cluster.transport();
+        plan(&self.cluster.meta.state(), |node| reaches(transport, node)).into_iter()
     }
 
     /// Does the work for several groups concurrently, and returns the first error.
-    async fn spread(
-        self: &Arc<Self>,
-        work: Work,
-        options: &ChangeOptions,
-    ) -> Result<(), ClusterError> {
+    async fn spread(&self, work: Work, options: &ChangeOptions) -> Result<(), ClusterError> {
+        let cluster = &self.cluster;
         if work.is_empty() {
             return Ok(());
         }
         // Completing the steps of an outdated state would undo newer steps.
-        self.current(options.deadline).await?;
+        cluster.current_state(options.deadline).await?;
         let all = stream::iter(work).map(|(group, step)| async move {
             self.complete_steps(&group, options).await?;
             let Some(step) = step else {
@@ -82,36 +89,36 @@ impl Cluster {
             };
             tracing::info!(
                 target: "quicraft::cluster",
-                node = self.me(), peer = step.node, %group, role = ?step.role,
+                node = cluster.me(), peer = step.node, %group, role = ?step.role,
                 "changing a role to spread a group's voters across zones"
             );
-            let change = Change::new(self, step.node, options);
+            let change = Change::new(cluster, &self.replicas, step.node, options);
             let assign = MetaCommand::Zones(step.into());
-            change.note(ChangeStep::NotePlace, assign).await?;
+            change.record(ChangeStep::NotePlace, assign).await?;
             self.complete_steps(&group, options).await
         });
-        let parallelism = options.parallelism;
-        let parallelism = parallelism.unwrap_or_else(|| self.config().parallelism);
-        let results: Vec<_> = all.buffer_unordered(parallelism.max(1)).collect().await;
+        let parallelism = options.concurrency(cluster.config());
+        let results: Vec<_> = all.buffer_unordered(parallelism).collect().await;
         results.into_iter().collect()
     }
 
     /// Gives every member of the cluster the role in `group` that the meta state records for it.
     /// Promotions come first, so that the group never has fewer voters than necessary.
     async fn complete_steps(
-        self: &Arc<Self>,
+        &self,
         group: &GroupName,
         options: &ChangeOptions,
     ) -> Result<(), ClusterError> {
-        let state = self.meta.state();
+        let cluster = &self.cluster;
+        let state = cluster.meta.state();
         let record = state.groups.get(group).filter(|record| record.founded);
-        let (Some(record), Ok(client)) = (record, self.manager.placed_group(group)) else {
+        let (Some(record), Ok(client)) = (record, cluster.directory.placed(group)) else {
             return Ok(());
         };
-        let deadline = at_most(options.deadline, self.config().step_timeout);
+        let deadline = at_most(options.deadline, cluster.config().step_timeout);
         let progress = client.progress(deadline).await;
         let progress = progress.map_err(|error| ClusterError::Groups {
-            node: self.me(),
+            node: cluster.me(),
             total: 1,
             failed: [(group.clone(), error)].into(),
         })?;
@@ -126,39 +133,26 @@ impl Cluster {
             let is_member = state.standing(node) == Some(NodeStanding::Member);
             let differs = progress.joint || actual(node) != record.role(node);
             if is_member && !state.is_vacating(node) && differs {
-                let mut change = Change::new(self, node, options);
+                let mut change = Change::new(cluster, &self.replicas, node, options);
                 change.settle(|name, _| name == group).await?;
             }
         }
         Ok(())
     }
-}
-
-impl Change<'_> {
-    /// Records that `node` is about to be removed, and that `successor` replaces it. Does nothing
-    /// unless the cluster uses zones.
-    pub(in crate::cluster) async fn note_vacating(
-        &self,
-        node: u64,
-        successor: Option<u64>,
-    ) -> Result<(), ClusterError> {
-        if self.cluster.meta.state().zones.is_none() {
-            return Ok(());
-        }
-        let vacate = MetaCommand::Zones(ZoneCommand::Vacate { node, successor });
-        self.note(ChangeStep::NotePlace, vacate).await
-    }
 
     /// Gives the node's votes to other nodes, as far as spreading calls for it, before the node is
     /// removed from the cluster.
-    pub(in crate::cluster) async fn add_substitutes(&self) -> Result<(), ClusterError> {
-        let (cluster, node) = (self.cluster, self.node);
-        let state = self.allowed(&MetaCommand::Leave { node }).await?;
+    pub(in crate::cluster) async fn add_substitutes(
+        &self,
+        change: &Change<'_>,
+    ) -> Result<(), ClusterError> {
+        let (node, options) = (change.node, change.options);
+        let state = change.allowed(&MetaCommand::Leave { node }).await?;
         let Some(zones) = &state.zones else {
             return Ok(());
         };
         if !state.is_vacating(node) {
-            self.note_vacating(node, None).await?;
+            change.record_vacating(node, None).await?;
         }
         let is_own = |name: &GroupName| {
             let is_spread = zones.groups.get(name).is_some_and(|it| it.policy.spread);
@@ -170,14 +164,14 @@ impl Change<'_> {
         };
         // Each round adds a voter to every group that needs one, so the nodes limit the rounds.
         for _ in 0..state.nodes.len() {
-            let steps = cluster.planned();
+            let steps = self.planned();
             let steps = steps.filter(|step| step.role == SpreadRole::Voter && is_own(&step.group));
             let work = steps.map(|step| (step.group.clone(), Some(step))).collect();
-            cluster.spread(work, self.options).await?;
+            self.spread(work, options).await?;
         }
         // Another node may have recorded a substitute that is still catching up.
         let own = state.groups.keys().filter(|name| is_own(name));
         let work = own.map(|name| (name.clone(), None)).collect();
-        cluster.spread(work, self.options).await
+        self.spread(work, options).await
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ChangeStep;
-use super::drive::{Change, Towards};
+use super::drive::{Change, Target};
 use crate::cluster::{ClusterError, at_most};
 use crate::control::wire::{Identity, method};
 use crate::meta::{
@@ -20,7 +20,7 @@ use crate::zones::spread::is_spread;
 
 /// How long to wait for a leaving node to bootstrap the groups that it is responsible for. The wait
 /// is limited because the node may be dead.
-const FOUNDING: Duration = Duration::from_secs(10);
+const BOOTSTRAP_WAIT: Duration = Duration::from_secs(10);
 
 /// Returns the learner that should replace `leaver` as a voter of the meta group.
 ///
@@ -31,7 +31,7 @@ fn next_voter(state: &MetaState, leaver: u64, silent: &BTreeSet<u64>) -> Option<
     if !meta.voters.contains(&leaver) || meta.voters.len() > META_VOTERS_MAX {
         return None;
     }
-    let seated = |node: u64| state.nodes.get(&node).is_some_and(|entry| entry.seated);
+    let registered = |node: u64| state.nodes.get(&node).is_some_and(|entry| entry.seated);
     // A node that is a learner in other groups and a voter in none was deliberately added without a
     // vote.
     let may_vote = |node: u64| {
@@ -39,7 +39,7 @@ fn next_voter(state: &MetaState, leaver: u64, silent: &BTreeSet<u64>) -> Option<
         state.groups_of(node).count() == 1 || groups.any(|(_, role)| role == GroupRole::Voter)
     };
     let mut learners = meta.learners.iter().copied();
-    learners.find(|&node| seated(node) && !silent.contains(&node) && may_vote(node))
+    learners.find(|&node| registered(node) && !silent.contains(&node) && may_vote(node))
 }
 
 impl Change<'_> {
@@ -49,7 +49,7 @@ impl Change<'_> {
     /// Each learner is first promoted in Raft, and only then is its new role recorded in the meta
     /// state. A call that resumes an interrupted call therefore picks the same learner, and never
     /// fills a slot twice.
-    pub(in crate::cluster) async fn fill_meta(&self) -> Result<(), ClusterError> {
+    pub(in crate::cluster) async fn fill_meta_voters(&self) -> Result<(), ClusterError> {
         let cluster = self.cluster;
         // Do not promote any node for a removal that would be refused.
         let leave = MetaCommand::Leave { node: self.node };
@@ -59,7 +59,7 @@ impl Change<'_> {
         }
         let mut silent = BTreeSet::new();
         while let Some(node) = next_voter(&*self.allowed(&leave).await?, self.node, &silent) {
-            if !self.gives_vote(node).await {
+            if !self.try_promote(node).await {
                 tracing::warn!(
                     target: "quicraft::cluster",
                     node = cluster.me(), peer = node,
@@ -73,8 +73,8 @@ impl Change<'_> {
                 groups: GroupSelection::Some([cluster.meta_name.clone()].into()),
                 role: Some(GroupRole::Voter),
             };
-            let noting = Change::new(cluster, node, self.options);
-            noting.note(ChangeStep::NotePlace, place).await?;
+            let change = Change::new(cluster, self.replicas, node, self.options);
+            change.record(ChangeStep::NotePlace, place).await?;
         }
         Ok(())
     }
@@ -86,13 +86,17 @@ impl Change<'_> {
         leaving: &MetaCommand,
     ) -> Result<Arc<MetaState>, ClusterError> {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
-        cluster.current(deadline).await?;
-        let founds_none = |state: &MetaState| {
+        cluster.current_state(deadline).await?;
+        let has_bootstrapped = |state: &MetaState| {
             let refused = state.check(leaving).err();
             !matches!(refused, Some(MetaRefusal::Unfounded { .. }))
         };
         // On timeout, the refusal below explains what is missing.
-        drop(cluster.once(at_most(deadline, FOUNDING), founds_none).await);
+        drop(
+            cluster
+                .wait_until(at_most(deadline, BOOTSTRAP_WAIT), has_bootstrapped)
+                .await,
+        );
         let state = cluster.meta.state();
         state.check(leaving)?;
         Ok(state)
@@ -104,7 +108,7 @@ impl Change<'_> {
     /// The node must respond and catch up quickly, which a healthy node can do because the log is
     /// short. A removal therefore does not wait for a node that is down or whose meta group has
     /// failed.
-    async fn gives_vote(&self, node: u64) -> bool {
+    async fn try_promote(&self, node: u64) -> bool {
         let (cluster, deadline) = (self.cluster, self.options.deadline);
         let soon = at_most(deadline, cluster.config().ask_timeout);
         let asked = cluster.ask::<Identity>(node, method::IDENTITY, &(), soon);
@@ -113,8 +117,8 @@ impl Change<'_> {
         }
         let mut options = self.options.clone();
         options.deadline = at_most(deadline, cluster.config().step_timeout);
-        let mut voting = Change::new(cluster, node, &options);
-        let given = voting.drive(Towards::Vote, |name, _| *name == cluster.meta_name);
+        let mut voting = Change::new(cluster, self.replicas, node, &options);
+        let given = voting.drive(Target::Vote, |name, _| *name == cluster.meta_name);
         given.await.is_ok()
     }
 
@@ -127,7 +131,7 @@ impl Change<'_> {
     ///
     /// The demotion leaves the roles in the meta state unchanged, also because a replacement node
     /// would inherit them.
-    pub(in crate::cluster) async fn take_votes(
+    pub(in crate::cluster) async fn demote(
         &mut self,
         groups: &GroupSelection,
         leaving: &MetaCommand,
@@ -136,7 +140,7 @@ impl Change<'_> {
         self.allowed(leaving).await?;
         let node = self.node;
         let own = |name: &_, group: &GroupRecord| groups.has(name) && group.role(node).is_some();
-        self.drive(Towards::NoVote, own).await
+        self.drive(Target::NoVote, own).await
     }
 }
 
@@ -151,8 +155,8 @@ mod tests {
         let name = |text| GroupName::parse(text).unwrap();
         let node = |id: u64| NodeRecord::new(id, [format!("10.0.0.{id}:4000")]);
         let meta = Meta::new();
-        let note = |command| assert_eq!(meta.apply(&command), MetaReply::Done);
-        note(MetaCommand::Found {
+        let apply = |command| assert_eq!(meta.apply(&command), MetaReply::Done);
+        apply(MetaCommand::Found {
             uid: 7,
             founder: node(1),
             joining: (2..=7).map(node).collect(),
@@ -161,7 +165,7 @@ mod tests {
         });
         let join = |id, groups, role| {
             let record = node(id);
-            note(MetaCommand::Join {
+            apply(MetaCommand::Join {
                 record,
                 groups,
                 role,
@@ -173,7 +177,7 @@ mod tests {
         }
         join(12, GroupSelection::Some(BTreeSet::new()), GroupRole::Voter);
         for node in [8, 10, 11, 12] {
-            note(MetaCommand::Seat { node });
+            apply(MetaCommand::Seat { node });
         }
         let next = |leaver, silent: &[u64]| {
             let silent = silent.iter().copied().collect();
@@ -186,13 +190,13 @@ mod tests {
         assert_eq!(next(2, &[10, 11, 12]), None);
         // Node 11 is not a voter, so it frees no slot.
         assert_eq!(next(11, &[]), None);
-        note(MetaCommand::Place {
+        apply(MetaCommand::Place {
             node: 10,
             groups: GroupSelection::Some([name("meta")].into()),
             role: Some(GroupRole::Voter),
         });
         assert_eq!(next(2, &[]), None);
-        note(MetaCommand::Leave { node: 2 });
+        apply(MetaCommand::Leave { node: 2 });
         assert_eq!(next(3, &[]), Some(11));
     }
 }

@@ -10,24 +10,21 @@ use std::sync::{Mutex, MutexGuard};
 
 use quicraft_transport::{RestoreState, StoppedIncarnation, TransportHandle};
 
-use super::{own_address, second_cluster};
+use super::Cluster;
+use super::files::{self, GROUPS, keep};
 use crate::GroupName;
 use crate::group::Left;
 use crate::lock::lock;
 use crate::recovery::RecoveryError;
-
-/// The name of the file that holds the record. The file is in the transport's incarnation
-/// directory.
-const FILE: &str = "groups";
 
 /// The on-disk record of the groups that this node stores and the groups that it has left.
 ///
 /// A change takes effect in memory immediately, and the call returns once the change is on disk. If
 /// the write fails, the change is included in the next write.
 #[derive(Debug)]
-pub(super) struct GroupNotes {
+pub(super) struct Inventory {
     handle: TransportHandle,
-    notes: Mutex<Notes>,
+    record: Mutex<Record>,
     /// The text that is currently on disk. The lock ensures that changes are written in the order
     /// in which they were made.
     written: tokio::sync::Mutex<String>,
@@ -39,7 +36,7 @@ pub(super) struct GroupNotes {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Notes {
+pub(super) struct Record {
     /// The epoch (run number) of the process that wrote the record, or 0 if an earlier run may have
     /// left groups without recording them.
     epoch: u64,
@@ -52,7 +49,7 @@ pub(super) struct Notes {
     pub(super) left: BTreeMap<u64, String>,
 }
 
-impl Notes {
+impl Record {
     /// Serializes the record: one line for the epoch, then one for each group.
     fn text(&self) -> String {
         let stored = self.stored.iter();
@@ -66,48 +63,48 @@ impl Notes {
     /// Parses the record, returning `None` if `text` is malformed.
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
-        let mut notes = Self {
+        let mut record = Self {
             epoch: lines.next()?.parse().ok()?,
             ..Self::default()
         };
         for line in lines {
-            let (kind, note) = line.split_once(' ')?;
-            let (group, what) = note.split_once(' ')?;
+            let (kind, rest) = line.split_once(' ')?;
+            let (group, what) = rest.split_once(' ')?;
             let group = group.parse().ok()?;
             match kind {
-                "stored" => drop(notes.stored.insert(group, GroupName::parse(what).ok()?)),
-                "left" => drop(notes.left.insert(group, what.to_owned())),
+                "stored" => drop(record.stored.insert(group, GroupName::parse(what).ok()?)),
+                "left" => drop(record.left.insert(group, what.to_owned())),
                 _ => return None,
             }
         }
-        Some(notes)
+        Some(record)
     }
 
     /// Returns whether the incarnation numbered `epoch` can trust the record to list every group
     /// that this node has left. That requires the directly preceding incarnation to have written
     /// the record. Versions that predate this file advance the epoch without updating the file.
-    const fn are_complete(&self, epoch: u64) -> bool {
+    const fn is_complete(&self, epoch: u64) -> bool {
         self.epoch != 0 && self.epoch.saturating_add(1) == epoch
     }
 }
 
-impl GroupNotes {
+impl Inventory {
     /// Loads the record from disk. Pass `true` for `first` if the node has no data yet, and
     /// therefore cannot have left any group.
     pub(super) fn open(handle: &TransportHandle, first: bool) -> Result<Self, String> {
-        let text = handle.kept(FILE).map_err(|error| error.to_string())?;
+        let text = handle.kept(GROUPS).map_err(|error| error.to_string())?;
         let was_lost = text.is_none() && !first;
-        let notes = text.map_or_else(|| Some(Notes::default()), |text| Notes::parse(&text));
-        let damaged = || format!("the file {FILE} is damaged; restore it from a backup");
-        let mut notes = notes.ok_or_else(damaged)?;
-        let complete = first || notes.are_complete(handle.epoch());
-        notes.epoch = if complete { handle.epoch() } else { 0 };
-        let text = notes.text();
-        let kept = handle.keep(FILE, &text);
+        let record = text.map_or_else(|| Some(Record::default()), |text| Record::parse(&text));
+        let damaged = || format!("the file {GROUPS} is damaged; restore it from a backup");
+        let mut record = record.ok_or_else(damaged)?;
+        let complete = first || record.is_complete(handle.epoch());
+        record.epoch = if complete { handle.epoch() } else { 0 };
+        let text = record.text();
+        let kept = handle.keep(GROUPS, &text);
         kept.map_err(|error| error.to_string())?;
         Ok(Self {
             handle: handle.clone(),
-            notes: Mutex::new(notes),
+            record: Mutex::new(record),
             written: tokio::sync::Mutex::new(text),
             complete,
             swept: was_lost.then(Mutex::default),
@@ -115,8 +112,8 @@ impl GroupNotes {
     }
 
     /// Returns whether this node left `group` at an earlier time.
-    pub(super) fn earlier(&self, group: u64) -> Left {
-        match self.notes().left.get(&group) {
+    pub(super) fn has_left(&self, group: u64) -> Left {
+        match self.record().left.get(&group) {
             Some(floor) => Left::Noted(floor.clone()),
             None if self.complete => Left::Never,
             None => Left::Perhaps,
@@ -125,7 +122,7 @@ impl GroupNotes {
 
     /// Returns the groups for which the application may have local data, by ID.
     pub(super) fn stored(&self) -> BTreeMap<u64, GroupName> {
-        self.notes().stored.clone()
+        self.record().stored.clone()
     }
 
     /// Returns those of the `deleted` groups that this node may store without knowing it, because it
@@ -142,27 +139,59 @@ impl GroupNotes {
 
     /// Returns whether the application may have local data for `group`.
     pub(super) fn stores(&self, group: u64) -> bool {
-        self.notes().stored.contains_key(&group)
+        self.record().stored.contains_key(&group)
     }
 
     /// Applies `change`, and writes the record if it differs from the one on disk.
-    pub(super) async fn change(&self, change: impl FnOnce(&mut Notes)) -> Result<(), String> {
+    pub(super) async fn update(&self, change: impl FnOnce(&mut Record)) -> Result<(), String> {
         let mut written = self.written.lock().await;
         let text = {
-            let mut notes = self.notes();
-            change(&mut notes);
-            notes.text()
+            let mut record = self.record();
+            change(&mut record);
+            record.text()
         };
         if text == *written {
             return Ok(());
         }
-        keep(&self.handle, FILE, text.clone()).await?;
+        keep(&self.handle, GROUPS, text.clone()).await?;
         *written = text;
         Ok(())
     }
 
-    fn notes(&self) -> MutexGuard<'_, Notes> {
-        lock(&self.notes)
+    /// Records that this node left a group, and retries until the record is on disk.
+    ///
+    /// `floor` is the encoded log entry that the node must reach to rejoin, or an empty string if
+    /// that entry is not known.
+    pub(super) async fn record_left(
+        &self,
+        cluster: &Cluster,
+        id: u64,
+        group: &GroupName,
+        floor: &str,
+    ) {
+        let left = |record: &mut Record| drop(record.left.insert(id, floor.to_owned()));
+        self.update_until_stored(cluster, group, left).await;
+    }
+
+    /// Applies `change`, and retries until it is on disk. Failures are reported for `group`.
+    pub(super) async fn update_until_stored(
+        &self,
+        cluster: &Cluster,
+        group: &GroupName,
+        change: impl Fn(&mut Record),
+    ) {
+        while let Err(why) = self.update(&change).await {
+            let why = format!(
+                "node {} cannot record the groups that it left: {why}",
+                cluster.me()
+            );
+            cluster.set_problem(group, Some(why));
+            cluster.pause().await;
+        }
+    }
+
+    fn record(&self) -> MutexGuard<'_, Record> {
+        lock(&self.record)
     }
 }
 
@@ -172,10 +201,10 @@ impl GroupNotes {
 ///
 /// Returns `false` if the record is unreadable. That error is reported when the cluster starts.
 pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
-    let text = handle.kept(FILE).ok().flatten();
-    let notes = text.and_then(|text| Notes::parse(&text));
+    let text = handle.kept(GROUPS).ok().flatten();
+    let record = text.and_then(|text| Record::parse(&text));
     let behind = *handle.restore_state().borrow() == RestoreState::Behind;
-    notes.is_some_and(|it| {
+    record.is_some_and(|it| {
         it.left.contains_key(&group) || (behind && it.stored.contains_key(&group))
     })
 }
@@ -184,44 +213,31 @@ pub(crate) fn needs_cluster(handle: &TransportHandle, group: u64) -> bool {
 pub(crate) fn stored_groups(
     directory: &StoppedIncarnation,
 ) -> Result<BTreeMap<u64, GroupName>, RecoveryError> {
-    let text = directory.kept(FILE)?;
-    let notes = text.map_or_else(|| Some(Notes::default()), |text| Notes::parse(&text));
-    Ok(notes.ok_or(RecoveryError::Damaged { file: FILE })?.stored)
+    let text = directory.kept(GROUPS)?;
+    let record = text.map_or_else(|| Some(Record::default()), |text| Record::parse(&text));
+    Ok(record
+        .ok_or(RecoveryError::Damaged { file: GROUPS })?
+        .stored)
 }
 
 /// Discards everything that a stopped node has recorded about its former cluster, and records that
 /// the node has complete data for `groups`.
-pub(crate) fn reset_notes(
+pub(crate) fn reset_inventory(
     directory: &StoppedIncarnation,
     groups: BTreeMap<u64, GroupName>,
 ) -> Result<(), RecoveryError> {
-    directory.remove(own_address::FILE)?;
-    directory.remove(own_address::FORMER_FILE)?;
-    directory.remove(second_cluster::FILE)?;
+    directory.remove(files::ADDRESSES)?;
+    directory.remove(files::FORMER_ADDRESSES)?;
+    directory.remove(files::FIRST_CLUSTER)?;
     // The node still has to delete any group that it stored and that has been deleted since.
     let mut stored = stored_groups(directory)?;
     stored.extend(groups);
-    let notes = Notes {
+    let record = Record {
         epoch: directory.epoch(),
         stored,
         left: BTreeMap::new(),
     };
-    Ok(directory.keep(FILE, &notes.text())?)
-}
-
-/// Stores `text` in the incarnation directory without blocking the runtime.
-pub(super) async fn keep(
-    handle: &TransportHandle,
-    file: &'static str,
-    text: String,
-) -> Result<(), String> {
-    let keeping = {
-        let handle = handle.clone();
-        move || handle.keep(file, &text)
-    };
-    let kept = handle.runtime().spawn_blocking(keeping).await;
-    let kept = kept.map_err(|error| error.to_string())?;
-    kept.map_err(|error| error.to_string())
+    Ok(directory.keep(GROUPS, &record.text())?)
 }
 
 #[cfg(test)]
@@ -229,19 +245,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_round_trip() {
-        let whole = Notes {
+    fn record_round_trips() {
+        let full = Record {
             epoch: 3,
             stored: BTreeMap::from([(9, GroupName::parse("orders/1").unwrap())]),
             left: BTreeMap::from([(7, String::new()), (9, "0a1b".to_owned())]),
         };
         let epoch = 3;
-        let empty = Notes {
+        let empty = Record {
             epoch,
-            ..Notes::default()
+            ..Record::default()
         };
-        for notes in [empty, whole] {
-            assert_eq!(Notes::parse(&notes.text()), Some(notes));
+        for record in [empty, full] {
+            assert_eq!(Record::parse(&record.text()), Some(record));
         }
         for damaged in [
             "",
@@ -251,19 +267,19 @@ mod tests {
             "3\nstored 7 X\n",
             "3\ngone 7 0a\n",
         ] {
-            assert_eq!(Notes::parse(damaged), None, "{damaged:?}");
+            assert_eq!(Record::parse(damaged), None, "{damaged:?}");
         }
     }
 
     /// A version that predates this file may leave groups without recording it.
     #[test]
-    fn skipped_incarnation_makes_the_notes_incomplete() {
-        let of = |epoch| Notes {
+    fn skipped_incarnation_makes_the_record_incomplete() {
+        let of = |epoch| Record {
             epoch,
-            ..Notes::default()
+            ..Record::default()
         };
-        assert!(of(3).are_complete(4));
-        assert!(!of(3).are_complete(5));
-        assert!(!of(0).are_complete(1));
+        assert!(of(3).is_complete(4));
+        assert!(!of(3).is_complete(5));
+        assert!(!of(0).is_complete(1));
     }
 }

@@ -16,35 +16,43 @@ use std::sync::Arc;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
-use super::change::{Change, ChangeOptions};
+use super::change::ChangeOptions;
+use super::membership::Membership;
 use super::{Cluster, MetaGroup};
 use crate::meta::{MetaState, NodeStanding};
 
-impl Cluster {
+/// Bootstraps the cluster and adds its configured members.
+pub(super) struct Formation {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) membership: Arc<Membership>,
+}
+
+impl Formation {
     /// Bootstraps the cluster if necessary, and adds the configured members as they register. Runs
     /// until the cluster stops.
-    pub(super) async fn form(self: Arc<Self>, group: Arc<dyn MetaGroup>) {
-        let (mut changes, mut moves) = (self.meta.changes(), group.moves().fuse());
+    pub(super) async fn run(self, group: Arc<dyn MetaGroup>) {
+        let cluster = &self.cluster;
+        let (mut changes, mut moves) = (cluster.meta.changes(), group.moves().fuse());
         // Add nodes independently, because one may wait for a group that another bootstraps.
-        let mut entering = FuturesUnordered::new();
+        let mut adding = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         loop {
             let state = Arc::clone(&changes.borrow_and_update());
             let leader = group.leader();
-            let leads = leader == Some(self.me());
+            let leads = leader == Some(cluster.me());
             let mut again = false;
-            if !leads && !self.is_stranger(leader) {
-                entering.clear();
+            if !leads && !self.is_unlisted(leader) {
+                adding.clear();
                 busy.clear();
             } else if leads && state.uid == 0 {
-                again = !self.note_founding(&*group).await;
+                again = !self.record_bootstrap(&*group).await;
             } else {
                 // A non-leader may itself be joining through an API call, which is the caller's job
                 // to finish.
                 let joiners = self.registered_joiners(&state).into_iter();
-                for node in joiners.filter(|&node| leads || node != self.me()) {
+                for node in joiners.filter(|&node| leads || node != cluster.me()) {
                     if busy.insert(node) {
-                        entering.push(self.enter_once(node));
+                        adding.push(self.try_add(node));
                     }
                 }
             }
@@ -53,10 +61,10 @@ impl Cluster {
                 changed = changes.changed() => if changed.is_err() { return; },
                 // The leader may have changed.
                 Some(()) = moves.next() => {}
-                Some(node) = entering.next() => {
+                Some(node) = adding.next() => {
                     busy.remove(&node);
                 }
-                () = self.pause(), if again => {}
+                () = cluster.pause(), if again => {}
             }
         }
     }
@@ -66,18 +74,19 @@ impl Cluster {
     /// Such a leader joined the cluster later, and its own configuration may not list the original
     /// members, so it cannot be relied on to add them. Instead, every node adds the members that
     /// its own configuration lists.
-    fn is_stranger(&self, leader: Option<u64>) -> bool {
-        leader.is_some_and(|leader| !self.spec.configured().contains(&leader))
+    fn is_unlisted(&self, leader: Option<u64>) -> bool {
+        leader.is_some_and(|leader| !self.cluster.spec.configured().contains(&leader))
     }
 
     /// Proposes the bootstrap command, and returns whether it was recorded.
-    async fn note_founding(&self, group: &dyn MetaGroup) -> bool {
-        let (uid, number) = (self.handle().cluster_uid(), group.id().get());
-        let founding = self.spec.founding(uid, &self.meta_name, Some(number));
-        let noted = self.note(founding, self.ask_by()).await;
-        let problem = noted.as_ref().err().map(ToString::to_string);
-        self.problem(&self.meta_name, problem);
-        noted.is_ok()
+    async fn record_bootstrap(&self, group: &dyn MetaGroup) -> bool {
+        let (cluster, meta_name) = (&self.cluster, &self.cluster.meta_name);
+        let (uid, id) = (cluster.transport().cluster_uid(), group.id().get());
+        let command = cluster.spec.bootstrap_command(uid, meta_name, Some(id));
+        let recorded = cluster.record(command, cluster.ask_deadline()).await;
+        let problem = recorded.as_ref().err().map(ToString::to_string);
+        cluster.set_problem(meta_name, problem);
+        recorded.is_ok()
     }
 
     /// Returns the configured members that have registered and can now be added to their groups.
@@ -85,26 +94,29 @@ impl Cluster {
     fn registered_joiners(&self, state: &MetaState) -> Vec<u64> {
         let joining = state.nodes.values().filter(|entry| {
             let node = entry.record.node;
-            let configured = self.spec.members.iter().any(|it| it.node == node);
+            let configured = self.cluster.spec.members.iter().any(|it| it.node == node);
             entry.standing == NodeStanding::Joining && configured
         });
-        let (seated, absent): (Vec<_>, Vec<_>) = joining.partition(|entry| entry.seated);
+        let (registered, absent): (Vec<_>, Vec<_>) = joining.partition(|entry| entry.seated);
         for entry in absent {
             let why = Some("it has not registered yet".to_owned());
-            self.problem(format_args!("node {}", entry.record.node), why);
+            self.cluster
+                .set_problem(format_args!("node {}", entry.record.node), why);
         }
-        seated.iter().map(|entry| entry.record.node).collect()
+        registered.iter().map(|entry| entry.record.node).collect()
     }
 
     /// Makes one attempt to add `node` to its groups, and returns the node's ID. After a failure,
     /// sleeps briefly so that the caller does not retry immediately.
-    async fn enter_once(self: &Arc<Self>, node: u64) -> u64 {
-        let options = ChangeOptions::until(Instant::now() + self.config().change_timeout);
-        let failed = Change::new(self, node, &options).take_in().await.err();
+    async fn try_add(&self, node: u64) -> u64 {
+        let cluster = &self.cluster;
+        let options = ChangeOptions::until(Instant::now() + cluster.config().change_timeout);
+        let mut change = self.membership.change(node, &options);
+        let failed = change.add_to_groups().await.err();
         let why = failed.as_ref().map(ToString::to_string);
-        self.problem(format_args!("node {node}"), why);
+        cluster.set_problem(format_args!("node {node}"), why);
         if failed.is_some() {
-            self.pause().await;
+            cluster.pause().await;
         }
         node
     }

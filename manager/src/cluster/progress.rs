@@ -1,16 +1,20 @@
-//! Reports the progress of cluster formation for each node and group, as seen by this node.
+//! Tracks how far this node has come in joining the cluster, and reports the progress of formation
+//! for each node and group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::{Arc, Mutex};
 
-use tokio::time::{Instant, timeout_at};
+use quicraft_transport::RestoreState;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::error::ClusterError;
-use super::{Cluster, Phase};
+use super::spec::ClusterSpec;
 use crate::GroupName;
+use crate::local_groups::LocalGroups;
 use crate::lock::lock;
-use crate::many::{Scan, pause_after_scan};
-use crate::meta::{GroupRecord, MetaState, NodeStanding};
+use crate::meta::{GroupRecord, Meta, MetaState, NodeStanding};
 
 /// The formation progress of one node or group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +75,7 @@ impl FormationReport {
 ///
 /// A node learns the leader from the first heartbeat, but learns its own membership from the log,
 /// which may arrive later.
-const fn misses(leader: Option<u64>, member: bool) -> Option<&'static str> {
+const fn why_not_ready(leader: Option<u64>, member: bool) -> Option<&'static str> {
     match (leader, member) {
         (None, _) => Some("no leader is known"),
         (Some(_), false) => Some("its log has not reached this node yet"),
@@ -79,12 +83,104 @@ const fn misses(leader: Option<u64>, member: bool) -> Option<&'static str> {
     }
 }
 
-impl Cluster {
+/// This node's progress in joining the cluster.
+#[derive(Clone, Debug)]
+pub(super) enum Phase {
+    /// The node is still asking its peers whether a cluster exists and knows this node. The map
+    /// gives the reason for waiting on each peer.
+    Asking(BTreeMap<u64, String>),
+    /// The local meta group is running.
+    Running,
+    /// The node must not take part in the cluster.
+    Failed(ClusterError),
+}
+
+/// The state of this node in its cluster. The cluster's tasks update it, and the formation and
+/// health reports read it.
+pub(crate) struct Progress {
+    local: Arc<LocalGroups>,
+    pub(crate) meta: Meta,
+    me: u64,
+    configured: BTreeSet<u64>,
+    pub(super) phase: watch::Sender<Phase>,
+    /// The IDs of the groups in which this node has caught up with the leader since the node was
+    /// restored from an older copy of its data.
+    caught_up: Mutex<BTreeSet<u64>>,
+    /// The problem that currently blocks each node or group, keyed by the name of that node or
+    /// group.
+    problems: Mutex<BTreeMap<String, String>>,
+}
+
+impl Progress {
+    pub(super) fn new(local: Arc<LocalGroups>, spec: &ClusterSpec, meta: Meta) -> Self {
+        Self {
+            local,
+            meta,
+            me: spec.me,
+            configured: spec.configured(),
+            phase: watch::Sender::new(Phase::Asking(BTreeMap::new())),
+            caught_up: Mutex::default(),
+            problems: Mutex::default(),
+        }
+    }
+
+    /// Returns whether this node has learned that it was removed.
+    pub(super) fn is_removed(&self) -> bool {
+        matches!(
+            *self.phase.borrow(),
+            Phase::Failed(ClusterError::Gone { .. })
+        )
+    }
+
+    /// Returns whether this node has learned that it lost its disk.
+    pub(super) fn has_lost_its_disk(&self) -> bool {
+        matches!(
+            *self.phase.borrow(),
+            Phase::Failed(ClusterError::LostIdentity { .. })
+        )
+    }
+
+    /// Returns whether this node was restored from an older copy of its data, and still has to
+    /// catch up in at least one group.
+    pub(super) fn is_behind(&self) -> bool {
+        *self.local.transport.restore_state().borrow() == RestoreState::Behind
+    }
+
+    /// Returns whether this node was restored from an older copy of its data, and still has to
+    /// catch up in the group with this ID.
+    pub(super) fn is_behind_in(&self, id: u64) -> bool {
+        self.is_behind() && !lock(&self.caught_up).contains(&id)
+    }
+
+    /// Records that this restored node has caught up in the group with this ID.
+    pub(super) fn set_caught_up(&self, id: u64) {
+        lock(&self.caught_up).insert(id);
+    }
+
+    /// Records the problem that blocks a node or a group, or clears the problem if `why` is `None`.
+    /// Returns whether a problem was already recorded.
+    pub(super) fn set_problem(&self, what: impl fmt::Display, why: Option<String>) -> bool {
+        let mut problems = lock(&self.problems);
+        let before = match why {
+            Some(why) => problems.insert(what.to_string(), why),
+            None => problems.remove(&what.to_string()),
+        };
+        before.is_some()
+    }
+
+    /// Returns the error for a wait that began at `started` and has timed out.
+    pub(super) fn not_formed(&self, started: Instant) -> ClusterError {
+        ClusterError::NotFormed {
+            waited: started.elapsed(),
+            pending: self.report().pending(),
+        }
+    }
+
     /// Returns the progress of cluster formation.
     pub(crate) fn report(&self) -> FormationReport {
         let state = self.meta.state();
         let admitted = state.admitted().map(|entry| entry.record.node);
-        let nodes = self.spec.configured().into_iter().chain(admitted);
+        let nodes = self.configured.iter().copied().chain(admitted);
         let groups = state.groups.iter();
         FormationReport {
             uid: (state.uid != 0).then_some(state.uid),
@@ -99,11 +195,11 @@ impl Cluster {
 
     pub(crate) fn node_state(&self, state: &MetaState, node: u64) -> FormationState {
         match &*self.phase.borrow() {
-            Phase::Failed(error) if node == self.me() => {
+            Phase::Failed(error) if node == self.me => {
                 return FormationState::Failed(error.to_string());
             }
             Phase::Asking(why) if state.uid == 0 => {
-                let otherwise = match node == self.me() {
+                let otherwise = match node == self.me {
                     true => "it is querying its peers",
                     false => "it has responded",
                 };
@@ -126,14 +222,14 @@ impl Cluster {
             let why = format!("node {} has not bootstrapped it yet", group.founder);
             return self.pending(name, &why);
         }
-        if group.role(self.me()).is_none() {
+        if group.role(self.me).is_none() {
             return FormationState::Done;
         }
         let is_behind = self.is_behind_in(group.id);
-        if !is_behind && self.manager.table().is_resting(name) {
+        if !is_behind && self.local.table.is_resting(name) {
             return FormationState::Done;
         }
-        let Ok(open) = self.manager.operations(name) else {
+        let Ok(open) = self.local.operations(name) else {
             return self.pending(name, "it is not open here yet");
         };
         if is_behind {
@@ -141,8 +237,9 @@ impl Cluster {
         }
         let status = open.status();
         let mut members = status.voters.iter().chain(&status.learners);
-        let member = members.any(|node| *node == self.me());
-        misses(status.leader, member).map_or(FormationState::Done, |why| self.pending(name, why))
+        let member = members.any(|node| *node == self.me);
+        why_not_ready(status.leader, member)
+            .map_or(FormationState::Done, |why| self.pending(name, why))
     }
 
     /// Returns a `Pending` state for the node or group `what`. The reason is the recorded problem,
@@ -150,33 +247,6 @@ impl Cluster {
     fn pending(&self, what: impl fmt::Display, otherwise: &str) -> FormationState {
         let known = lock(&self.problems).get(&what.to_string()).cloned();
         FormationState::Pending(known.unwrap_or_else(|| otherwise.to_owned()))
-    }
-
-    /// Waits until the cluster is formed.
-    pub(crate) async fn formed(&self, deadline: Instant) -> Result<FormationReport, ClusterError> {
-        let started = Instant::now();
-        let mut changes = self.meta.changes();
-        let formed = async {
-            loop {
-                changes.mark_unchanged();
-                if let Phase::Failed(error) = &*self.phase.borrow() {
-                    return Err(error.clone());
-                }
-                let report = self.report();
-                if report.is_done() {
-                    return Ok(report);
-                }
-                pause_after_scan(Scan::Status, report.groups.len()).await;
-                tokio::select! {
-                    _ = changes.changed() => {}
-                    // Poll as well, because a leader can become known without a state change.
-                    () = self.pause() => {}
-                    () = self.stop.cancelled() => return Err(ClusterError::ShuttingDown),
-                }
-            }
-        };
-        let formed = timeout_at(deadline, formed).await;
-        formed.unwrap_or_else(|_| Err(self.not_formed(started)))
     }
 }
 
@@ -187,11 +257,11 @@ mod tests {
     /// A node can learn the leader from a heartbeat before it receives the membership in the log.
     #[test]
     fn group_is_ready_once_leader_and_membership_are_known() {
-        assert_eq!(misses(None, true), Some("no leader is known"));
+        assert_eq!(why_not_ready(None, true), Some("no leader is known"));
         assert_eq!(
-            misses(Some(1), false),
+            why_not_ready(Some(1), false),
             Some("its log has not reached this node yet")
         );
-        assert_eq!(misses(Some(1), true), None);
+        assert_eq!(why_not_ready(Some(1), true), None);
     }
 }

@@ -14,7 +14,7 @@ use crate::lock::lock;
 use crate::{GroupName, StartGroupError};
 
 /// A running group, and the client that reaches its leader.
-pub(super) type Hosted = (Arc<dyn GroupOperations>, GroupClient);
+pub(crate) type Hosted = (Arc<dyn GroupOperations>, GroupClient);
 
 /// The groups that are starting or running on this node.
 #[derive(Default)]
@@ -62,7 +62,7 @@ impl Groups {
 
 impl GroupTable {
     /// Reserves a name and an ID until the returned value is dropped or filled.
-    pub(super) fn reserve(
+    pub(crate) fn reserve(
         &self,
         name: &GroupName,
         id: GroupId,
@@ -92,7 +92,7 @@ impl GroupTable {
     }
 
     /// Removes a group, which releases its name and ID.
-    pub(super) fn remove(&self, name: &GroupName) {
+    pub(crate) fn remove(&self, name: &GroupName) {
         let mut groups = self.groups();
         groups.wake(name);
         groups.active.remove(name);
@@ -103,16 +103,16 @@ impl GroupTable {
     }
 
     /// Prevents further groups from starting.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.groups().stopping = true;
     }
 
-    pub(super) fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.groups().stopping
     }
 
     /// Returns the group with this name, if it is running.
-    pub(super) fn get(&self, name: &GroupName) -> Option<Hosted> {
+    pub(crate) fn get(&self, name: &GroupName) -> Option<Hosted> {
         self.groups().by_name.get(name)?.hosted.clone()
     }
 
@@ -207,14 +207,14 @@ impl GroupTable {
 }
 
 /// The name and ID of a group that is starting. Dropping this value releases them.
-pub(super) struct Reservation<'a> {
+pub(crate) struct Reservation<'a> {
     table: &'a GroupTable,
     name: Option<GroupName>,
 }
 
 impl Reservation<'_> {
     /// Records that the group is running, unless the manager has begun to shut down.
-    pub(super) fn fill(mut self, hosted: Hosted) -> Result<(), StartGroupError> {
+    pub(crate) fn fill(mut self, hosted: Hosted) -> Result<(), StartGroupError> {
         let mut groups = self.table.groups();
         if groups.stopping {
             drop(groups);

@@ -1,0 +1,97 @@
+//! Sends an operator's request to several nodes concurrently, and collects the result from each
+//! node.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::{OptionFuture, join};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::Cluster;
+use crate::GroupName;
+use crate::control::wire::{Act, method};
+use crate::group::{ActionOutcome, GroupAction};
+use crate::local_groups::LocalGroups;
+use crate::many::each_group;
+use crate::meta::GroupSelection;
+use crate::watch::{ClusterStatus, NodeReport, assemble};
+
+/// The result of an action in one group on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupActed {
+    /// The group's name.
+    pub group: GroupName,
+    /// The action's outcome, or an error message.
+    pub outcome: Result<ActionOutcome, String>,
+}
+
+/// The result of an action on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeActed {
+    /// The node's ID.
+    pub node: u64,
+    /// The result in each selected group on the node, or the reason why the node did not respond.
+    pub groups: Result<Vec<GroupActed>, String>,
+}
+
+/// Assembles the status of the cluster from the `own` report and the reports of all other nodes.
+pub(crate) async fn status(
+    cluster: &Cluster,
+    own: impl FnOnce() -> NodeReport,
+    deadline: Instant,
+) -> ClusterStatus {
+    let state = cluster.meta.state();
+    let nodes = state.admitted().map(|entry| entry.record.node);
+    // Include this node's report even if it is not, or no longer, in the cluster.
+    let own = own();
+    let mut reports = cluster.ask_all(nodes, method::STATUS, &(), deadline).await;
+    reports.insert(cluster.me(), Ok(own));
+    assemble(reports, &state)
+}
+
+/// Runs `action` in the selected groups on `nodes`, or on every node if `nodes` is `None`.
+pub(crate) async fn act(
+    cluster: &Cluster,
+    nodes: Option<BTreeSet<u64>>,
+    groups: GroupSelection,
+    action: GroupAction,
+    deadline: Instant,
+) -> Vec<NodeActed> {
+    let state = cluster.meta.state();
+    let known = state.admitted().map(|entry| entry.record.node);
+    let asked = known.filter(|node| nodes.as_ref().is_none_or(|it| it.contains(node)));
+    let asked: BTreeSet<_> = asked.collect();
+    let act = Act { groups, action };
+    let own = asked.contains(&cluster.me());
+    let own = own.then(|| act_locally(&cluster.local, &act.groups, action, deadline));
+    let others = cluster.ask_all(asked.iter().copied(), method::ACT, &act, deadline);
+    let (own, mut acted) = join(OptionFuture::from(own), others).await;
+    acted.extend(own.map(|groups| (cluster.me(), Ok(groups))));
+    let acted = acted.into_iter();
+    acted
+        .map(|(node, groups)| NodeActed { node, groups })
+        .collect()
+}
+
+/// Runs `action` in the selected groups on this node, with bounded concurrency.
+pub(crate) async fn act_locally(
+    local: &LocalGroups,
+    groups: &GroupSelection,
+    action: GroupAction,
+    deadline: Instant,
+) -> Vec<GroupActed> {
+    let selected = local.running().into_iter();
+    let selected = selected.filter(|group| groups.has(group.name()));
+    let selected = selected.map(|group| (group.name().clone(), group));
+    let parallelism = local.config.parallelism;
+    let acted = each_group(selected.collect(), parallelism, |group| async move {
+        group.act(action, deadline).await
+    });
+    let acted = acted.await.into_iter().map(|acted| GroupActed {
+        group: acted.group,
+        outcome: acted.result.map_err(|error| error.to_string()),
+    });
+    acted.collect()
+}

@@ -1,0 +1,45 @@
+//! The files that the cluster keeps in the transport's incarnation directory.
+
+use quicraft_transport::TransportHandle;
+
+use super::error::ClusterError;
+use crate::recovery::Journal;
+
+/// The groups that this node stores, and the groups that it has left.
+pub(super) const GROUPS: &str = "groups";
+
+/// The addresses that this node last reported to the cluster, one per line.
+pub(super) const ADDRESSES: &str = "addresses";
+
+/// The stored addresses that this node must not dial. Each line has a node ID and an address.
+pub(super) const FORMER_ADDRESSES: &str = "former-addresses";
+
+/// The zone that this node last reported to the cluster.
+pub(super) const ZONE: &str = "zone";
+
+/// The ID of this node's original cluster, if it bootstrapped a second one after losing its disk.
+pub(super) const FIRST_CLUSTER: &str = "first-cluster.uid";
+
+/// Stores `text` in the incarnation directory without blocking the runtime.
+pub(super) async fn keep(
+    handle: &TransportHandle,
+    file: &'static str,
+    text: String,
+) -> Result<(), String> {
+    let keeping = {
+        let handle = handle.clone();
+        move || handle.keep(file, &text)
+    };
+    let kept = handle.runtime().spawn_blocking(keeping).await;
+    let kept = kept.map_err(|error| error.to_string())?;
+    kept.map_err(|error| error.to_string())
+}
+
+/// Returns the record of this node's latest restore or recovery, if there was one.
+pub(super) fn last_recovery(handle: &TransportHandle) -> Result<Option<Journal>, ClusterError> {
+    let text = handle.kept(Journal::FILE);
+    let text = text.map_err(|error| ClusterError::Uid(error.to_string()))?;
+    let damaged = || ClusterError::Uid(format!("the file {} is damaged", Journal::FILE));
+    let journal = text.map(|text| Journal::parse(&text).ok_or_else(damaged));
+    journal.transpose()
+}

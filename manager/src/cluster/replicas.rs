@@ -1,0 +1,308 @@
+//! Opens this node's replicas through the application's factory, and deletes the replica of a group
+//! that was deleted or moved to other nodes. The application deletes the data in the background, so
+//! the requester does not have to wait.
+//!
+//! A node that missed the notification discovers by itself that it left a group. The locally
+//! applied meta state only prompts the node to check, because old states are applied again after a
+//! restart. The decision comes from the group's leader and from a linearizable read of the meta
+//! group.
+//!
+//! The node shuts down its replica before the final check. Otherwise the replica could acknowledge
+//! entries after the check, and the group could rely on entries that are then deleted. A membership
+//! change that works from outdated information may have added the node back in the meantime. In
+//! that case the replica keeps running and is deleted later.
+//!
+//! The application stores data by group ID, and IDs are never reused. The data therefore cannot be
+//! mistaken for the data of a later group with the same name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quicraft_transport::GroupId;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::inventory::Inventory;
+use super::{Cluster, GroupFactory};
+use crate::control::wire::Close;
+use crate::forward::{GroupGoal, GroupStep};
+use crate::group::Left;
+use crate::meta::NodeStanding;
+use crate::{GroupName, OperationError, RaftManager};
+
+/// Opens and deletes this node's replicas, and keeps the two from overlapping for one group name.
+pub(crate) struct Replicas {
+    cluster: Arc<Cluster>,
+    inventory: Arc<Inventory>,
+    factory: Arc<dyn GroupFactory>,
+    /// The handle that the factory starts its groups on.
+    manager: RaftManager,
+    /// The groups that the application's factory is currently opening.
+    opening: watch::Sender<BTreeSet<GroupName>>,
+    /// Limits how many groups the factory opens concurrently.
+    open_permits: Semaphore,
+    /// The groups that are being deleted on this node, by ID. A group stays in the map until the
+    /// application has deleted its data.
+    deleting: watch::Sender<BTreeMap<u64, GroupName>>,
+}
+
+impl Replicas {
+    pub(super) fn new(
+        cluster: Arc<Cluster>,
+        inventory: Arc<Inventory>,
+        factory: Arc<dyn GroupFactory>,
+        manager: RaftManager,
+    ) -> Self {
+        Self {
+            opening: watch::Sender::default(),
+            open_permits: Semaphore::new(cluster.config().parallelism),
+            deleting: watch::Sender::default(),
+            cluster,
+            inventory,
+            factory,
+            manager,
+        }
+    }
+
+    /// Subscribes to the groups that are being opened.
+    pub(super) fn watch_opening(&self) -> watch::Receiver<BTreeSet<GroupName>> {
+        self.opening.subscribe()
+    }
+
+    /// Subscribes to the groups that are being deleted, by ID.
+    pub(super) fn watch_deleting(&self) -> watch::Receiver<BTreeMap<u64, GroupName>> {
+        self.deleting.subscribe()
+    }
+
+    /// Records that the groups are stored on this node, and starts opening them.
+    pub(super) async fn open(self: &Arc<Self>, closed: Vec<(u64, GroupName)>) {
+        let stored = closed.clone();
+        if let Err(error) = self.inventory.update(|it| it.stored.extend(stored)).await {
+            // The change is in effect in memory, and the next write stores it.
+            tracing::warn!(
+                target: "quicraft::cluster",
+                node = self.cluster.me(), error, "cannot record the groups opened on this node"
+            );
+        }
+        for (id, name) in closed {
+            self.spawn_open(name, id);
+        }
+    }
+
+    /// Spawns a task that opens a group. There is no timeout, because the group may have to replay
+    /// a long log.
+    ///
+    /// A group with a reused name waits until the application has destroyed the previous group's
+    /// data, so that it does not start with the old log.
+    fn spawn_open(self: &Arc<Self>, name: GroupName, id: u64) {
+        // Check and insert atomically, so that any later deletion waits for the group to open.
+        let begun = |opening: &mut BTreeSet<GroupName>| {
+            let is_deleting = self.deleting.borrow().values().any(|it| *it == name);
+            !is_deleting && opening.insert(name.clone())
+        };
+        if !self.opening.send_if_modified(begun) {
+            return;
+        }
+        let this = Arc::clone(self);
+        self.cluster.spawn(async move {
+            if let Err(why) = this.open_with_factory(&name, id).await {
+                this.cluster.set_problem(&name, Some(why));
+                this.cluster.pause().await;
+            }
+            let ended = |opening: &mut BTreeSet<GroupName>| opening.remove(&name);
+            this.opening.send_if_modified(ended);
+        });
+    }
+
+    /// Asks the application's factory to open a group, subject to the limit on concurrent opens.
+    /// Returns an error message on failure.
+    async fn open_with_factory(&self, name: &GroupName, id: u64) -> Result<(), String> {
+        let cluster = &self.cluster;
+        let permit = self.open_permits.acquire().await;
+        let manager = self.manager.clone();
+        let mut opened = self.factory.open(manager, name.clone(), GroupId::new(id));
+        let limit = cluster.config().change_timeout;
+        let opened = match timeout(limit, &mut opened).await {
+            Ok(opened) => opened,
+            Err(_) => {
+                let late = format!("node {} is still opening it after {limit:?}", cluster.me());
+                cluster.set_problem(name, Some(late));
+                // Release the permit, so that a group that may never open does not block the
+                // others.
+                drop(permit);
+                opened.await
+            }
+        };
+        opened.map_err(|error| format!("node {} cannot open it: {error}", cluster.me()))?;
+        if cluster.local.operations(name).is_err() {
+            return Err(format!(
+                "the factory on node {} returned without starting it",
+                cluster.me()
+            ));
+        }
+        cluster.set_problem(name, None);
+        Ok(())
+    }
+
+    /// Returns whether the group's leader confirms that this node is no longer a member.
+    ///
+    /// The meta group records a departure before the group carries it out, and the group may rely
+    /// on this node's data in between.
+    pub(super) async fn is_removed_from(&self, group: &GroupName) -> bool {
+        let cluster = &self.cluster;
+        let state = cluster.meta.state();
+        let (Some(own), Ok(group)) = (
+            state.nodes.get(&cluster.me()),
+            // The local replica may have an outdated membership.
+            cluster.directory.placed(group),
+        ) else {
+            return false;
+        };
+        let out = GroupGoal::new(own.record.clone(), None).dry();
+        let next = group.change(out, cluster.ask_deadline()).await;
+        next.is_ok_and(|next| next.step == GroupStep::Done)
+    }
+
+    /// Deletes the local replica of a group that this node no longer belongs to. Waits for
+    /// completion only until `deadline`.
+    pub(crate) async fn close(
+        self: &Arc<Self>,
+        close: &Close,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        let cluster = &self.cluster;
+        let current = cluster.current_state(cluster.reply_deadline(deadline));
+        current.await.map_err(|error| error.to_string())?;
+        if cluster.has_role(&close.group, close.id) {
+            return Ok(());
+        }
+        self.delete(close.group.clone(), close.id);
+        let mut deleting = self.deleting.subscribe();
+        let ended = deleting.wait_for(|deleting| !deleting.contains_key(&close.id));
+        match timeout_at(cluster.reply_deadline(deadline), ended).await {
+            Ok(_) if !self.inventory.stored().contains_key(&close.id) => Ok(()),
+            Ok(_) if cluster.has_role(&close.group, close.id) => Ok(()),
+            Ok(_) => {
+                Err(cluster
+                    .factory_error(&close.group, "the group may still rely on this node's data"))
+            }
+            Err(_) => {
+                Err(cluster.factory_error(&close.group, "deleting its data has not finished yet"))
+            }
+        }
+    }
+
+    /// Spawns a task that shuts down the local replica of a group and asks the application to
+    /// delete the group's data. The task retries until the deletion succeeds.
+    pub(super) fn delete(self: &Arc<Self>, name: GroupName, id: u64) {
+        let begun = |deleting: &mut BTreeMap<_, _>| deleting.insert(id, name.clone()).is_none();
+        if !self.deleting.send_if_modified(begun) {
+            return;
+        }
+        let this = Arc::clone(self);
+        self.cluster.spawn(async move {
+            // If the group is still opening, wait for that to finish.
+            let mut opening = this.opening.subscribe();
+            drop(opening.wait_for(|opening| !opening.contains(&name)).await);
+            // The node may have been assigned to the group again during the wait.
+            if !this.cluster.has_role(&name, id) {
+                this.stop(&name, id).await;
+                if this.may_delete(&name, id).await {
+                    this.destroy(&name, id).await;
+                }
+            }
+            this.deleting
+                .send_modify(|deleting| drop(deleting.remove(&id)));
+        });
+    }
+
+    /// Returns whether this node may delete its data for a group. If so, and the group still
+    /// exists, this first records on disk that the node has left, because the node may open the
+    /// group again later.
+    ///
+    /// Returns `false` and records nothing if the node has been assigned to the group again, or if
+    /// the group may still rely on the node's log.
+    ///
+    /// The replica must already be shut down. Otherwise the group could rely on entries that are
+    /// then deleted.
+    async fn may_delete(&self, name: &GroupName, id: u64) -> bool {
+        let cluster = &self.cluster;
+        loop {
+            let state = cluster.meta.state();
+            let known = state.groups.get(name).is_some_and(|group| group.id == id);
+            let stays = [NodeStanding::Joining, NodeStanding::Member].map(Some);
+            if !known {
+                return true;
+            }
+            if !stays.contains(&state.standing(cluster.me())) {
+                // This node never rejoins, but after a restart it may replay a state in which it
+                // still has a role, and open the group with an empty log.
+                self.inventory.record_left(cluster, id, name, "").await;
+                return true;
+            }
+            match cluster.current_state(cluster.ask_deadline()).await {
+                Ok(_) if cluster.has_role(name, id) => return false,
+                // A node that has not learned its floor since it last left has acknowledged
+                // nothing.
+                Ok(_)
+                    if self.inventory.has_left(id) != Left::Noted(String::new())
+                        && !self.is_removed_from(name).await =>
+                {
+                    return false;
+                }
+                Ok(_) => {
+                    self.inventory.record_left(cluster, id, name, "").await;
+                    return true;
+                }
+                Err(error) => {
+                    cluster.set_problem(name, Some(error.to_string()));
+                    cluster.pause().await;
+                }
+            }
+        }
+    }
+
+    /// Shuts down the local replica of a group, and keeps its data.
+    pub(super) async fn stop(&self, name: &GroupName, id: u64) {
+        let cluster = &self.cluster;
+        // If the name was reused, the running group is a different one.
+        let open = cluster.local.operations(name).ok();
+        let Some(group) = open.filter(|group| group.id().get() == id) else {
+            return;
+        };
+        let mut ended = cluster.local.stop_group(name).await;
+        while matches!(ended, Err(OperationError::Timeout { .. })) {
+            // The group may still write, which must not happen after the deletion.
+            let busy = cluster.factory_error(name, "its state machine is still applying entries");
+            cluster.set_problem(name, Some(busy));
+            ended = group.shutdown().await;
+        }
+        if let Err(error) = ended
+            && !matches!(error, OperationError::UnknownGroup { .. })
+        {
+            tracing::warn!(
+                target: "quicraft::cluster",
+                node = cluster.me(), group = %name, %error, "a group failed while shutting down"
+            );
+        }
+    }
+
+    /// Asks the application to delete a group's data, and retries until the deletion succeeds.
+    async fn destroy(&self, name: &GroupName, id: u64) {
+        let cluster = &self.cluster;
+        loop {
+            let destroyed = self.factory.destroy(name.clone(), GroupId::new(id));
+            let why = match timeout(cluster.config().change_timeout, destroyed).await {
+                Ok(Ok(())) => break,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "deleting its data timed out".to_owned(),
+            };
+            cluster.set_problem(name, Some(cluster.factory_error(name, why)));
+            cluster.pause().await;
+        }
+        // If this fails, the next incarnation deletes the group again.
+        let forgotten = self.inventory.update(|it| drop(it.stored.remove(&id)));
+        drop(forgotten.await);
+        cluster.set_problem(name, None);
+    }
+}

@@ -1,0 +1,146 @@
+//! Builds the parts of the cluster, connects them, and starts and stops their tasks.
+
+use std::sync::{Arc, Mutex};
+
+use openraft::RaftTypeConfig;
+use openraft::storage::RaftStateMachine;
+use quicraft_transport::{GroupId, Registration};
+
+use super::catch_up::{CatchUp, in_cluster};
+use super::formation::Formation;
+use super::inventory::Inventory;
+use super::join::{MetaStartup, join};
+use super::membership::Membership;
+use super::own_address::announce_address;
+use super::placement::Placement;
+use super::progress::Phase;
+use super::replicas::Replicas;
+use super::restore::finish_restore;
+use super::roster::RosterSync;
+use super::zones::announce_zone;
+use super::{Cluster, ClusterError, ClusterSpec, GroupFactory, removal, second_cluster};
+use crate::control::ControlService;
+use crate::control::wire::CONTROL;
+use crate::group::{Group, InCluster};
+use crate::leaders::steer_leaders;
+use crate::lock::lock;
+use crate::{GroupName, Meta, RaftManager};
+
+/// The parts of a started cluster. It keeps the manager alive until the manager shuts down.
+pub(crate) struct ClusterRuntime {
+    pub(crate) manager: RaftManager,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) roster: Arc<RosterSync>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) membership: Arc<Membership>,
+    inventory: Arc<Inventory>,
+    registration: Mutex<Option<Registration>>,
+}
+
+impl ClusterRuntime {
+    /// Starts participating in the cluster. Background tasks do the remaining work.
+    pub(crate) fn start(
+        manager: &RaftManager,
+        spec: ClusterSpec,
+        meta: Meta,
+        meta_name: GroupName,
+        factory: Arc<dyn GroupFactory>,
+        startup: MetaStartup,
+    ) -> Result<Arc<Self>, ClusterError> {
+        // Without a directory, nothing records which logs are incomplete after a restart.
+        if !startup.blank && manager.transport().epoch() == 0 {
+            return Err(ClusterError::NotPersisted { node: spec.me });
+        }
+        let inventory = Inventory::open(manager.transport(), startup.blank);
+        let inventory = Arc::new(inventory.map_err(ClusterError::GroupNotes)?);
+        let directory = manager.directory().clone();
+        directory.local.watcher.follow(&meta);
+        let cluster = Arc::new(Cluster::new(directory, spec, meta, meta_name));
+        let replicas = Arc::new(Replicas::new(
+            Arc::clone(&cluster),
+            Arc::clone(&inventory),
+            factory,
+            manager.clone(),
+        ));
+        let placement = Arc::new(Placement {
+            cluster: Arc::clone(&cluster),
+            inventory: Arc::clone(&inventory),
+            replicas: Arc::clone(&replicas),
+        });
+        let runtime = Arc::new(Self {
+            manager: manager.clone(),
+            cluster: Arc::clone(&cluster),
+            roster: Arc::new(RosterSync::new(Arc::clone(&cluster))),
+            replicas: Arc::clone(&replicas),
+            membership: Arc::new(Membership::new(&cluster, &replicas)),
+            inventory,
+            registration: Mutex::default(),
+        });
+        let service = Arc::new(ControlService::new(Arc::downgrade(&runtime)));
+        let registration = cluster.transport().register(CONTROL, service)?;
+        *lock(&runtime.registration) = Some(registration);
+        runtime.roster.seed();
+        cluster.spawn(Arc::clone(&placement).run());
+        cluster.spawn(removal::watch(Arc::clone(&cluster), replicas));
+        cluster.spawn(Arc::clone(&runtime).run(startup, placement));
+        Ok(runtime)
+    }
+
+    /// Joins the cluster, then spawns the tasks that need the meta group.
+    async fn run(self: Arc<Self>, startup: MetaStartup, placement: Arc<Placement>) {
+        let cluster = &self.cluster;
+        let (group, floor) = match join(cluster, startup).await {
+            Ok(joined) => joined,
+            Err(error) => {
+                tracing::error!(
+                    target: "quicraft::cluster",
+                    node = cluster.me(), %error, "cannot join the cluster"
+                );
+                cluster.set_phase(Phase::Failed(error));
+                return;
+            }
+        };
+        // A cluster is joined only once, so the cell is still empty.
+        let group = cluster.group.get_or_init(|| group);
+        cluster.set_phase(Phase::Running);
+        let (shared, membership) = (|| Arc::clone(cluster), || Arc::clone(&self.membership));
+        let former = self.roster.former.own.clone();
+        cluster.spawn(Arc::clone(&self.roster).run(Arc::clone(group), floor));
+        cluster.spawn(announce_address(shared(), membership(), former));
+        cluster.spawn(announce_zone(shared()));
+        cluster.spawn(self.membership.spreader.clone().run(Arc::clone(group)));
+        let (directory, meta) = (cluster.directory.clone(), cluster.meta.clone());
+        cluster.spawn(steer_leaders(directory, meta));
+        cluster.spawn(placement.delete_left_groups());
+        cluster.spawn(second_cluster::watch(shared()));
+        cluster.spawn(finish_restore(shared(), Arc::clone(&self.inventory)));
+        let formation = Formation {
+            cluster: shared(),
+            membership: membership(),
+        };
+        cluster.spawn(formation.run(Arc::clone(group)));
+    }
+
+    /// Returns the facts from the cluster that this node needs to open a group.
+    pub(crate) fn in_cluster(&self, name: &GroupName, id: GroupId) -> InCluster {
+        in_cluster(&self.cluster, &self.inventory, name, id)
+    }
+
+    /// Spawns the task that catches this node up in a group that has just started.
+    pub(crate) fn catch_up<C: RaftTypeConfig, SM: RaftStateMachine<C>>(&self, group: Group<C, SM>) {
+        let catch_up = CatchUp {
+            cluster: Arc::clone(&self.cluster),
+            inventory: Arc::clone(&self.inventory),
+            group,
+        };
+        self.cluster.spawn(catch_up.run());
+    }
+
+    /// Stops all tasks and unregisters the control service.
+    pub(crate) async fn shutdown(&self) {
+        self.cluster.stop.cancel();
+        drop(lock(&self.registration).take());
+        self.cluster.tasks.close();
+        self.cluster.tasks.wait().await;
+    }
+}

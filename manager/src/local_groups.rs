@@ -1,0 +1,120 @@
+//! The groups that run on this node, and the services that they share. This layer does not know
+//! whether the node is part of a cluster.
+
+use std::sync::{Arc, Mutex};
+
+use quicraft_transport::{Registration, TransportHandle};
+
+use crate::forward::GroupClient;
+use crate::group_table::GroupTable;
+use crate::lock::lock;
+use crate::timing::{PROBES, Probes, Timing};
+use crate::watch::{Event, Watcher};
+use crate::{GroupName, GroupOperations, InvalidConfig, OperationError, RaftManagerConfig};
+
+/// Looks up and stops the groups on this node, and emits their events.
+pub(crate) struct LocalGroups {
+    pub(crate) transport: TransportHandle,
+    pub(crate) config: Arc<RaftManagerConfig>,
+    pub(crate) table: GroupTable,
+    pub(crate) watcher: Watcher,
+    /// The probes of adaptive timing, which peers can reach until the manager shuts down.
+    probes: Mutex<Option<(Arc<Probes>, Registration)>>,
+}
+
+impl LocalGroups {
+    pub(crate) fn new(
+        transport: TransportHandle,
+        config: RaftManagerConfig,
+    ) -> Result<Self, InvalidConfig> {
+        let probes = (config.timing == Timing::Adaptive).then(|| {
+            let probes = Arc::new(Probes::new(transport.clone(), config.failure_timeout_min));
+            let registration = transport.register(PROBES, Arc::clone(&probes) as _);
+            let registration = registration.map_err(|_| InvalidConfig::ProbesTaken)?;
+            Ok((probes, registration))
+        });
+        Ok(Self {
+            probes: Mutex::new(probes.transpose()?),
+            watcher: Watcher::new(&transport),
+            transport,
+            config: Arc::new(config),
+            table: GroupTable::default(),
+        })
+    }
+
+    /// Returns this node's ID.
+    pub(crate) fn me(&self) -> u64 {
+        self.transport.node_id().get()
+    }
+
+    /// Returns the probes, if timing is adaptive.
+    pub(crate) fn probes(&self) -> Option<Arc<Probes>> {
+        lock(&self.probes).as_ref().map(|it| Arc::clone(&it.0))
+    }
+
+    /// Returns the peers that adaptive timing probes.
+    pub(crate) fn probed_peers(&self) -> Vec<u64> {
+        let probes = lock(&self.probes);
+        probes.as_ref().map_or_else(Vec::new, |it| it.0.peers())
+    }
+
+    /// Emits an event on behalf of another part of the manager.
+    pub(crate) fn raise(&self, event: Event) {
+        self.watcher.events().raise(event);
+    }
+
+    /// Returns the groups running on this node, sorted by name.
+    pub(crate) fn running(&self) -> Vec<Arc<dyn GroupOperations>> {
+        self.table.running()
+    }
+
+    /// Returns a local group and the client that reaches its leader.
+    pub(crate) fn hosted(
+        &self,
+        name: &GroupName,
+    ) -> Result<(Arc<dyn GroupOperations>, GroupClient), OperationError> {
+        let hosted = self.table.get(name);
+        hosted.ok_or_else(|| OperationError::UnknownGroup {
+            group: name.clone(),
+        })
+    }
+
+    /// Returns a type-erased handle to a local group.
+    pub(crate) fn operations(
+        &self,
+        name: &GroupName,
+    ) -> Result<Arc<dyn GroupOperations>, OperationError> {
+        let hosted = self.hosted(name);
+        hosted.map(|(group, _)| group)
+    }
+
+    /// Returns the names of the running groups, sorted.
+    pub(crate) fn group_names(&self) -> Vec<GroupName> {
+        self.running()
+            .iter()
+            .map(|group| group.name().clone())
+            .collect()
+    }
+
+    /// Shuts down a group, and releases its name and ID.
+    pub(crate) async fn stop_group(&self, name: &GroupName) -> Result<(), OperationError> {
+        let group = self.operations(name)?;
+        // The ID stays reserved until the Raft has shut down.
+        let result = group.shutdown().await;
+        self.remove(name);
+        result
+    }
+
+    /// Removes a group that has shut down.
+    pub(crate) fn remove(&self, name: &GroupName) {
+        self.table.remove(name);
+        let group = name.clone();
+        self.raise(Event::GroupClosed { group });
+    }
+
+    /// Stops the background tasks, and makes the probes unreachable for peers.
+    pub(crate) fn stop_services(&self) {
+        self.watcher.stop();
+        drop(lock(&self.probes).take());
+    }
+}

@@ -1,0 +1,420 @@
+//! The methods that start a cluster, and change its nodes, groups and zones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use openraft::RaftTypeConfig;
+use openraft::storage::{RaftLogReader as _, RaftLogStorage, RaftStateMachine};
+use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::openraft_010::SnapshotIo;
+use tokio::time::Instant;
+
+use super::RaftManager;
+use crate::cluster::{
+    ChangeOptions, ChangeReport, ClusterError, ClusterRuntime, ClusterSpec, FormationReport,
+    GroupFactory, Membership, MetaGroup, MetaStartup, record_zones,
+};
+use crate::lock::lock;
+use crate::meta::{
+    ClusterNode, GroupRole, GroupSelection, Meta, MetaCommand, MetaReply, NewGroup, NodeRecord,
+};
+use crate::zones::{Zone, ZoneCommand, ZonePolicy};
+use crate::{GroupName, GroupSpec};
+
+impl RaftManager {
+    /// Starts this node's participation in the cluster by bootstrapping it, joining it or rejoining
+    /// it.
+    ///
+    /// Returns as soon as the process has started. Use [`RaftManager::wait_for_cluster_formation`]
+    /// to wait for it to finish.
+    ///
+    /// It is safe to call this on every node and after every restart. Only the configured member
+    /// with the lowest ID bootstraps the cluster, and only after all others have responded that
+    /// they belong to no cluster ([`ClusterSpec::force_bootstrap`] skips that check). The other members
+    /// are added as they arrive, in the same way as with [`RaftManager::add_node`]. A single-node
+    /// cluster starts in the same way, and can grow later.
+    ///
+    /// `group` describes the meta group, and `meta` is the handle that its state machine updates.
+    /// Both must reflect what is on disk. A node that has lost its disk gets an error, and neither
+    /// bootstraps nor votes. A node whose storage survives a restart needs a
+    /// [persisted incarnation](quicraft_transport::Incarnation::persisted).
+    ///
+    /// From then on, the transport's roster follows the cluster's membership, and nodes that are
+    /// not in the cluster are withdrawn from it. A second call on the same manager has no effect,
+    /// even after a failure.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ClusterError`] for problems that can be detected immediately, such as an invalid
+    /// configuration. Later failures, such as [`ClusterError::LostIdentity`] and
+    /// [`ClusterError::OtherCluster`], are reported during formation. In that case, fix the cause
+    /// and restart the process.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the cluster may or may not have been started. It is safe to call
+    /// again.
+    pub async fn initialize_cluster<C, L, SM, S>(
+        &self,
+        spec: ClusterSpec,
+        meta: Meta,
+        group: GroupSpec<L, SM, S>,
+        factory: Arc<dyn GroupFactory>,
+    ) -> Result<(), ClusterError>
+    where
+        C: RaftTypeConfig<NodeId = u64>,
+        C::Node: ClusterNode,
+        C::D: Clone + From<MetaCommand>,
+        C::R: TryInto<MetaReply>,
+        L: RaftLogStorage<C>,
+        SM: RaftStateMachine<C, SnapshotData = S::Data>,
+        S: SnapshotIo + Clone,
+    {
+        spec.validate(self.transport().node_id().get())?;
+        let mut group = group;
+        let unreadable = |error: std::io::Error| ClusterError::MetaGroup(error.to_string());
+        let log = group.log.get_log_state().await.map_err(unreadable)?;
+        let mut reader = group.log.get_log_reader().await;
+        let vote = reader.read_vote().await.map_err(unreadable)?;
+        let last = log.last_log_id.as_ref().map(|id| id.index());
+        let blank = last.is_none() && vote.is_none() && meta.state().uid == 0;
+        if blank {
+            spec.validate_bootstrap(&group.name, group.id)?;
+        }
+        let (name, manager) = (group.name.clone(), self.clone());
+        let start = async move {
+            let started = manager.start_group::<C, L, SM, S>(group).await?;
+            Ok(Arc::new(started) as Arc<dyn MetaGroup>)
+        };
+        let startup = MetaStartup {
+            blank,
+            last_log_index: last,
+            start: start.boxed(),
+        };
+        if self.local().table.is_stopping() {
+            return Err(ClusterError::ShuttingDown);
+        }
+        let mut slot = lock(&self.shared.cluster);
+        if slot.is_none() {
+            let runtime = ClusterRuntime::start(self, spec, meta, name, factory, startup)?;
+            *slot = Some(runtime);
+        }
+        Ok(())
+    }
+
+    /// Returns the progress of cluster formation for each node and group, as seen by this node.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
+    pub fn formation(&self) -> Result<FormationReport, ClusterError> {
+        Ok(self.runtime()?.cluster.progress.report())
+    }
+
+    /// Waits until every configured member has joined and every group is ready.
+    ///
+    /// Any number of callers may wait, any number of times, and all see the same state. `timeout`
+    /// is capped at one day.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotFormed`] on timeout, listing what is missing and why. Any other
+    /// error explains why this node is not in the cluster.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Formation continues in the background.
+    pub async fn wait_for_cluster_formation(
+        &self,
+        timeout: Duration,
+    ) -> Result<FormationReport, ClusterError> {
+        let deadline = Instant::now() + timeout.min(WAIT_MAX);
+        self.runtime()?.cluster.formed(deadline).await
+    }
+
+    /// Waits until this node learns that it cannot be in the cluster, and returns the reason. The
+    /// application should then stop the node.
+    ///
+    /// The node may have been removed, have lost its disk, belong to another cluster, or have a
+    /// configuration or stored data that prevents it from starting. If the manager is shut down
+    /// first, the reason is [`ClusterError::ShuttingDown`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn excluded(&self) -> Result<ClusterError, ClusterError> {
+        Ok(self.runtime()?.cluster.excluded().await)
+    }
+
+    /// Adds a node to the cluster as a voter of `groups`.
+    ///
+    /// The node is admitted immediately. The call waits until the node is running, adds it to each
+    /// group as a learner, and promotes it once it has nearly caught up. Each group is changed by
+    /// its own leader, on whichever node that runs.
+    ///
+    /// If the node is already in the cluster, it is added to those of `groups` that it is not in
+    /// yet, and keeps its role in the others. Use [`RaftManager::promote`] to make a learner a
+    /// voter. If the node has not finished joining, the call also corrects its addresses.
+    ///
+    /// In a cluster with [zones](crate::zones), the manager afterwards demotes a voter of any group
+    /// that would otherwise not survive the loss of a zone.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ClusterError`]. Use [`ClusterError::is_retryable`] to decide whether to retry.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the change stops partway. Call again on any node to resume it.
+    pub async fn add_node(
+        &self,
+        record: NodeRecord,
+        groups: GroupSelection,
+        options: &ChangeOptions,
+    ) -> Result<ChangeReport, ClusterError> {
+        self.join(record, groups, GroupRole::Voter, options).await
+    }
+
+    /// Adds a node to the cluster as a learner of `groups`. A learner receives a group's log but
+    /// does not vote.
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::add_node`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`RaftManager::add_node`].
+    pub async fn add_learner(
+        &self,
+        record: NodeRecord,
+        groups: GroupSelection,
+        options: &ChangeOptions,
+    ) -> Result<ChangeReport, ClusterError> {
+        self.join(record, groups, GroupRole::Learner, options).await
+    }
+
+    async fn join(
+        &self,
+        record: NodeRecord,
+        groups: GroupSelection,
+        role: GroupRole,
+        options: &ChangeOptions,
+    ) -> Result<ChangeReport, ClusterError> {
+        record.validate()?;
+        self.membership()?.add(record, groups, role, options).await
+    }
+
+    /// Makes a node a voter of `groups`.
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::add_node`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`RaftManager::add_node`].
+    pub async fn promote(
+        &self,
+        node: u64,
+        groups: GroupSelection,
+        options: &ChangeOptions,
+    ) -> Result<ChangeReport, ClusterError> {
+        self.place(node, groups, Some(GroupRole::Voter), options)
+            .await
+    }
+
+    /// Sets the role of a cluster node in `groups`, or removes it from them if `role` is `None`.
+    ///
+    /// A node can leave `meta` only through [`RaftManager::remove_node`], so
+    /// [`GroupSelection::All`] with no role is refused.
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::add_node`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`RaftManager::add_node`].
+    pub async fn place(
+        &self,
+        node: u64,
+        groups: GroupSelection,
+        role: Option<GroupRole>,
+        options: &ChangeOptions,
+    ) -> Result<ChangeReport, ClusterError> {
+        self.membership()?.place(node, groups, role, options).await
+    }
+
+    /// Permanently removes a node from all groups and from the cluster. The node's ID can never be
+    /// used again.
+    ///
+    /// The node does not have to be running. It first gives up leading any group, and then stops
+    /// being a voter. Once the node has left all groups, every peer closes its link to the node and
+    /// reports the removal as the reason.
+    ///
+    /// If the node is a voter of the meta group, where [not all nodes
+    /// vote](crate::META_VOTERS_MAX), another responsive node is first promoted to replace it. In a
+    /// cluster with [zones](crate::zones), every group in which the node votes first gains a
+    /// substitute, if a suitable node is available.
+    ///
+    /// A group refuses to remove a voter that it needs for a quorum while other voters are
+    /// unresponsive. The error names the unresponsive voters: restart them, or remove them first.
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::add_node`]. [`MetaRefusal::LastVoter`](crate::MetaRefusal::LastVoter)
+    /// names a group whose only voter is the node being removed.
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`RaftManager::add_node`].
+    pub async fn remove_node(
+        &self,
+        node: u64,
+        options: &ChangeOptions,
+    ) -> Result<ChangeReport, ClusterError> {
+        self.membership()?.remove(node, options).await
+    }
+
+    /// Replaces a lost node with a new one. Use this to recover from
+    /// [`ClusterError::LostIdentity`].
+    ///
+    /// The new node gets the groups and roles of the old one, which is then removed as by
+    /// [`RaftManager::remove_node`]. Returns the reports for the new node and the old node, in that
+    /// order.
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::add_node`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`RaftManager::add_node`].
+    pub async fn replace_node(
+        &self,
+        old: u64,
+        new: NodeRecord,
+        options: &ChangeOptions,
+    ) -> Result<(ChangeReport, ChangeReport), ClusterError> {
+        self.membership()?.replace(old, new, options).await
+    }
+
+    /// Changes a node's addresses in the roster of every node and in the memberships of its groups.
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::add_node`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`RaftManager::add_node`].
+    pub async fn change_address(
+        &self,
+        node: u64,
+        addresses: Vec<String>,
+        options: &ChangeOptions,
+    ) -> Result<ChangeReport, ClusterError> {
+        self.membership()?
+            .change_address(node, addresses, options)
+            .await
+    }
+
+    /// Creates a group and waits until it is bootstrapped. Each member node opens its replica
+    /// through its group factory.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ClusterError`]. After [`ClusterError::NotFormed`], which means that the deadline
+    /// passed, the bootstrap continues in the background.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the group may or may not be created. It is safe to call again.
+    pub async fn create_group(
+        &self,
+        group: NewGroup,
+        deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        self.membership()?.create_group(group, deadline).await
+    }
+
+    /// Permanently deletes a group from the whole cluster. Its group ID is never reused.
+    ///
+    /// Every node shuts down its replica and has its factory destroy the data. The call returns
+    /// once the deletion is recorded, before the nodes have done that. It deletes the group that
+    /// has this name when the call starts, never one that is created later.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ClusterError`] if the deletion was refused or could not be confirmed.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the group may or may not be deleted. It is safe to call again,
+    /// unless the name may have been reused for a new group in the meantime.
+    pub async fn delete_group(
+        &self,
+        group: &GroupName,
+        deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        self.membership()?.delete_group(group, deadline).await
+    }
+
+    /// Sets the zone of `node`, or clears it if `zone` is `None`.
+    ///
+    /// The call returns once the zone is recorded. The manager then moves voters and leaders in the
+    /// background if the new zone requires it. See the [`zones`](crate::zones) module.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::UpgradeNeeded`] if the cluster does not use zones yet and some node
+    /// may be too old for them, and [`ClusterError::Refused`] if `node` is not in the cluster. Use
+    /// [`ClusterError::is_retryable`] to decide whether to retry after any other error.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the zone may or may not be set. It is safe to call again.
+    pub async fn set_zone(
+        &self,
+        node: u64,
+        zone: Option<Zone>,
+        deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        let command = ZoneCommand::Label { node, zone };
+        record_zones(&self.runtime()?.cluster, command, deadline).await
+    }
+
+    /// Sets the zone policy of `groups`. With [`GroupSelection::All`], the policy also applies to
+    /// the `meta` group and to groups that are created later.
+    ///
+    /// The call returns once the policy is recorded. Leaders move to their preferred zones about
+    /// ten seconds later, or immediately if you call [`RaftManager::balance`].
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::set_zone`]. [`ClusterError::Refused`] means that a group does not exist,
+    /// or that the policy has more than [`LEADER_ZONES_MAX`](crate::zones::LEADER_ZONES_MAX) zones.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the policy may or may not be set. It is safe to call again.
+    pub async fn set_zone_policy(
+        &self,
+        groups: GroupSelection,
+        policy: ZonePolicy,
+        deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        let command = ZoneCommand::Policy { groups, policy };
+        record_zones(&self.runtime()?.cluster, command, deadline).await
+    }
+
+    fn membership(&self) -> Result<Arc<Membership>, ClusterError> {
+        Ok(Arc::clone(&self.runtime()?.membership))
+    }
+}

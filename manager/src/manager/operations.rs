@@ -1,0 +1,239 @@
+//! The methods that operate a running cluster: leadership, status, health and backups.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::io::AsyncWrite;
+use tokio::time::Instant;
+
+use super::RaftManager;
+use crate::backup::{BackupError, BackupProgress, BackupSummary, write_backup};
+use crate::cluster::{ClusterError, NodeActed, broadcast};
+use crate::health::{self, DiskWatch, Health, LowDiskSpace};
+use crate::leaders::{self, LeaderMove, Leaders};
+use crate::{
+    ClusterStatus, GroupAction, GroupName, GroupResult, GroupSelection, OperationError, Transferred,
+};
+
+impl RaftManager {
+    /// Transfers a group's leadership to the voter `to`, and waits until it is the leader. The
+    /// current leader may be on any node. Transferring to the current leader succeeds without
+    /// effect.
+    ///
+    /// # Errors
+    ///
+    /// - [`OperationError::UnknownGroup`] if there is no such group.
+    /// - [`OperationError::InvalidNode`] if `to` is 0.
+    /// - [`OperationError::Refused`] if `to` cannot become the leader now, or another node became
+    ///   the leader instead.
+    /// - [`OperationError::NoLeader`] if no leader responded in time. Leadership may still have
+    ///   moved.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, leadership may or may not be transferred.
+    pub async fn transfer(
+        &self,
+        group: &GroupName,
+        to: u64,
+        deadline: Instant,
+    ) -> Result<Transferred, OperationError> {
+        self.leaders().transfer(group, to, deadline).await
+    }
+
+    /// Transfers a group's leadership to the voter with the least replication lag. The current
+    /// leader may be on any node.
+    ///
+    /// # Errors
+    ///
+    /// See [`RaftManager::transfer`]. Also returns [`OperationError::Refused`] if no other voter is
+    /// able to lead.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, leadership may or may not be transferred.
+    pub async fn step_down(
+        &self,
+        group: &GroupName,
+        deadline: Instant,
+    ) -> Result<Transferred, OperationError> {
+        self.leaders().step_down(group, deadline).await
+    }
+
+    /// Transfers leaderships until every node leads its share of all known groups. Returns a result
+    /// for each group, sorted by name.
+    ///
+    /// A group goes to a voter that reaches as many nodes as possible and, among those, to a voter
+    /// in its most [preferred zone](crate::zones::ZonePolicy::leader_zones). The result is as even
+    /// as these rules and the groups' voter sets allow, with as few transfers as possible.
+    ///
+    /// Groups are transferred one at a time, each after the previous one has a leader again. A
+    /// group whose leader changes in the meantime is skipped. Unresponsive or lagging nodes receive
+    /// no groups, so call this again after they recover.
+    ///
+    /// # Errors
+    ///
+    /// Each group has its own result, and a failure does not normally affect the others. However,
+    /// if a group is left without a leader for
+    /// [`RaftManagerConfig::transfer_timeout`](crate::RaftManagerConfig::transfer_timeout), the
+    /// balance stops and reports the remaining groups as [`LeaderMove::Kept`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the transfer in progress may or may not complete, and no more are
+    /// started.
+    pub async fn balance(&self, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
+        self.leaders().balance(deadline).await
+    }
+
+    /// Transfers the leadership of every group that `node` leads to other voters. Returns a result
+    /// for every known group, sorted by name. Groups that other nodes lead are not changed.
+    ///
+    /// The groups are spread evenly over the other nodes, within their preferred zones where
+    /// possible, and are transferred
+    /// [`RaftManagerConfig::drain_parallelism`](crate::RaftManagerConfig::drain_parallelism) at a
+    /// time. A group with no eligible successor, or whose transfer did not complete, is retried
+    /// until the deadline. When this node drains itself, it does not retry groups in which it
+    /// cannot reach a majority of the voters, because they cannot elect a leader.
+    ///
+    /// Any node can drain any other. A drained node may be elected again, and groups that prefer
+    /// its [zone](crate::zones) return to it after ten seconds, so stop it soon afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Each group has its own result, which is [`OperationError::Refused`] if no voter could take
+    /// over.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, transfers in progress may or may not complete, and no more are
+    /// started.
+    pub async fn drain(&self, node: u64, deadline: Instant) -> Vec<GroupResult<LeaderMove>> {
+        leaders::drain(self.leaders(), node, deadline).await
+    }
+
+    /// Returns the status of the whole cluster, by requesting a report from every node
+    /// concurrently.
+    ///
+    /// A node that does not respond before `deadline` is listed with the reason. Nothing is cached,
+    /// so a dead node is never shown with stale data.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn status(&self, deadline: Instant) -> Result<ClusterStatus, ClusterError> {
+        let runtime = self.runtime()?;
+        let mut status = broadcast::status(&runtime.cluster, || self.report(), deadline).await;
+        status.lowest_release = self.lowest_release();
+        Ok(status)
+    }
+
+    /// Runs `action` (a snapshot, purge, election or step-down) in the selected groups on `nodes`,
+    /// or on every node if `nodes` is `None`.
+    ///
+    /// Each node reports the outcome after the action has finished. A node that does not respond is
+    /// listed with the reason, and a node that is not in the cluster is omitted.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClusterError::NotStarted`] if the cluster was not started on this node.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, nodes that have received the request continue with the action.
+    pub async fn act_everywhere(
+        &self,
+        nodes: Option<BTreeSet<u64>>,
+        groups: GroupSelection,
+        action: GroupAction,
+        deadline: Instant,
+    ) -> Result<Vec<NodeActed>, ClusterError> {
+        let runtime = self.runtime()?;
+        Ok(broadcast::act(&runtime.cluster, nodes, groups, action, deadline).await)
+    }
+
+    /// Returns the current health of this node. This does not block or contact a peer.
+    pub fn health(&self) -> Health {
+        self.monitor().assess()
+    }
+
+    /// Asks `node`, which may be this node, for the reasons in its health report that need an
+    /// operator's attention. Returns `None` if the node does not respond by `deadline`, or runs
+    /// release `b5741c3` or older.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn health_of(&self, node: u64, deadline: Instant) -> Option<Vec<String>> {
+        self.monitor().concerns_of(node, deadline).await
+    }
+
+    /// Includes `disk` in the health report until the manager shuts down. Call this once for each
+    /// disk that holds logs or state machines.
+    ///
+    /// While the disk has less free space than
+    /// [`disk_reserve_bytes`](crate::RaftManagerConfig::disk_reserve_bytes),
+    /// [`check_space`](Self::check_space) fails on every node. While an operation on the disk
+    /// exceeds [`disk_deadline`](crate::RaftManagerConfig::disk_deadline), this node is not ready
+    /// and transfers its leaderships to other nodes.
+    pub fn watch_disk(&self, disk: &DiskWatch) {
+        health::watch_disk(self.monitor(), disk);
+    }
+
+    /// Checks that every member of `group` has room for more data. Call this before you propose a
+    /// command that adds data, but not before one that deletes data.
+    ///
+    /// The check costs one atomic load while no node is low on space. A node learns of a change on
+    /// another node within about two seconds. Members that do not respond are ignored.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`LowDiskSpace`] if a member has less free space than its reserve.
+    pub fn check_space(&self, group: &GroupName) -> Result<(), LowDiskSpace> {
+        self.monitor().check_space(group)
+    }
+
+    /// Returns whether any node is known to be low on disk space. If none is,
+    /// [`check_space`](Self::check_space) succeeds for every group.
+    pub fn is_any_disk_low(&self) -> bool {
+        !self.monitor().low_on_space().is_empty()
+    }
+
+    /// Writes a backup of the whole cluster to `output`, while the cluster keeps serving requests.
+    /// Any node can take a backup. The [`backup`](crate::backup) module describes the guarantees.
+    ///
+    /// Each group builds a snapshot, unless its current snapshot is up to date. The snapshots are
+    /// streamed, so the backup itself needs only a few MiB of memory. `progress` is called at the
+    /// start of each group, and after each MiB.
+    ///
+    /// `step_timeout` limits the time to build one snapshot, and each wait for `output`. It is
+    /// capped at one day. `output` is flushed at the end, but a file still has to be synced.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BackupError::Cluster`] or [`BackupError::Group`] if a group has no leader for 15
+    /// seconds or its snapshot cannot be read, and [`BackupError::Write`] if `output` fails. The
+    /// output of a failed backup does not pass [verification](crate::backup::verify).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the output is incomplete and does not pass verification.
+    pub async fn backup(
+        &self,
+        output: impl AsyncWrite + Send + Unpin,
+        step_timeout: Duration,
+        progress: impl FnMut(BackupProgress<'_>) + Send,
+    ) -> Result<BackupSummary, BackupError> {
+        let runtime = self.runtime();
+        let runtime = runtime.map_err(|error| BackupError::Cluster(Box::new(error)))?;
+        write_backup(&runtime.cluster, output, step_timeout, progress).await
+    }
+
+    fn leaders(&self) -> Leaders<'_> {
+        Leaders::new(self.directory())
+    }
+}
