@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::Cluster;
 use super::change::{Change, ChangeOptions, ChangeReport, ChangeStep, Spreader};
@@ -86,13 +86,31 @@ impl Membership {
         options: &ChangeOptions,
     ) -> Result<ChangeReport, ClusterError> {
         let mut change = self.change(node, options);
-        self.spreader.add_substitutes(&change).await?;
-        change.fill_meta_voters().await?;
-        let leave = MetaCommand::Leave { node };
-        change.demote(&GroupSelection::All, &leave).await?;
-        change.record(ChangeStep::NoteLeaving, leave).await?;
-        change.remove_from_groups().await?;
+        let removed = async {
+            self.spreader.add_substitutes(&change).await?;
+            change.fill_meta_voters().await?;
+            let leave = MetaCommand::Leave { node };
+            change.demote(&GroupSelection::All, &leave).await?;
+            change.record(ChangeStep::NoteLeaving, leave).await?;
+            change.remove_from_groups().await
+        };
+        match removed.await {
+            Ok(()) => {}
+            Err(error @ ClusterError::Refused(_)) => return Err(error),
+            // Peers disconnect a node as soon as it is removed, so a node that removes itself may
+            // get an error although it has succeeded.
+            Err(_) if node == self.cluster.me() && self.learns_of_removal(options).await => {}
+            Err(error) => return Err(error),
+        }
         Ok(change.into_report())
+    }
+
+    /// Waits briefly for a peer to report that this node was removed, and returns whether one did.
+    async fn learns_of_removal(&self, options: &ChangeOptions) -> bool {
+        let deadline = options.deadline.min(self.cluster.ask_deadline());
+        let reason = timeout_at(deadline, self.cluster.excluded()).await;
+        let removed = NodeStanding::Removed;
+        matches!(reason, Ok(ClusterError::Gone { standing, .. }) if standing == removed)
     }
 
     /// Gives the node `new` the roles of the node `old`, and then removes `old`.

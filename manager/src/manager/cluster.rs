@@ -256,7 +256,7 @@ impl RaftManager {
     ///
     /// The node does not have to be running. It first gives up leading any group, and then stops
     /// being a voter. Once the node has left all groups, every peer closes its link to the node and
-    /// reports the removal as the reason.
+    /// reports the removal as the reason. A node may remove itself.
     ///
     /// If the node is a voter of the meta group, where [not all nodes
     /// vote](crate::META_VOTERS_MAX), another responsive node is first promoted to replace it. In a

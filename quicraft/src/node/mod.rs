@@ -16,12 +16,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quicraft_manager::health::Health;
 use quicraft_manager::zones::{Zone, ZonePolicy};
 use quicraft_manager::{
-    ChangeOptions, ClusterError, ClusterStatus, GroupSelection, MetaState, NewGroup, NodeRecord,
-    NodeStanding, RaftManager,
+    ChangeOptions, ClusterStatus, GroupSelection, MetaState, NewGroup, NodeRecord, NodeStanding,
+    RaftManager,
 };
 use quicraft_storage::StorageError;
 use quicraft_transport::{Transport, TransportHandle};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 pub use self::builder::NodeBuilder;
 use self::lifecycle::{Lifecycle, Parts, fatal_error};
@@ -208,29 +208,7 @@ impl Node {
     /// Returns an error if the cluster would lose its majority, or if the change does not finish.
     /// See [changing the cluster](Node#changing-the-cluster).
     pub async fn remove_node(&self, id: u64) -> Result<(), Error> {
-        let removed = self.manager().remove_node(id, &options()).await;
-        self.confirm_removal(id, removed.map(drop)).await
-    }
-
-    /// Returns the outcome of removing the node `id`. Peers disconnect a node as soon as it is
-    /// removed, so a node that removes itself may get an error although it has succeeded.
-    async fn confirm_removal(
-        &self,
-        id: u64,
-        result: Result<(), ClusterError>,
-    ) -> Result<(), Error> {
-        if result.is_err() && id == self.id() {
-            let reason = timeout(self.manager().config().ask_timeout, self.failed()).await;
-            let reason = reason.as_ref().ok().and_then(Error::downcast_ref);
-            if let Some(ClusterError::Gone {
-                standing: NodeStanding::Removed,
-                ..
-            }) = reason
-            {
-                return Ok(());
-            }
-        }
-        Ok(result?)
+        Ok(self.manager().remove_node(id, &options()).await.map(drop)?)
     }
 
     /// Adds the node `new` and then removes the node `old`. Use this when a node has lost its disk.
@@ -247,7 +225,7 @@ impl Node {
     ) -> Result<(), Error> {
         let (record, options) = (NodeRecord::new(new, [address.to_string()]), options());
         let replaced = self.manager().replace_node(old, record, &options);
-        self.confirm_removal(old, replaced.await.map(drop)).await
+        Ok(replaced.await.map(drop)?)
     }
 
     /// Changes the [zone](NodeBuilder::zone) of a node.
