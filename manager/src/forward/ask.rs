@@ -215,7 +215,7 @@ impl GroupClient {
             let reply = peer.call(CallLane::Call, request, question.deadline);
             reply.await.map_err(not_answered)?
         } else {
-            let reply = Arc::clone(&self.guide).answer(method, body, question.deadline);
+            let reply = Arc::clone(&self.guide).serve(method, body, question.deadline);
             reply
                 .await
                 .map_err(|refusal| refused(refusal.code, refusal.text))?

@@ -30,7 +30,7 @@ pub(crate) trait Guide: Send + Sync {
         false
     }
     /// Serves an encoded request on this node, in the same way as a request from a peer.
-    fn answer(
+    fn serve(
         self: Arc<Self>,
         method: u16,
         body: Bytes,
@@ -93,14 +93,14 @@ impl Guide for Members {
         (self.removed)()
     }
 
-    fn answer(
+    fn serve(
         self: Arc<Self>,
         method: u16,
         body: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         match (self.hosted)() {
-            Some(group) => group.guide.answer(method, body, deadline),
+            Some(group) => group.guide.serve(method, body, deadline),
             // The group may be opened on this node before the next attempt.
             None => {
                 let text = "it does not host the group";

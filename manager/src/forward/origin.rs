@@ -176,6 +176,12 @@ impl Origin {
         }
     }
 
+    /// Returns the error for an operation that did not finish within `limit`.
+    pub(crate) fn timed_out(&self, limit: Duration) -> OperationError {
+        let group = self.name.clone();
+        OperationError::Timeout { group, limit }
+    }
+
     /// Returns the error for a group that has failed on this node.
     pub(crate) fn failed(&self, reason: impl ToString) -> OperationError {
         OperationError::Failed {

@@ -1,6 +1,14 @@
 //! Actions that an operator can run on one member of a group, and their outcomes.
 
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::storage::RaftStateMachine;
+use openraft::{LogIdOptionExt as _, RaftTypeConfig, ServerState};
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
+
+use super::LocalRaft;
+use super::transfer::Transfer;
+use crate::forward::{GroupRefusal, MemberError};
 
 /// An action that runs on the node that receives it, rather than on the group's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -49,4 +57,98 @@ pub enum ActionOutcome {
         /// The reason why the action had no effect.
         reason: String,
     },
+}
+
+/// Runs `action` on this node and waits for its outcome.
+pub(super) async fn run<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &LocalRaft<C, SM>,
+    action: GroupAction,
+    deadline: Instant,
+) -> Result<ActionOutcome, MemberError> {
+    match action {
+        GroupAction::Snapshot => build_snapshot(raft).await,
+        GroupAction::Purge { upto } => purge(raft, upto).await,
+        GroupAction::Elect => elect(raft).await,
+        GroupAction::StepDown => step_down(raft, deadline).await,
+    }
+}
+
+async fn build_snapshot<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &LocalRaft<C, SM>,
+) -> Result<ActionOutcome, MemberError> {
+    let Some(applied) = raft.metrics().borrow_watched().last_applied.index() else {
+        return nothing("nothing was applied yet");
+    };
+    loop {
+        let before = raft.metrics().borrow_watched().snapshot.index();
+        if let Some(index) = before.filter(|&index| index >= applied) {
+            return Ok(ActionOutcome::Snapshot { index });
+        }
+        raft.trigger().snapshot().await?;
+        // A snapshot that was already being built may end before the requested entry.
+        raft.wait_until(|now| now.snapshot.index() > before).await?;
+    }
+}
+
+async fn purge<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &LocalRaft<C, SM>,
+    upto: u64,
+) -> Result<ActionOutcome, MemberError> {
+    let Some(snapshot) = raft.metrics().borrow_watched().snapshot.index() else {
+        return nothing("there is no snapshot, so no entries can be purged");
+    };
+    let upto = upto.min(snapshot);
+    raft.trigger().purge_log(upto).await?;
+    let purged = raft.wait_until(|now| now.purged.index() >= Some(upto));
+    let upto = purged.await?.purged.index().unwrap_or(upto);
+    Ok(ActionOutcome::Purged { upto })
+}
+
+async fn elect<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &LocalRaft<C, SM>,
+) -> Result<ActionOutcome, MemberError> {
+    if !raft.restrictions.campaigns() {
+        return nothing("it has rejoined the group and has not caught up with the log yet");
+    }
+    // Allow as much time as an election may take.
+    let limit = Instant::now() + raft.silence();
+    raft.trigger().elect(true).await?;
+    let leads = raft.wait_until(|now| now.state == ServerState::Leader);
+    if let Ok(leads) = timeout_at(limit, leads).await {
+        let term = leads?.current_term.to_string();
+        return Ok(ActionOutcome::Leads { term });
+    }
+    match raft.named_leader() {
+        None => nothing("it was not elected, and knows no leader"),
+        Some(leader) => nothing(format!("it was not elected: node {leader} leads")),
+    }
+}
+
+async fn step_down<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &LocalRaft<C, SM>,
+    deadline: Instant,
+) -> Result<ActionOutcome, MemberError> {
+    let transfer = Transfer::new(raft, deadline);
+    let to = match transfer.wait_for_target(|view| view.successor()).await {
+        Ok(to) => to,
+        Err(MemberError::NotLeader(None)) => return nothing("it does not lead"),
+        Err(MemberError::NotLeader(Some(leader))) => {
+            return nothing(format!("it does not lead: node {leader} does"));
+        }
+        Err(refusal) => return nothing(format!("no other voter can become leader: {refusal}")),
+    };
+    match transfer.execute(to).await {
+        Ok(_) => Ok(ActionOutcome::SteppedDown { leader: to }),
+        // A different node than the intended one won, but this node has still stepped down.
+        Err(GroupRefusal::NotTransferred {
+            leader: Some(leader),
+            ..
+        }) if leader != raft.origin.me() => Ok(ActionOutcome::SteppedDown { leader }),
+        Err(refusal) => Err(refusal.into()),
+    }
+}
+
+fn nothing(reason: impl Into<String>) -> Result<ActionOutcome, MemberError> {
+    let reason = reason.into();
+    Ok(ActionOutcome::Nothing { reason })
 }

@@ -1,26 +1,48 @@
 //! Performs one step of a membership change on the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::metrics::RaftMetrics;
 use openraft::raft::Precondition;
 use openraft::storage::RaftStateMachine;
 use openraft::{ChangeMembers, RaftTypeConfig, ReadPolicy};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::LocalRaft;
+use super::errors;
+use super::leader::LeaderState;
+use super::local_raft::{LocalRaft, matched};
 use super::plan::{Aim, next_step};
+use super::reads::Reader;
+use super::transfer::Transfer;
 use crate::forward::{Changed, GroupGoal, GroupRefusal, GroupStep, MemberError};
 use crate::meta::ClusterNode;
 
-impl<C, SM> LocalRaft<C, SM>
+/// How long one step of a membership change waits for a learner to reach the end of the leader's
+/// log. A healthy learner needs one round trip and one disk write. It needs a few of each if it is
+/// `promote_lag_max` entries behind.
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+
+/// Changes the group's membership while this node is the leader.
+pub(super) struct MembershipChanger<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
+    pub(super) raft: Arc<LocalRaft<C, SM>>,
+    /// Whether a change keeps the `Node` value that the group already stores for a member.
+    pub(super) keep_nodes: bool,
+}
+
+impl<C, SM> MembershipChanger<C, SM>
 where
     C: RaftTypeConfig,
     C::Node: ClusterNode,
     SM: RaftStateMachine<C>,
 {
-    /// Takes the next step towards `goal`, if this node is the leader.
+    /// Takes the next step towards `goal`, if this node is the leader. If there is nothing to
+    /// change, `reader` confirms the leadership.
     pub(super) async fn change(
         &self,
+        reader: &Reader<C, SM>,
         goal: GroupGoal,
         deadline: Instant,
     ) -> Result<Changed, MemberError> {
@@ -29,16 +51,21 @@ where
             return Err(GroupRefusal::InvalidNode { reason }.into());
         }
         let late = || MemberError::Unknown("the step was not done before the deadline".to_owned());
-        let changed = timeout_at(deadline, self.step(goal, deadline)).await;
+        let changed = timeout_at(deadline, self.step(reader, goal, deadline)).await;
         changed.unwrap_or_else(|_| Err(late()))
     }
 
-    async fn step(&self, goal: GroupGoal, deadline: Instant) -> Result<Changed, MemberError> {
-        let metrics = self.leading()?;
-        let Some(id) = self.id_of(goal.node.node) else {
-            let reason = format!("`NodeIds` has no Raft ID for node {}", goal.node.node);
-            return Err(GroupRefusal::InvalidNode { reason }.into());
-        };
+    async fn step(
+        &self,
+        reader: &Reader<C, SM>,
+        goal: GroupGoal,
+        deadline: Instant,
+    ) -> Result<Changed, MemberError> {
+        let raft = &*self.raft;
+        let state = LeaderState::of(raft)?;
+        let metrics = &state.metrics;
+        let id = raft.id_of(goal.node.node);
+        let id = id.map_err(|reason| GroupRefusal::InvalidNode { reason })?;
         let known = metrics.membership_config.get_node(&id);
         let node = known
             .filter(|_| self.keep_nodes)
@@ -48,45 +75,80 @@ where
             role: goal.role,
             same: known == Some(&node),
         };
-        let seen = self.view(&metrics);
-        let step = match next_step(&seen, aim)? {
-            GroupStep::Promote => self.confirm_promotion(&id, &metrics, deadline).await,
+        let view = state.view();
+        let step = match next_step(&view, aim)? {
+            GroupStep::Promote => self.confirm_promotion(&id, metrics, deadline).await,
             step => step,
         };
-        let votes = seen.votes(aim.node);
-        let (mut leader, mut changed) = (seen.me, None);
+        let votes = view.votes(aim.node);
+        let (mut leader, mut changed) = (view.me, None);
         let change = change_of(step, id, votes, node).filter(|_| !goal.dry);
         if let Some((members, retain)) = change {
-            self.check_quorum()?;
+            raft.timers.check_quorum()?;
             // Apply the change only if the membership is still the one that it was planned on.
             let seen = Precondition::LastMembershipLogId {
                 last_membership_log_id: metrics.membership_config.log_id().clone(),
             };
-            let members = self.standard.edit(members);
-            let written = self.change_membership_if(members, retain, [seen]).await;
-            changed = written.map_err(|error| self.not_written(error))?.membership;
+            let members = raft.standard.edit(members);
+            let written = raft.change_membership_if(members, retain, [seen]).await;
+            changed = written.map_err(|it| errors::of_write(raft, it))?.membership;
         } else if let GroupStep::MoveLeader { to } = step
             && !goal.dry
         {
             // Transfer leadership so that this node can lose its vote. If the transfer fails, the
             // leader at that time decides the next step.
-            let moved = self.hand_over(to, deadline).await;
+            let moved = Transfer::new(raft, deadline).execute(to).await;
             moved.map_err(|refusal| MemberError::NotNow(refusal.to_string()))?;
             leader = to;
         } else {
             // There is nothing to change. Confirm that this node is still the leader, because a
             // partitioned leader may see an outdated membership.
-            self.read_point(ReadPolicy::ReadIndex).await?;
+            reader.read_point(ReadPolicy::ReadIndex).await?;
         }
         let now = changed.as_ref();
-        let (voters, learners) =
-            self.split(now.unwrap_or_else(|| metrics.membership_config.membership()));
+        let now = now.unwrap_or_else(|| metrics.membership_config.membership());
+        let (voters, learners) = raft.voters_and_learners(now);
         Ok(Changed {
             step,
             leader,
             voters,
             learners,
         })
+    }
+
+    /// Waits until `learner` has caught up with the leader's log as of `planned`, the metrics from
+    /// which the promotion was planned. Returns [`GroupStep::Promote`] if the learner does so in
+    /// time, and otherwise [`GroupStep::AwaitLag`].
+    ///
+    /// A small lag is not enough. A learner that is stuck on an entry still responds to heartbeats,
+    /// and in a quiet group it never falls far behind. As a voter, it could stall the group.
+    async fn confirm_promotion(
+        &self,
+        learner: &C::NodeId,
+        planned: &RaftMetrics<C>,
+        deadline: Instant,
+    ) -> GroupStep {
+        // `None` means that this node no longer replicates to the learner.
+        let missing = |metrics: &RaftMetrics<C>| {
+            let matched = matched(metrics, learner)?;
+            Some(planned.last_log_index?.saturating_sub(matched))
+        };
+        let (mut metrics, mut entries) = (self.raft.metrics(), None);
+        let catching_up = async {
+            loop {
+                entries = missing(&metrics.borrow_watched());
+                if matches!(entries, None | Some(0)) || metrics.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
+        // Leave half of the caller's time for the rest of the step.
+        let left = deadline.saturating_duration_since(Instant::now());
+        drop(timeout(CATCH_UP_MAX.min(left / 2), catching_up).await);
+        match entries {
+            Some(0) => GroupStep::Promote,
+            entries => GroupStep::AwaitLag { entries },
+        }
     }
 }
 

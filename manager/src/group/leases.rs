@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use openraft::RaftTypeConfig;
-use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use quicraft_transport::link::{CallLane, Request};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
@@ -17,7 +17,7 @@ use quicraft_transport::{NodeId, Peer};
 use tokio::time::Instant;
 
 use super::LocalRaft;
-use crate::forward::method;
+use crate::forward::{Origin, method};
 use crate::lock::lock;
 
 /// The first protocol version with [`method::LEASE`].
@@ -36,55 +36,59 @@ struct Asked {
     lease: Option<u64>,
 }
 
-impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Returns the duration of the lease that this node grants to a leader, in milliseconds.
-    pub(super) fn lease_millis(&self) -> u64 {
-        match self.is_adaptive() {
-            true => 0,
-            false => self.config().election_timeout_max,
-        }
+/// Returns the duration of the lease that this node grants to a leader, in milliseconds.
+pub(super) fn granted_millis<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &LocalRaft<C, SM>,
+) -> u64 {
+    match raft.timers.is_adaptive() {
+        true => 0,
+        false => raft.config().election_timeout_max,
     }
+}
 
+impl Leases {
     /// Returns whether this leader may rely on its lease for a read. Every voter that recently
     /// acknowledged the leader must grant a lease at least as long as the leader's own.
     ///
     /// If a voter's lease duration is unknown, this asks the voter in the background and returns
     /// `false`.
-    pub(super) fn is_lease_granted(&self) -> bool {
-        if self.is_adaptive() {
+    pub(super) fn is_granted<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+        &self,
+        raft: &LocalRaft<C, SM>,
+    ) -> bool {
+        if raft.timers.is_adaptive() {
             return false;
         }
         let recent: Vec<_> = {
-            let metrics = self.now.borrow_watched();
-            let acks = metrics.heartbeat.as_ref();
-            let acked = |id: &C::NodeId| {
-                let at = acks.and_then(|all| all.get(id)?.as_ref());
-                *id != metrics.id && at.is_some_and(|at| at.elapsed() <= self.silence())
-            };
+            let metrics = raft.now.borrow_watched();
+            let acked = |id: &C::NodeId| *id != metrics.id && raft.is_responsive(&metrics, id);
             let voters = metrics.membership_config.voter_ids().filter(acked);
-            voters.map(|id| self.ids.number(&id)).collect()
+            voters.map(|id| raft.ids.number(&id)).collect()
         };
         let voters = recent.into_iter().filter_map(|it| NodeId::new(it).ok());
+        let millis = raft.config().election_timeout_max;
+        let grants = |voter| self.grants(&raft.origin, voter, millis);
         // Count rather than stop at the first, so that all voters are asked concurrently.
-        voters.filter(|&voter| !self.grants_lease(voter)).count() == 0
+        voters.filter(|&voter| !grants(voter)).count() == 0
     }
 
-    fn grants_lease(&self, voter: NodeId) -> bool {
-        let peer = self.origin.handle.peer(voter);
+    /// Returns whether `voter` is known to grant a lease of at least `millis` milliseconds.
+    fn grants(&self, origin: &Origin, voter: NodeId, millis: u64) -> bool {
+        let peer = origin.handle.peer(voter);
         // An older release cannot be asked, and its documentation requires equal timeouts.
         if peer.version().is_some_and(|it| it < REPORTS_LEASE) {
             return true;
         }
         let (boot, now) = (peer.last_boot(), Instant::now());
-        let mut leases = lock(&self.leases.0);
+        let mut leases = lock(&self.0);
         match leases.get(&voter).filter(|asked| asked.boot == boot) {
             Some(Asked {
                 lease: Some(lease), ..
-            }) => return *lease >= self.config().election_timeout_max,
+            }) => return *lease >= millis,
             Some(asked) if now < asked.deadline => return false,
             _ => {}
         }
-        let deadline = now + self.origin.config.ask_timeout;
+        let deadline = now + origin.config.ask_timeout;
         let asked = Asked {
             boot,
             deadline,
@@ -92,17 +96,17 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         };
         leases.insert(voter, asked);
         drop(leases);
-        self.ask_lease(peer, boot, deadline);
+        self.ask(origin, peer, boot, deadline);
         false
     }
 
     /// Spawns a task that asks a voter for its lease duration and records the response. `boot`
     /// identifies the voter's incarnation. The response is discarded if another incarnation has
     /// been asked in the meantime.
-    fn ask_lease(&self, peer: Peer, boot: Option<u128>, deadline: Instant) {
-        let request = Request::new(self.origin.id, method::LEASE, Bytes::new());
-        let leases = Arc::clone(&self.leases.0);
-        drop(self.origin.handle.runtime().spawn(async move {
+    fn ask(&self, origin: &Origin, peer: Peer, boot: Option<u128>, deadline: Instant) {
+        let request = Request::new(origin.id, method::LEASE, Bytes::new());
+        let leases = Arc::clone(&self.0);
+        drop(origin.handle.runtime().spawn(async move {
             let reply = peer.call(CallLane::Call, request, deadline).await;
             let lease = reply.ok().and_then(|reply| RaftCodec::decode(&reply).ok());
             let mut leases = lock(&leases);

@@ -4,35 +4,29 @@
 //! openraft may identify nodes by other IDs than the node IDs in the certificates. The rest of the
 //! manager always uses the IDs from the certificates.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
-use openraft::async_runtime::WatchReceiver as _;
+use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::errors::Fatal;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::storage::RaftStateMachine;
-use openraft::type_config::alias::WatchReceiverOf;
-use openraft::{Raft, RaftTypeConfig, ServerState};
-use quicraft_transport::frame::PROTOCOL_VERSION;
-use quicraft_transport::openraft_010::NodeIds;
-use quicraft_transport::openraft_010::compat::StandardMembership;
+use openraft::type_config::alias::{LogIdOf, VoteOf, WatchReceiverOf};
+use openraft::vote::{RaftLeaderId as _, RaftVote as _};
+use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ServerState};
+use quicraft_transport::openraft_010::compat::{MembershipTypes, StandardMembership};
+use quicraft_transport::openraft_010::{NodeIds, RaftGuard};
 use quicraft_transport::{NodeId, Refusal};
-use tokio::time::{Instant, timeout_at};
-use tokio_util::task::TaskTracker;
 
-use super::leases::Leases;
-use super::purging::limit_log;
 use super::returning::Restrictions;
-use super::timers::{self, Timers};
-use super::writes::Writes;
-use crate::ClusterNode;
-use crate::forward::{Guide, Origin};
-use crate::health::LogSizes;
+use super::timers::Timers;
+use crate::forward::{MemberError, Origin};
+use crate::{FollowerSample, GroupStatus};
 
-/// The local member of a group. The other files in this directory implement its operations.
+/// The local member of a group. It reports the state of the Raft, and decides whose messages the
+/// Raft accepts. Operations on the Raft, such as writes and reads, belong in their own modules.
 pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) raft: Raft<C, SM>,
     /// A receiver for the Raft metrics. It is cached because creating a receiver writes to memory
@@ -42,46 +36,15 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(super) ids: NodeIds<C::NodeId>,
     pub(super) standard: StandardMembership<C>,
     pub(crate) origin: Arc<Origin>,
-    /// Whether membership changes keep the `Node` value that the group already stores for a member.
-    pub(super) keep_nodes: bool,
     pub(crate) restrictions: Arc<Restrictions<C>>,
-    pub(super) leases: Leases,
-    /// `None` with fixed timing, when openraft runs its own timers.
-    pub(super) timers: Option<Arc<Timers>>,
-    pub(super) writes: Writes<C>,
-    /// Tracks proposals forwarded by peers that have not received a response yet.
-    pub(super) forwarded: TaskTracker,
+    pub(super) timers: Timers,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Runs the Raft and its background tasks. The Raft starts elections only if `campaigns` is
-    /// true, and keeps `entries_wanted` entries that a snapshot covers. With `sizes`, the log is
-    /// also limited in bytes.
-    pub(super) fn launch(
-        self: &Arc<Self>,
-        campaigns: bool,
-        entries_wanted: u64,
-        sizes: Option<Arc<dyn LogSizes>>,
-    ) {
-        if !campaigns {
-            self.runtime_config().elect(false);
-        }
-        self.run();
-        let runtime = self.origin.handle.runtime();
-        drop(runtime.spawn(limit_log(Arc::downgrade(self), entries_wanted, sizes)));
-        if let Some(timers) = &self.timers {
-            drop(runtime.spawn(timers::run(Arc::downgrade(self), Arc::clone(timers))));
-        }
-    }
-
-    /// Returns whether the group uses [adaptive timing](crate::Timing::Adaptive).
-    pub(crate) const fn is_adaptive(&self) -> bool {
-        self.timers.is_some()
-    }
-
-    /// Returns openraft's ID for `node`, or `None` if `node` is 0 or has no corresponding Raft ID.
-    pub(super) fn id_of(&self, node: u64) -> Option<C::NodeId> {
-        self.ids.try_raft(NodeId::new(node).ok()?)
+    /// Returns openraft's ID for `node`, or an error message if `node` is 0 or has no Raft ID.
+    pub(super) fn id_of(&self, node: u64) -> Result<C::NodeId, String> {
+        let id = NodeId::new(node).ok().and_then(|it| self.ids.try_raft(it));
+        id.ok_or_else(|| format!("`NodeIds` has no Raft ID for node {node}"))
     }
 
     /// Returns the voters other than this node.
@@ -118,7 +81,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
 
     /// Waits until openraft reports a leader other than `leader`. A change to "no known leader"
     /// also ends the wait.
-    pub(crate) async fn led_by_another(&self, leader: Option<u64>) {
+    pub(super) async fn wait_for_leader_change(&self, leader: Option<u64>) {
         let mut metrics = self.server_metrics();
         // Ignore the leader that a stopped Raft last reported.
         while self.named_leader() == leader || self.is_left_to_others() {
@@ -126,21 +89,6 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 // The Raft has stopped. The next attempt will detect that.
                 std::future::pending::<()>().await;
             }
-        }
-    }
-
-    /// Waits until every proposal that a peer forwarded to this node has a response, because no
-    /// other node can report the outcome of those proposals.
-    ///
-    /// Returns immediately unless another node is the leader. While this node leads, new proposals
-    /// would keep arriving.
-    pub(super) async fn settle_forwarded(&self, deadline: Instant) {
-        if self
-            .named_leader()
-            .is_some_and(|leader| leader != self.origin.me())
-        {
-            self.forwarded.close();
-            drop(timeout_at(deadline, self.forwarded.wait()).await);
         }
     }
 
@@ -158,8 +106,155 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// for a silent leader.
     pub(crate) fn silence(&self) -> Duration {
         let fixed = || Duration::from_millis(self.config().election_timeout_max);
-        self.timers.as_deref().map_or_else(fixed, Timers::silence)
+        self.timers.adaptive().map_or_else(fixed, |it| it.silence())
     }
+
+    /// Returns whether the member `id` has acknowledged a message within [`Self::silence`].
+    pub(super) fn is_responsive(&self, metrics: &RaftMetrics<C>, id: &C::NodeId) -> bool {
+        since_acked(metrics, id).is_some_and(|since| since <= self.silence())
+    }
+
+    /// Returns the error that stopped the Raft, or [`Fatal::Stopped`] if the metrics show none.
+    pub(super) fn stop_reason(&self) -> Fatal<C> {
+        let state = self.now.borrow_watched().running_state.clone();
+        state.err().unwrap_or(Fatal::Stopped)
+    }
+
+    /// Waits until the Raft metrics satisfy the predicate `holds`, and returns those metrics.
+    /// Returns an error if the Raft stops first.
+    pub(super) async fn wait_until(
+        &self,
+        holds: impl Fn(&RaftMetrics<C>) -> bool + Send + Sync,
+    ) -> Result<RaftMetrics<C>, MemberError> {
+        let mut metrics = self.metrics();
+        let now = metrics.wait_until(|now| holds(now) || now.running_state.is_err());
+        let now = now.await;
+        let now = now.map_err(|_| MemberError::Failed("the Raft has stopped".to_owned()))?;
+        match &now.running_state {
+            Err(error) if !holds(&now) => Err(error.clone().into()),
+            _ => Ok(now),
+        }
+    }
+
+    /// Returns the sets of voters. There is one set, except in a joint configuration.
+    pub(super) fn voter_sets(
+        &self,
+        membership: &<C as MembershipTypes>::Stored,
+    ) -> Vec<BTreeSet<u64>> {
+        let sets = self.standard.get(membership).get_joint_config().iter();
+        let numbers = |set: &BTreeSet<_>| set.iter().map(|id| self.ids.number(id)).collect();
+        sets.map(numbers).collect()
+    }
+
+    /// Returns the voters and the learners, each sorted by node ID.
+    pub(super) fn voters_and_learners(
+        &self,
+        membership: &<C as MembershipTypes>::Stored,
+    ) -> (Vec<u64>, Vec<u64>) {
+        let membership = self.standard.get(membership);
+        let voters = membership.voter_ids().map(|id| self.ids.number(&id));
+        let members = membership.nodes().map(|(id, _)| self.ids.number(id));
+        let (voters, members): (BTreeSet<_>, BTreeSet<_>) = (voters.collect(), members.collect());
+        let learners = members.difference(&voters).copied().collect();
+        (Vec::from_iter(voters), learners)
+    }
+
+    /// Returns the replication state of every voter and learner, including this node. The result is
+    /// meaningful only on the leader.
+    pub(crate) fn members(&self, metrics: &RaftMetrics<C>) -> BTreeMap<u64, FollowerSample> {
+        let membership = self.standard.get(metrics.membership_config.membership());
+        let members = membership.nodes().map(|(id, _)| {
+            let node = self.ids.number(id);
+            let (matched, since_acked) = if *id == metrics.id {
+                (metrics.last_log_index, Some(Duration::ZERO))
+            } else {
+                let heard = |acked| self.timers.since_heard(node, acked);
+                (matched(metrics, id), since_acked(metrics, id).map(heard))
+            };
+            let member = FollowerSample {
+                node,
+                matched,
+                since_acked,
+            };
+            (node, member)
+        });
+        members.collect()
+    }
+
+    /// Returns the time since this leader last heard from a quorum, or `None` if it never has.
+    fn since_quorum(&self, metrics: &RaftMetrics<C>) -> Option<Duration> {
+        let acked = metrics.last_quorum_acked?.elapsed();
+        if !self.timers.is_adaptive() {
+            return Some(acked);
+        }
+        let members = self.members(metrics);
+        let membership = self.standard.get(metrics.membership_config.membership());
+        let majorities = membership.get_joint_config().iter().map(|voters| {
+            let heard = |id| members.get(&self.ids.number(id))?.since_acked;
+            let mut times: Vec<_> = voters.iter().filter_map(heard).collect();
+            times.sort_unstable();
+            times.get(voters.len() / 2).copied().unwrap_or(acked)
+        });
+        majorities.max()
+    }
+
+    /// Returns the group's status as of `metrics`.
+    pub(crate) fn status_from(&self, metrics: &RaftMetrics<C>) -> GroupStatus {
+        let (voters, learners) = self.voters_and_learners(metrics.membership_config.membership());
+        let failure = metrics.running_state.as_ref().err();
+        GroupStatus {
+            name: self.origin.name.clone(),
+            id: self.origin.id,
+            failure: failure.map(ToString::to_string),
+            term: metrics.current_term.to_string(),
+            leader: self.leader_in(metrics.current_leader.as_ref(), metrics.state),
+            voters,
+            learners,
+            last_log_index: metrics.last_log_index,
+            applied_index: metrics.last_applied.index(),
+            snapshot_index: metrics.snapshot.index(),
+            since_quorum: self.since_quorum(metrics),
+        }
+    }
+
+    /// Returns whether the group has a working leader: either this node leads and reaches a quorum,
+    /// or its leader is known to be alive. Returns `None` with fixed timing.
+    pub(crate) fn has_leader(&self) -> Option<bool> {
+        self.timers.adaptive()?;
+        let vote = self.server_now.borrow_watched().vote.clone();
+        Some(self.is_leader_working(&vote) == Some(true))
+    }
+
+    /// See [`Timers::is_asleep`].
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.timers.is_asleep()
+    }
+
+    /// See [`Timers::is_unused`].
+    pub(crate) fn is_unused(&self) -> bool {
+        self.timers.is_unused()
+    }
+
+    /// Lets this node start elections again, if the application's config allows it.
+    pub(crate) fn resume_elections(&self) {
+        match self.timers.adaptive() {
+            Some(timers) => timers.wake(),
+            None => self.runtime_config().elect(self.config().enable_elect),
+        }
+    }
+}
+
+/// Returns the index of the last entry that the leader knows the member `id` to have.
+pub(super) fn matched<C: RaftTypeConfig>(metrics: &RaftMetrics<C>, id: &C::NodeId) -> Option<u64> {
+    metrics.replication.as_ref()?.get(id)?.index()
+}
+
+/// Returns the time since the leader sent the last message that the member `id` acknowledged.
+pub(super) fn since_acked<C: RaftTypeConfig>(
+    metrics: &RaftMetrics<C>,
+    id: &C::NodeId,
+) -> Option<Duration> {
+    Some(metrics.heartbeat.as_ref()?.get(id)?.as_ref()?.elapsed())
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Deref for LocalRaft<C, SM> {
@@ -170,30 +265,25 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Deref for LocalRaft<C, SM> {
     }
 }
 
-impl<C, SM> Guide for LocalRaft<C, SM>
-where
-    C: RaftTypeConfig,
-    C::Node: ClusterNode,
-    SM: RaftStateMachine<C>,
-{
-    fn leader(&self) -> Option<u64> {
-        self.live_leader()
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> RaftGuard<C> for LocalRaft<C, SM> {
+    fn leader(&self, vote: &VoteOf<C>) -> Result<(), Refusal> {
+        self.restrictions.leader(vote)?;
+        self.timers.record_message();
+        Ok(())
     }
 
-    fn others(&self) -> Vec<u64> {
-        self.other_voters().collect()
+    fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal> {
+        self.restrictions.candidate(last_log_id)
     }
 
-    fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()> {
-        self.led_by_another(leader).boxed()
-    }
-
-    fn answer(
-        self: Arc<Self>,
-        method: u16,
-        body: Bytes,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        self.serve(method, PROTOCOL_VERSION, body, deadline).boxed()
+    fn is_leader_working(&self, vote: &VoteOf<C>) -> Option<bool> {
+        let timers = self.timers.adaptive().filter(|_| vote.is_committed())?;
+        let leader = vote.leader_id().node_id();
+        if leader == self.node_id() {
+            // A leader that has removed itself from the group keeps its vote.
+            let is_member = self.server_now.borrow_watched().state != ServerState::Learner;
+            return Some(is_member && !timers.is_resigned());
+        }
+        Some(timers.is_alive::<C>(self.ids.number(leader), vote))
     }
 }

@@ -1,20 +1,30 @@
 //! The typed handle to a group on this node. The handle proposes commands and makes reads, whether
 //! or not this node is the leader, and gives access to the underlying Raft.
+//!
+//! The code has four layers, and no layer depends on a later one:
+//!
+//! 1. [`LocalRaft`] reports the state of the Raft. It owns the group's [`Timers`] and
+//!    [`Restrictions`].
+//! 2. Each operation on the Raft has a module that owns the state of that operation: `writes`,
+//!    `reads`, `transfer`, `change`, `action`, `bootstrap`, `purging` and `timers::task`.
+//! 3. [`RequestHandler`] and [`GroupService`] pass encoded requests to those operations.
+//! 4. [`Group`] starts and stops these parts, and is the application's interface to them.
 
-mod act;
 mod action;
-mod answer;
+mod bootstrap;
 mod change;
-mod founding;
-mod leading;
+mod errors;
+mod handler;
+mod leader;
 mod leases;
-mod lent;
 mod local_raft;
 #[cfg(test)]
 mod log_size_tests;
+mod machine_tracker;
 mod operations;
 mod plan;
 mod purging;
+mod reads;
 mod returning;
 mod service;
 mod snapshot;
@@ -24,7 +34,6 @@ mod writes;
 
 use std::fmt;
 use std::future::ready;
-use std::mem::replace;
 use std::sync::{Arc, Mutex};
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -36,7 +45,6 @@ use quicraft_transport::openraft_010::compat::StandardMembership;
 use quicraft_transport::openraft_010::{NodeIds, RaftFactory, SnapshotIo};
 use quicraft_transport::{GroupId, Registration, TransportHandle};
 use tokio::time::{Instant, timeout_at};
-use tokio_util::task::TaskTracker;
 
 pub use action::{ActionOutcome, GroupAction};
 pub use operations::{GroupOperations, GroupStatus};
@@ -45,15 +53,16 @@ use crate::config::RaftManagerConfig;
 use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::health::LogSizes;
 use crate::raft_config::staggered;
-use crate::timing::{Probes, without_timers};
+use crate::timing::Probes;
 use crate::{ClusterNode, GroupName, RequestError, StartGroupError};
-use leases::Leases;
-use lent::MachineTracker;
+use errors::with_timing_hint;
+use handler::RequestHandler;
 pub(crate) use local_raft::LocalRaft;
+use machine_tracker::MachineTracker;
+use purging::LogPurger;
 pub(crate) use returning::{Left, Restrictions, Returned};
 use service::GroupService;
 use timers::Timers;
-use writes::Writes;
 
 /// The settings and storage needed to start a group.
 #[derive(Debug)]
@@ -138,6 +147,7 @@ pub struct Group<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
 pub(crate) struct GroupInner<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) client: GroupClient,
     pub(crate) raft: Arc<LocalRaft<C, SM>>,
+    handler: Arc<RequestHandler<C, SM>>,
     /// Tracks when the state machine has stopped, which happens after the Raft has stopped.
     machine: MachineTracker,
     /// Opens a snapshot of the group for a backup.
@@ -232,12 +242,9 @@ where
         let factory = RaftFactory::with_ids(handle, id, spec.snapshots.clone(), ids.clone());
         let mut settings = raft_settings(&spec.raft, &origin, campaigns);
         let entries_wanted = purging::keep_more(&mut settings, origin.config.catch_up_entries_max);
-        let timers = probes.map(|probes| {
-            let adaptive = without_timers(&settings);
-            Arc::new(Timers::new(id, probes, replace(&mut settings, adaptive)))
-        });
+        let timers = Timers::new(id, probes, &mut settings);
         let machine = MachineTracker::default();
-        let log = machine.lend(spec.log);
+        let log = machine.wrap(spec.log);
         let built = Raft::build(me, Arc::new(settings), factory, log, spec.machine).await;
         let raft = built.map_err(|error| failed(error.to_string()))?;
         let raft = Arc::new(LocalRaft {
@@ -247,27 +254,30 @@ where
             ids,
             standard,
             origin: Arc::clone(&origin),
-            keep_nodes: in_cluster.taken_over,
             restrictions,
-            leases: Leases::default(),
             timers,
-            writes: Writes::<C>::new(),
-            forwarded: TaskTracker::new(),
         });
         machine.attach(&raft);
         let open_snapshot = snapshot::opener(spec.snapshots.clone());
-        let service = GroupService::new(Arc::clone(&raft), spec.snapshots);
+        let handler = Arc::new(RequestHandler::new(&raft, in_cluster.taken_over));
+        let service = GroupService::new(&raft, Arc::clone(&handler), spec.snapshots);
         let registration = handle.register(id, Arc::new(service)).map_err(|source| {
             StartGroupError::Registered {
                 group: origin.name.clone(),
                 source,
             }
         })?;
-        raft.launch(campaigns, entries_wanted, spec.log_sizes);
+        let purger = LogPurger {
+            raft: Arc::downgrade(&raft),
+            entries_wanted,
+            sizes: spec.log_sizes,
+        };
+        launch(&raft, campaigns, purger);
         Ok(Self {
             inner: Arc::new(GroupInner {
-                client: GroupClient::new(origin, Arc::clone(&raft) as _, true),
+                client: GroupClient::new(origin, Arc::clone(&handler) as _, true),
                 raft,
+                handler,
                 machine,
                 open_snapshot,
                 registration: Mutex::new(Some(registration)),
@@ -304,13 +314,16 @@ where
     ) -> Result<Proposed<C>, RequestError> {
         let GroupInner { client, raft, .. } = &*self.inner;
         client.origin.accepts()?;
-        raft.record_request();
+        raft.timers.record_request();
+        let writer = &self.inner.handler.writer;
         let here = ProposeHere {
-            seems_to_lead: raft.seems_to_lead(),
-            propose: |command: &C::D, bytes| raft.propose(command.clone(), bytes, options.deadline),
+            seems_to_lead: writer.seems_to_lead(),
+            propose: |command: &C::D, bytes| {
+                writer.propose(command.clone(), bytes, options.deadline)
+            },
         };
         let proposed = client.propose(command, options, Some(here)).await;
-        proposed.map_err(|error| raft.explain(error))
+        proposed.map_err(|error| with_timing_hint(raft, error))
     }
 
     /// Waits until the local state machine reflects every write that was acknowledged before this
@@ -337,10 +350,10 @@ where
     pub async fn read(&self, policy: ReadPolicy, deadline: Instant) -> Result<u64, RequestError> {
         let GroupInner { client, raft, .. } = &*self.inner;
         client.origin.accepts()?;
-        raft.record_request();
-        let here = || raft.read_point(policy.clone());
+        raft.timers.record_request();
+        let here = || self.inner.handler.reader.read_point(policy.clone());
         let point = client.read_point(policy.clone(), deadline, Some(here));
-        let (asked, point) = point.await.map_err(|error| raft.explain(error))?;
+        let (asked, point) = point.await.map_err(|it| with_timing_hint(raft, it))?;
         let wait = deadline.saturating_duration_since(Instant::now());
         let applied = Metric::Applied(Some(point.log_id().clone()));
         match raft.wait(Some(wait)).ge(applied, "a read").await {
@@ -352,10 +365,7 @@ where
                     format!("this node has applied entry {applied}, but the read needs {needed}");
                 Err(client.origin.no_leader(Some(asked), wait, last))
             }
-            Err(WaitError::ShuttingDown) => {
-                let state = raft.now.borrow_watched().running_state.clone();
-                Err(self.ended(state.err().unwrap_or(Fatal::Stopped)))
-            }
+            Err(WaitError::ShuttingDown) => Err(self.read_error(raft.stop_reason())),
         }
     }
 
@@ -390,7 +400,7 @@ where
             .with_state_machine(move |machine| Box::pin(ready(look(machine))));
         match timeout_at(deadline, looking).await {
             Ok(Ok(seen)) => Ok(seen),
-            Ok(Err(error)) => Err(self.ended(error)),
+            Ok(Err(error)) => Err(self.read_error(error)),
             Err(_) => {
                 let last = "the state machine of this node is busy".to_owned();
                 let origin = &self.inner.client.origin;
@@ -400,12 +410,29 @@ where
     }
 
     /// Converts a fatal error of the local Raft into the error for a read.
-    fn ended(&self, error: Fatal<C>) -> RequestError {
+    fn read_error(&self, error: Fatal<C>) -> RequestError {
         let origin = &self.inner.client.origin;
         match error {
             Fatal::Stopped => origin.stopped(),
             error => origin.error(origin.me(), error.into()),
         }
+    }
+}
+
+/// Runs the Raft and its background tasks. The Raft starts elections only if `campaigns` is true.
+fn launch<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
+    raft: &Arc<LocalRaft<C, SM>>,
+    campaigns: bool,
+    purger: LogPurger<C, SM>,
+) {
+    if !campaigns {
+        raft.runtime_config().elect(false);
+    }
+    raft.run();
+    let runtime = raft.origin.handle.runtime();
+    drop(runtime.spawn(purger.run()));
+    if let Some(timers) = raft.timers.adaptive() {
+        drop(runtime.spawn(timers::run(Arc::downgrade(raft), Arc::clone(timers))));
     }
 }
 

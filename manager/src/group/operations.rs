@@ -7,14 +7,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::metrics::RaftMetrics;
 use openraft::storage::RaftStateMachine;
-use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig};
+use openraft::{Raft, RaftTypeConfig};
 use quicraft_transport::GroupId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{ActionOutcome, Group, GroupAction, GroupInner, LocalRaft};
+use super::{ActionOutcome, Group, GroupAction, GroupInner, action, bootstrap};
 use crate::backup::GroupSnapshot;
 use crate::forward::{Changed, GroupGoal, GroupProgress, MemberError, Transferred};
 use crate::lock::lock;
@@ -232,7 +231,8 @@ where
     }
 
     fn status(&self) -> GroupStatus {
-        self.inner.raft.status()
+        let raft = &self.inner.raft;
+        raft.status_from(&raft.now.borrow_watched())
     }
 
     fn sample(&self) -> GroupSample {
@@ -240,7 +240,9 @@ where
     }
 
     fn until_disturbed(&self) -> Option<BoxFuture<'static, ()>> {
-        self.inner.raft.until_disturbed()
+        let raft = &self.inner.raft;
+        let is_at_rest = || watch::sample(raft).is_at_rest(raft.origin.me());
+        raft.timers.until_disturbed(&raft.raft, is_at_rest)
     }
 
     fn moves(&self) -> BoxStream<'static, ()> {
@@ -253,7 +255,7 @@ where
 
     fn settle(&self, deadline: Instant) -> BoxFuture<'_, usize> {
         Box::pin(async move {
-            self.inner.raft.settle_forwarded(deadline).await;
+            self.inner.handler.settle_forwarded(deadline).await;
             self.inner.client.origin.settle(deadline).await
         })
     }
@@ -289,52 +291,25 @@ where
     ) -> BoxFuture<'_, Result<ActionOutcome, OperationError>> {
         let (raft, started) = (&self.inner.raft, Instant::now());
         async move {
-            match timeout_at(deadline, raft.act(action, deadline)).await {
+            match timeout_at(deadline, action::run(raft, action, deadline)).await {
                 Ok(Ok(outcome)) => Ok(outcome),
                 Ok(Err(MemberError::Failed(reason))) => Err(raft.origin.failed(reason)),
-                Ok(Err(_)) | Err(_) => Err(OperationError::Timeout {
-                    group: raft.origin.name.clone(),
-                    limit: started.elapsed(),
-                }),
+                Ok(Err(_)) | Err(_) => Err(raft.origin.timed_out(started.elapsed())),
             }
         }
         .boxed()
     }
 
     fn found(&self, voters: Vec<NodeRecord>) -> BoxFuture<'_, Result<(), OperationError>> {
-        self.inner.raft.bootstrap(voters).boxed()
+        bootstrap::initialize(&self.inner.raft, voters).boxed()
     }
 
     fn elect_first(&self) -> BoxFuture<'_, ()> {
-        self.inner.raft.elect_first().boxed()
+        bootstrap::elect_first(&self.inner.raft).boxed()
     }
 
     fn snapshot(&self, deadline: Instant) -> BoxFuture<'_, Result<GroupSnapshot, OperationError>> {
         (self.inner.open_snapshot)(self.clone(), deadline)
-    }
-}
-
-impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    pub(crate) fn status(&self) -> GroupStatus {
-        self.status_from(&self.now.borrow_watched())
-    }
-
-    pub(crate) fn status_from(&self, metrics: &RaftMetrics<C>) -> GroupStatus {
-        let (voters, learners) = self.split(metrics.membership_config.membership());
-        let failure = metrics.running_state.as_ref().err();
-        GroupStatus {
-            name: self.origin.name.clone(),
-            id: self.origin.id,
-            failure: failure.map(ToString::to_string),
-            term: metrics.current_term.to_string(),
-            leader: self.leader_in(metrics.current_leader.as_ref(), metrics.state),
-            voters,
-            learners,
-            last_log_index: metrics.last_log_index,
-            applied_index: metrics.last_applied.index(),
-            snapshot_index: metrics.snapshot.index(),
-            since_quorum: self.since_quorum(metrics),
-        }
     }
 }
 
@@ -359,10 +334,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> GroupInner<C, SM> {
         };
         match timeout(limit, ended).await {
             Ok(ended) => ended.map_err(|reason| origin.failed(reason)),
-            Err(_) => Err(OperationError::Timeout {
-                group: origin.name.clone(),
-                limit,
-            }),
+            Err(_) => Err(origin.timed_out(limit)),
         }
     }
 }

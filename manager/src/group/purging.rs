@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, LogIdOptionExt as _, RaftTypeConfig, SnapshotPolicy};
 use tokio::time::sleep;
@@ -38,105 +38,91 @@ pub(super) fn keep_more(config: &mut Config, most: u64) -> u64 {
     wanted
 }
 
-/// Purges the log after each snapshot. `wanted` is the number of entries to keep among those that
-/// the snapshot covers. With `sizes`, the log is also limited in bytes.
-///
-/// This task runs until the Raft stops, and does not keep the Raft alive.
-pub(super) async fn limit_log<C, SM>(
-    raft: Weak<LocalRaft<C, SM>>,
-    wanted: u64,
-    sizes: Option<Arc<dyn LogSizes>>,
-) where
-    C: RaftTypeConfig,
-    SM: RaftStateMachine<C>,
-{
-    let Some(mut snapshots) = raft.upgrade().map(|raft| raft.watch_snapshot_progress()) else {
-        return;
-    };
-    let sizes = sizes.as_deref();
-    let purge = async {
-        while let Some(raft) = raft.upgrade() {
-            let was_low = sizes.is_some_and(|sizes| sizes.disk().is_low());
-            // The Raft metrics are published after this value, and may not show the snapshot yet.
-            let snapshot_end = snapshots.get().next_index();
-            let (upto, is_held) = raft.purgeable(snapshot_end, wanted, sizes);
-            if let Some(upto) = upto
-                && raft.trigger().purge_log(upto).await.is_err()
-            {
+/// Purges one group's log after each snapshot, and triggers snapshots by the size of the log.
+pub(super) struct LogPurger<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
+    pub(super) raft: Weak<LocalRaft<C, SM>>,
+    /// The number of entries to keep among those that the latest snapshot covers.
+    pub(super) entries_wanted: u64,
+    /// If this is set, the log is also limited in bytes.
+    pub(super) sizes: Option<Arc<dyn LogSizes>>,
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
+    /// Limits the log until the Raft stops. This does not keep the Raft alive.
+    pub(super) async fn run(self) {
+        let Some(mut snapshots) = self.raft.upgrade().map(|it| it.watch_snapshot_progress()) else {
+            return;
+        };
+        let sizes = self.sizes.as_deref();
+        let purge = async {
+            while let Some(raft) = self.raft.upgrade() {
+                let was_low = sizes.is_some_and(|sizes| sizes.disk().is_low());
+                // The Raft metrics are published later, and may not show the snapshot yet.
+                let snapshot_end = snapshots.get().next_index();
+                let (upto, is_held) = self.purgeable(&raft, snapshot_end);
+                if let Some(upto) = upto
+                    && raft.trigger().purge_log(upto).await.is_err()
+                {
+                    return;
+                }
+                drop(raft);
+                let low = OptionFuture::from(sizes.map(|sizes| sizes.disk().wait_until_low()));
+                tokio::select! {
+                    changed = snapshots.changed() => if changed.is_err() { return },
+                    () = sleep(RECHECK_INTERVAL), if is_held || was_low => {}
+                    Some(()) = low, if !was_low => {}
+                }
+            }
+        };
+        let snapshot = OptionFuture::from(sizes.map(|sizes| self.snapshot_by_size(sizes)));
+        tokio::join!(purge, snapshot);
+    }
+
+    /// Triggers a snapshot whenever the applied entries after the latest snapshot exceed
+    /// `log_bytes_max`, unless the application triggers all snapshots itself.
+    async fn snapshot_by_size(&self, sizes: &dyn LogSizes) {
+        let is_automatic =
+            |raft: &Arc<LocalRaft<C, SM>>| raft.config().snapshot_policy != SnapshotPolicy::Never;
+        let automatic = self.raft.upgrade().filter(is_automatic);
+        let Some(mut applies) = automatic.map(|raft| raft.watch_apply_progress()) else {
+            return;
+        };
+        while let Some(raft) = self.raft.upgrade() {
+            let new = {
+                let metrics = raft.now.borrow_watched();
+                metrics.snapshot.next_index()..metrics.last_applied.next_index()
+            };
+            let is_due = sizes.bytes(new) > raft.origin.config.log_bytes_max;
+            if is_due && raft.trigger().snapshot().await.is_err() {
                 return;
             }
             drop(raft);
-            let low = OptionFuture::from(sizes.map(|sizes| sizes.disk().wait_until_low()));
-            tokio::select! {
-                changed = snapshots.changed() => if changed.is_err() { return },
-                () = sleep(RECHECK_INTERVAL), if is_held || was_low => {}
-                Some(()) = low, if !was_low => {}
+            // openraft ignores the trigger while it builds an earlier snapshot, so check again.
+            if !is_due && applies.changed().await.is_err() {
+                return;
             }
+            sleep(RECHECK_INTERVAL).await;
         }
-    };
-    let snapshot = OptionFuture::from(sizes.map(|sizes| snapshot_by_size(&raft, sizes)));
-    tokio::join!(purge, snapshot);
-}
-
-/// Triggers a snapshot whenever the applied entries after the latest snapshot exceed
-/// `log_bytes_max`, unless the application triggers all snapshots itself.
-async fn snapshot_by_size<C, SM>(raft: &Weak<LocalRaft<C, SM>>, sizes: &dyn LogSizes)
-where
-    C: RaftTypeConfig,
-    SM: RaftStateMachine<C>,
-{
-    let is_automatic =
-        |raft: &Arc<LocalRaft<C, SM>>| raft.config().snapshot_policy != SnapshotPolicy::Never;
-    let automatic = raft.upgrade().filter(is_automatic);
-    let Some(mut applies) = automatic.map(|raft| raft.watch_apply_progress()) else {
-        return;
-    };
-    while let Some(raft) = raft.upgrade() {
-        let new = {
-            let metrics = raft.now.borrow_watched();
-            metrics.snapshot.next_index()..metrics.last_applied.next_index()
-        };
-        let is_due = sizes.bytes(new) > raft.origin.config.log_bytes_max;
-        if is_due && raft.trigger().snapshot().await.is_err() {
-            return;
-        }
-        drop(raft);
-        // openraft ignores the trigger while it builds an earlier snapshot, so check again.
-        if !is_due && applies.changed().await.is_err() {
-            return;
-        }
-        sleep(RECHECK_INTERVAL).await;
     }
-}
 
-impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     /// Returns the index of the last entry that can be purged now, if any, and whether a lagging
     /// follower prevents purging more.
     ///
-    /// The latest snapshot covers the entries before `snapshot_end`, and `wanted` is the number of
-    /// those entries to keep. Nothing can be purged without a snapshot.
-    fn purgeable(
-        &self,
-        snapshot_end: u64,
-        wanted: u64,
-        sizes: Option<&dyn LogSizes>,
-    ) -> (Option<u64>, bool) {
-        let metrics = self.metrics().borrow_watched().clone();
-        let is_there = |node: &C::NodeId| {
-            let acked = metrics.heartbeat.as_ref();
-            let acked = acked.and_then(|acked| acked.get(node)?.as_ref());
-            acked.is_some_and(|at| at.elapsed() <= self.silence())
-        };
+    /// The latest snapshot covers the entries before `snapshot_end`. Nothing can be purged without
+    /// a snapshot.
+    fn purgeable(&self, raft: &LocalRaft<C, SM>, snapshot_end: u64) -> (Option<u64>, bool) {
+        let metrics = raft.metrics().borrow_watched().clone();
         let followers = metrics.replication.iter().flatten();
-        let followers = followers.filter(|(node, _)| **node != metrics.id && is_there(node));
+        let followers = followers
+            .filter(|(node, _)| **node != metrics.id && raft.is_responsive(&metrics, node));
         let covered = metrics.purged.next_index()..snapshot_end;
-        let within = |bytes_max| match sizes {
+        let within = |bytes_max| match &self.sizes {
             None => 0,
             Some(sizes) if sizes.disk().is_low() => covered.end,
             Some(sizes) => first_within(covered.clone(), bytes_max, |it| sizes.bytes(it)),
         };
-        let config = &self.origin.config;
-        let wanted = covered.end.saturating_sub(wanted);
+        let config = &raft.origin.config;
+        let wanted = covered.end.saturating_sub(self.entries_wanted);
         let wanted = wanted.max(within(config.log_bytes_max / KEPT_DIVISOR));
         let needed = followers.map(|(_, matched)| matched.next_index()).min();
         let needed = needed.map(|needed| needed.max(within(config.catch_up_bytes_max)));

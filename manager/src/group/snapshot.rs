@@ -34,10 +34,7 @@ where
         async move {
             match timeout_at(deadline, open(&group, &snapshots)).await {
                 Ok(opened) => opened.map_err(|error| group.inner.client.origin.failed(error)),
-                Err(_) => Err(OperationError::Timeout {
-                    group: group.name().clone(),
-                    limit: started.elapsed(),
-                }),
+                Err(_) => Err(group.inner.client.origin.timed_out(started.elapsed())),
             }
         }
         .boxed()

@@ -8,24 +8,31 @@ use openraft::storage::RaftStateMachine;
 use tokio::time::{Instant, timeout_at};
 
 use super::LocalRaft;
+use super::leader::LeaderState;
 use super::plan::View;
 use crate::forward::{GroupRefusal, MemberError, Transferred, reaches};
 
-impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
-    /// Transfers leadership from this node to the voter `to`.
-    pub(super) async fn transfer(
-        &self,
-        to: u64,
-        deadline: Instant,
-    ) -> Result<Transferred, MemberError> {
-        let from = self.origin.me();
+/// One attempt to transfer this node's leadership before a deadline.
+pub(super) struct Transfer<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> {
+    raft: &'a LocalRaft<C, SM>,
+    deadline: Instant,
+}
+
+impl<'a, C: RaftTypeConfig, SM: RaftStateMachine<C>> Transfer<'a, C, SM> {
+    pub(super) const fn new(raft: &'a LocalRaft<C, SM>, deadline: Instant) -> Self {
+        Self { raft, deadline }
+    }
+
+    /// Transfers leadership from this node to the voter `to`, once that voter has caught up.
+    pub(super) async fn run(self, to: u64) -> Result<Transferred, MemberError> {
+        let from = self.raft.origin.me();
         if from == to {
-            self.leading()?;
+            LeaderState::of(self.raft)?;
             let took = Duration::ZERO;
             return Ok(Transferred { from, to, took });
         }
-        self.once_fit(deadline, |view| view.may_lead(to)).await?;
-        Ok(self.hand_over(to, deadline).await?)
+        self.wait_for_target(|view| view.may_lead(to)).await?;
+        Ok(self.execute(to).await?)
     }
 
     /// Calls `choose` repeatedly until it accepts a voter as the new leader, and returns its
@@ -33,20 +40,19 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     ///
     /// A newly elected leader has not heard from any follower yet. A voter that appears to lag is
     /// therefore given up to the maximum election timeout to catch up.
-    pub(super) async fn once_fit<T>(
+    pub(super) async fn wait_for_target<T>(
         &self,
-        deadline: Instant,
         choose: impl Fn(&View) -> Result<T, GroupRefusal>,
     ) -> Result<T, MemberError> {
-        let until = answer_by(deadline).min(Instant::now() + self.silence());
-        let mut changes = self.metrics();
+        let until = respond_by(self.deadline).min(Instant::now() + self.raft.silence());
+        let mut changes = self.raft.metrics();
         loop {
-            let refusal = match choose(&self.view(&self.leading()?)) {
+            let refusal = match choose(&LeaderState::of(self.raft)?.view()) {
                 Ok(chosen) => return Ok(chosen),
                 Err(refusal) => refusal,
             };
             let may_catch_up = match refusal {
-                GroupRefusal::Lagging { node, .. } => reaches(&self.origin.handle, node),
+                GroupRefusal::Lagging { node, .. } => reaches(&self.raft.origin.handle, node),
                 _ => false,
             };
             if !may_catch_up || !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(()))) {
@@ -56,32 +62,28 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     }
 
     /// Starts a leadership transfer and waits until this node learns of another leader.
-    pub(super) async fn hand_over(
-        &self,
-        to: u64,
-        deadline: Instant,
-    ) -> Result<Transferred, GroupRefusal> {
-        let (from, started) = (self.origin.me(), Instant::now());
-        let until = answer_by(deadline);
+    pub(super) async fn execute(&self, to: u64) -> Result<Transferred, GroupRefusal> {
+        let (from, started) = (self.raft.origin.me(), Instant::now());
+        let until = respond_by(self.deadline);
         let not = |leader| GroupRefusal::NotTransferred {
             to,
             leader,
             waited: started.elapsed(),
         };
-        let Some(target) = self.id_of(to) else {
+        let Ok(target) = self.raft.id_of(to) else {
             return Err(GroupRefusal::NotVoter { node: to });
         };
-        let vote = self.server_now.borrow_watched().vote.clone();
-        if self.trigger().transfer_leader(target).await.is_err() {
+        let vote = self.raft.server_now.borrow_watched().vote.clone();
+        if self.raft.trigger().transfer_leader(target).await.is_err() {
             return Err(not(None));
         }
-        self.record_transfer();
-        let mut metrics = self.server_metrics();
+        self.raft.timers.record_transfer();
+        let mut metrics = self.raft.server_metrics();
         let outcome = async {
             loop {
                 // If the target does not take over, this node may be elected again.
-                let has_new_vote = self.server_now.borrow_watched().vote != vote;
-                let leader = self.named_leader();
+                let has_new_vote = self.raft.server_now.borrow_watched().vote != vote;
+                let leader = self.raft.named_leader();
                 let leader = leader.filter(|&leader| leader != from || has_new_vote);
                 if leader.is_some() || metrics.changed().await.is_err() {
                     return leader;
@@ -95,7 +97,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
                 took: started.elapsed(),
             }),
             Ok(leader) => Err(not(leader)),
-            Err(_) => Err(not(self.named_leader())),
+            Err(_) => Err(not(self.raft.named_leader())),
         }
     }
 }
@@ -105,7 +107,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
 ///
 /// The margin lets the response reach the caller in time. Learning the reason for a failure helps
 /// the caller more than a slightly longer wait would.
-fn answer_by(deadline: Instant) -> Instant {
+fn respond_by(deadline: Instant) -> Instant {
     let now = Instant::now();
     now + deadline.saturating_duration_since(now) / 8 * 7
 }

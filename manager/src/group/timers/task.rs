@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::TransferLeaderRequest;
@@ -17,8 +17,8 @@ use openraft::{LogIdOptionExt as _, RaftTypeConfig, ServerState};
 use quicraft_transport::{NodeId, chance};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{Timers, hash};
-use crate::group::LocalRaft;
+use super::{AdaptiveTimers, hash};
+use crate::group::local_raft::{LocalRaft, matched, since_acked};
 use crate::lock::lock;
 use crate::shard_hash;
 use crate::timing::{
@@ -31,7 +31,7 @@ use crate::timing::{
 type Activity = (Option<u64>, Option<u64>, Option<Instant>, u64);
 
 /// Runs a group's timers until its Raft stops. This does not keep the Raft alive.
-pub(in crate::group) async fn run<C, SM>(raft: Weak<LocalRaft<C, SM>>, timers: Arc<Timers>)
+pub(in crate::group) async fn run<C, SM>(raft: Weak<LocalRaft<C, SM>>, timers: Arc<AdaptiveTimers>)
 where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,
@@ -46,7 +46,7 @@ where
         let next = task.step(&raft);
         if let Some(action) = next.action {
             // A Raft that is stuck on its disk must not keep this task from resigning.
-            drop(timeout(HEARTBEAT_INTERVAL, Box::pin(act(&raft, action))).await);
+            drop(timeout(HEARTBEAT_INTERVAL, Box::pin(trigger(&raft, action))).await);
         }
         drop(raft);
         signals.wake_on_request(next.wakes_on_use);
@@ -89,7 +89,7 @@ struct Next {
 }
 
 struct Task {
-    timers: Arc<Timers>,
+    timers: Arc<AdaptiveTimers>,
     /// Keeps the group's other members probed.
     probes: BTreeMap<u64, Arc<PeerProbe>>,
     announced: Role,
@@ -100,7 +100,7 @@ struct Task {
 }
 
 impl Task {
-    fn new(timers: Arc<Timers>) -> Self {
+    fn new(timers: Arc<AdaptiveTimers>) -> Self {
         let signals = Arc::clone(&timers.signals);
         timers.probes.open(timers.group, signals);
         Self {
@@ -124,15 +124,14 @@ impl Task {
         let membership = raft.standard.get(server.membership_config.membership());
         let members = membership.nodes().map(|(id, _)| raft.ids.number(id));
         self.probe(members.chain(leader).filter(|&it| it != raft.origin.me()));
-        let voters = membership.get_joint_config().iter();
-        let voters = voters.map(|set| set.iter().map(|id| raft.ids.number(id)).collect());
+        let voters = raft.voter_sets(server.membership_config.membership());
         let is_new = self.seen.replace((vote, server.state)) != Some((vote, server.state));
         if is_new {
             self.leading = None;
             *lock(&self.timers.transferring_since) = None;
         }
         let (next, role) = if server.state == ServerState::Leader {
-            let (next, serves) = self.lead(raft, now, voters.collect());
+            let (next, serves) = self.lead(raft, now, voters);
             match serves {
                 true => (next, Role::Leader { vote }),
                 false => (next, Role::Resigned { vote }),
@@ -141,7 +140,6 @@ impl Task {
             let tenure = leader.map_or(Tenure::Over, |it| self.timers.tenure(it, vote));
             let is_confirmed = tenure == Tenure::Confirmed;
             self.timers.confirmed.store(is_confirmed, Ordering::SeqCst);
-            let voters: Vec<_> = voters.collect();
             let facts = self.surroundings(raft, &voters, leader, tenure);
             // Give a running election time to finish. Without other voters, only this node runs any.
             if is_new && leader.is_none() && is_contested(&server, &voters) {
@@ -197,12 +195,11 @@ impl Task {
         let others = members.nodes().filter(|(id, _)| **id != metrics.id);
         let followers = others.map(|(id, _)| {
             let node = raft.ids.number(id);
-            let (acked, matched) = (metrics.heartbeat.as_ref(), metrics.replication.as_ref());
             Follower {
                 node,
                 view: timers.probes.view(node, timers.group),
-                since_acked: acked.and_then(|all| Some(all.get(id)?.as_ref()?.elapsed())),
-                caught_up: matched.and_then(|all| all.get(id)?.index()) == last,
+                since_acked: since_acked(&metrics, id),
+                caught_up: matched(&metrics, id) == last,
             }
         });
         let signals = &timers.signals;
@@ -306,7 +303,7 @@ fn is_contested<C: RaftTypeConfig>(
     server.state == ServerState::Candidate || voters.iter().any(|set| set.len() > 1)
 }
 
-async fn act<C, SM>(raft: &LocalRaft<C, SM>, action: Action) -> Result<(), Fatal<C>>
+async fn trigger<C, SM>(raft: &LocalRaft<C, SM>, action: Action) -> Result<(), Fatal<C>>
 where
     C: RaftTypeConfig,
     SM: RaftStateMachine<C>,

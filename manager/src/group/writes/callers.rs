@@ -9,18 +9,18 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::forward::MemberError;
 
-pub(super) type Answer<R> = Result<R, MemberError>;
+pub(super) type Response<R> = Result<R, MemberError>;
 
 /// The response channel and deadline of one command.
 pub(super) struct Caller<R> {
     pub(super) deadline: Instant,
-    pub(super) answer: oneshot::Sender<Answer<R>>,
+    pub(super) response: oneshot::Sender<Response<R>>,
 }
 
 impl<R> Caller<R> {
-    fn respond(self, answer: Answer<R>) {
+    fn respond(self, response: Response<R>) {
         // The caller may have stopped waiting.
-        drop(self.answer.send(answer));
+        drop(self.response.send(response));
     }
 }
 
@@ -44,38 +44,38 @@ impl<R> Callers<R> {
         }
     }
 
-    /// Sends each response in `answers` to its caller. The responses arrive in command order.
+    /// Sends each response in `responses` to its caller. The responses arrive in command order.
     ///
     /// Returns when no caller is waiting, or when the stream ends or fails. The response channels
     /// of any remaining callers are then dropped.
-    pub(super) async fn answer<E>(
+    pub(super) async fn respond<E>(
         mut self,
-        mut answers: impl Stream<Item = Result<Answer<R>, E>> + Unpin,
+        mut responses: impl Stream<Item = Result<Response<R>, E>> + Unpin,
     ) {
         while let Some(deadline) = self.0.iter().flatten().map(|it| it.deadline).min() {
-            match timeout_at(deadline, self.hand_out(&mut answers)).await {
+            match timeout_at(deadline, self.deliver(&mut responses)).await {
                 Ok(()) => return,
                 Err(_) => self.expire(Instant::now().max(deadline)),
             }
         }
     }
 
-    /// Sends each response in `answers` to its caller, until the stream ends. No response is lost
+    /// Sends each response in `responses` to its caller, until the stream ends. No response is lost
     /// if the future is dropped.
-    async fn hand_out<E>(
+    async fn deliver<E>(
         &mut self,
-        answers: &mut (impl Stream<Item = Result<Answer<R>, E>> + Unpin),
+        responses: &mut (impl Stream<Item = Result<Response<R>, E>> + Unpin),
     ) {
-        while let Some(Ok(answer)) = answers.next().await {
+        while let Some(Ok(response)) = responses.next().await {
             if let Some(caller) = self.0.pop_front().flatten() {
-                caller.respond(answer);
+                caller.respond(response);
             }
         }
     }
 
     fn expire(&mut self, now: Instant) {
-        for place in &mut self.0 {
-            if let Some(caller) = place.take_if(|caller| caller.deadline <= now) {
+        for slot in &mut self.0 {
+            if let Some(caller) = slot.take_if(|caller| caller.deadline <= now) {
                 caller.respond(Err(MemberError::late()));
             }
         }
@@ -95,30 +95,30 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// Returns each caller's result and the time in ms at which it arrived. `deadlines` holds each
-    /// caller's deadline in ms, and one item of `answers` is delivered every 10 ms.
+    /// caller's deadline in ms, and one item of `responses` is delivered every 10 ms.
     async fn outcomes(
         deadlines: &[u32],
-        answers: Vec<Result<Answer<u8>, ()>>,
-    ) -> Vec<(Option<Answer<u8>>, u128)> {
+        responses: Vec<Result<Response<u8>, ()>>,
+    ) -> Vec<(Option<Response<u8>>, u128)> {
         let (start, mut callers) = (Instant::now(), Callers::with_capacity(0));
         let waits = join_all(deadlines.iter().map(|&after| {
-            let ((answer, answered), deadline) = (oneshot::channel(), start + after * MS);
-            callers.push(Caller { deadline, answer });
-            async move { (answered.await.ok(), start.elapsed().as_millis()) }
+            let ((response, receiver), deadline) = (oneshot::channel(), start + after * MS);
+            callers.push(Caller { deadline, response });
+            async move { (receiver.await.ok(), start.elapsed().as_millis()) }
         }));
-        let answers = stream::iter(answers).then(async |answer| {
+        let responses = stream::iter(responses).then(async |response| {
             sleep(10 * MS).await;
-            answer
+            response
         });
-        join(waits, callers.answer(Box::pin(answers))).await.0
+        join(waits, callers.respond(Box::pin(responses))).await.0
     }
 
     #[tokio::test(start_paused = true)]
     async fn each_caller_gets_its_response_or_times_out_at_its_deadline() {
-        let answers = (1..=4).map(|number| Ok(Ok(number))).collect();
+        let responses = (1..=4).map(|number| Ok(Ok(number))).collect();
         let late = || Some(Err(MemberError::late()));
         assert_eq!(
-            outcomes(&[10, 19, 100, 5], answers).await,
+            outcomes(&[10, 19, 100, 5], responses).await,
             [
                 (Some(Ok(1)), 10),
                 (late(), 19),

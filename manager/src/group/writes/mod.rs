@@ -17,8 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _};
-use openraft::async_runtime::WatchReceiver as _;
-use openraft::errors::{Fatal, RaftError};
+use openraft::errors::RaftError;
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftTypeConfig};
 use quicraft_transport::NodeId;
@@ -26,9 +25,8 @@ use quicraft_transport::openraft_010::compat::CallWithDefault as _;
 use tokio::time::{Instant, timeout_at};
 
 use self::callers::Callers;
-use self::queue::{Admitted, Turn, WriteQueue};
-use super::LocalRaft;
-use super::answer::ended;
+use self::queue::{Admitted, Permit, WriteQueue};
+use super::{LocalRaft, errors};
 use crate::forward::{MemberError, Written};
 
 /// The maximum time that a proposal waits for an earlier batch to finish. The limit is short so
@@ -50,14 +48,22 @@ const NEAR: Duration = WAIT_MAX;
 /// An upper bound on the time until the next batch is submitted, allowing for late timers.
 const NEXT_BATCH_WITHIN: Duration = NEAR_WAIT_MAX.saturating_mul(2);
 
-/// The queue of proposals for a group on this node.
-pub(super) type Writes<C> = WriteQueue<<C as RaftTypeConfig>::D, Written<C>>;
+/// Submits the proposals of the application and of peers to the local Raft.
+pub(super) struct Writer<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
+    raft: Arc<LocalRaft<C, SM>>,
+    queue: WriteQueue<C::D, Written<C>>,
+}
 
-impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Writer<C, SM> {
+    pub(super) fn new(raft: Arc<LocalRaft<C, SM>>) -> Self {
+        let queue = WriteQueue::new();
+        Self { raft, queue }
+    }
+
     /// Returns whether this node is probably the leader. Under load, this only checks that the node
     /// was the leader when the previous batch was submitted.
     pub(super) fn seems_to_lead(&self) -> bool {
-        self.writes.is_busy() || self.named_leader() == Some(self.origin.me())
+        self.queue.is_busy() || self.raft.named_leader() == Some(self.raft.origin.me())
     }
 
     /// Proposes a command to the local Raft, and returns by `deadline` at the latest. `bytes` is
@@ -75,23 +81,25 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         if left.is_zero() {
             return Err(MemberError::NotNow("the deadline has passed".to_owned()));
         }
-        self.record_request();
-        self.check_quorum()?;
-        let queued = match self.writes.admit(command, bytes, deadline) {
+        self.raft.timers.record_request();
+        self.raft.timers.check_quorum()?;
+        let queued = match self.queue.admit(command, bytes, deadline) {
             Admitted::Queued(queued) => queued,
-            Admitted::Alone(command, _turn) => return self.write_alone(command, deadline).await,
+            Admitted::Alone(command, _permit) => return self.write_alone(command, deadline).await,
         };
         if queued.is_unserved {
-            let runtime = self.origin.handle.runtime();
+            let runtime = self.raft.origin.handle.runtime();
             drop(runtime.spawn(Arc::clone(self).serve_queue()));
         }
-        let answer = if queued.is_in_next_batch && left > NEXT_BATCH_WITHIN {
-            queued.answer.await
+        let response = if queued.is_in_next_batch && left > NEXT_BATCH_WITHIN {
+            queued.response.await
         } else {
-            let answer = timeout_at(deadline, queued.answer).await;
-            answer.map_err(|_| MemberError::late())?
+            let response = timeout_at(deadline, queued.response).await;
+            response.map_err(|_| MemberError::late())?
         };
-        answer.unwrap_or_else(|_| Err(self.stopped_error()))
+        // The response channel is dropped if the Raft has stopped.
+        let stopped = || errors::of_fatal(&self.raft.stop_reason(), MemberError::Unknown);
+        response.unwrap_or_else(|_| Err(stopped()))
     }
 
     async fn write_alone(
@@ -101,12 +109,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     ) -> Result<Written<C>, MemberError> {
         // The Raft has not seen the command, so even a non-idempotent one can be sent to another
         // node.
-        if self.is_left_to_others() {
+        if self.raft.is_left_to_others() {
             return Err(MemberError::NotLeader(None));
         }
-        let written = timeout_at(deadline, self.client_write(command)).await;
+        let written = timeout_at(deadline, self.raft.client_write(command)).await;
         let written = written.map_err(|_| MemberError::late())?;
-        let written = written.map_err(|error| self.not_written(error))?;
+        let written = written.map_err(|error| errors::of_write(&self.raft, error))?;
         Ok((written.log_id, written.data))
     }
 
@@ -114,25 +122,25 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
     async fn serve_queue(self: Arc<Self>) {
         loop {
             // If no permit becomes available in time, the batch is submitted without one.
-            let mut turn = self.writes.turn_within(WAIT_MAX).await;
-            if turn.is_none() && self.are_voters_near() {
-                turn = self.writes.turn_within(NEAR_WAIT_MAX - WAIT_MAX).await;
+            let mut permit = self.queue.permit_within(WAIT_MAX).await;
+            if permit.is_none() && self.are_voters_near() {
+                permit = self.queue.permit_within(NEAR_WAIT_MAX - WAIT_MAX).await;
             }
-            self.writes.gather().await;
-            let Some((commands, callers)) = self.writes.take() else {
+            self.queue.gather().await;
+            let Some((commands, callers)) = self.queue.take() else {
                 return;
             };
-            let leader = self.live_leader();
-            let leads = leader == Some(self.origin.me());
-            self.writes.set_busy(leads && commands.len() > 1);
+            let leader = self.raft.live_leader();
+            let leads = leader == Some(self.raft.origin.me());
+            self.queue.set_busy(leads && commands.len() > 1);
             if !leads {
                 callers.fail(&MemberError::NotLeader(leader));
                 continue;
             }
-            let mut written = Box::pin(Arc::clone(&self).write_batch(commands, callers, turn));
+            let mut written = Box::pin(Arc::clone(&self).write_batch(commands, callers, permit));
             // Poll the write once here, so that batches reach the Raft in order.
             if written.as_mut().now_or_never().is_none() {
-                drop(self.origin.handle.runtime().spawn(written));
+                drop(self.raft.origin.handle.runtime().spawn(written));
             }
         }
     }
@@ -142,33 +150,26 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         self: Arc<Self>,
         commands: Vec<C::D>,
         callers: Callers<Written<C>>,
-        _turn: Option<Turn>,
+        _permit: Option<Permit>,
     ) {
-        let results = Raft::client_write_many.call_with_default(&self.raft, commands);
+        let results = Raft::client_write_many.call_with_default(&self.raft.raft, commands);
         let results = results.try_flatten_stream();
-        let answers = results.map_ok(|result| match result {
+        let responses = results.map_ok(|result| match result {
             Ok(written) => Ok((written.log_id, written.response)),
-            Err(error) => Err(self.not_written(RaftError::APIError(error))),
+            Err(error) => Err(errors::of_write(&self.raft, RaftError::APIError(error))),
         });
         // An error means that the Raft has stopped. Callers detect that when their response
         // channels are dropped.
-        callers.answer(pin!(answers)).await;
+        callers.respond(pin!(responses)).await;
     }
 
     /// Returns whether every voter has a short round-trip time to this node. Voters that are not
     /// connected are ignored, because they take no part in commits.
     fn are_voters_near(&self) -> bool {
-        let handle = &self.origin.handle;
-        let voters = self.other_voters().flat_map(NodeId::new);
+        let handle = &self.raft.origin.handle;
+        let voters = self.raft.other_voters().flat_map(NodeId::new);
         let mut peers = voters.map(|node| handle.peer(node));
         peers.all(|peer| is_near(peer.min_rtt(), peer.rtt()))
-    }
-
-    /// Returns the error for a proposal that got no response because the Raft stopped. The error
-    /// includes the reason from the Raft metrics.
-    fn stopped_error(&self) -> MemberError {
-        let state = self.metrics().borrow_watched().running_state.clone();
-        ended(&state.err().unwrap_or(Fatal::Stopped), MemberError::Unknown)
     }
 }
 

@@ -8,7 +8,7 @@ use quicraft_transport::task::yield_once;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::callers::{Answer, Caller, Callers};
+use super::callers::{Caller, Callers, Response};
 use crate::batch::that_fit;
 use crate::lock::lock;
 
@@ -25,19 +25,19 @@ const YIELDS_MAX: usize = 4;
 const BATCH_BYTES: usize = 1 << 20;
 
 /// A permit for one in-flight batch.
-pub(super) type Turn = OwnedSemaphorePermit;
+pub(super) type Permit = OwnedSemaphorePermit;
 
 /// The result of submitting a command to the queue.
 pub(super) enum Admitted<D, R> {
     /// No other commands are waiting or expected. The caller gets the command back with a permit,
     /// and writes it directly.
-    Alone(D, Turn),
+    Alone(D, Permit),
     Queued(Queued<R>),
 }
 
 /// A command that waits for a batch.
 pub(super) struct Queued<R> {
-    pub(super) answer: oneshot::Receiver<Answer<R>>,
+    pub(super) response: oneshot::Receiver<Response<R>>,
     /// Whether the caller must start the task that drains the queue.
     pub(super) is_unserved: bool,
     /// Whether the command fits in the next batch.
@@ -61,8 +61,8 @@ struct State<D, R> {
 }
 
 /// A queue of commands of type `D` with responses of type `R`.
-pub(in crate::group) struct WriteQueue<D, R> {
-    turns: Arc<Semaphore>,
+pub(super) struct WriteQueue<D, R> {
+    permits: Arc<Semaphore>,
     state: Mutex<State<D, R>>,
     /// Whether the last batch had several proposals. If so, the next proposal will probably be
     /// followed by others, and is queued instead of written directly.
@@ -70,9 +70,9 @@ pub(in crate::group) struct WriteQueue<D, R> {
 }
 
 impl<D, R> WriteQueue<D, R> {
-    pub(in crate::group) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            turns: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             state: Mutex::new(State {
                 waiting: Vec::new(),
                 bytes: 0,
@@ -95,20 +95,20 @@ impl<D, R> WriteQueue<D, R> {
     pub(super) fn admit(&self, command: D, bytes: usize, deadline: Instant) -> Admitted<D, R> {
         if !self.is_busy()
             && !lock(&self.state).is_served
-            && let Ok(turn) = Arc::clone(&self.turns).try_acquire_owned()
+            && let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned()
         {
-            return Admitted::Alone(command, turn);
+            return Admitted::Alone(command, permit);
         }
-        let (answer, answered) = oneshot::channel();
+        let (response, receiver) = oneshot::channel();
         let mut state = lock(&self.state);
         state.bytes += bytes;
         state.waiting.push(Waiting {
             command,
             bytes,
-            caller: Caller { deadline, answer },
+            caller: Caller { deadline, response },
         });
         Admitted::Queued(Queued {
-            answer: answered,
+            response: receiver,
             is_unserved: !std::mem::replace(&mut state.is_served, true),
             is_in_next_batch: state.bytes <= BATCH_BYTES,
         })
@@ -116,9 +116,9 @@ impl<D, R> WriteQueue<D, R> {
 
     /// Acquires a permit to submit a batch. Returns `None` if no permit becomes available within
     /// `limit`.
-    pub(super) async fn turn_within(&self, limit: Duration) -> Option<Turn> {
-        let turn = Arc::clone(&self.turns).acquire_owned();
-        timeout(limit, turn).await.ok()?.ok()
+    pub(super) async fn permit_within(&self, limit: Duration) -> Option<Permit> {
+        let permit = Arc::clone(&self.permits).acquire_owned();
+        timeout(limit, permit).await.ok()?.ok()
     }
 
     /// Yields so that tasks that are about to propose can join the batch.

@@ -36,9 +36,9 @@ pub(super) struct MachineTracker {
 
 impl MachineTracker {
     /// Wraps `log` so that this tracker can observe it. Pass the result to `Raft::build`.
-    pub(super) fn lend<L>(&self, log: L) -> LentLog<L> {
+    pub(super) fn wrap<L>(&self, log: L) -> TrackedLog<L> {
         let machine = self.clone();
-        LentLog { log, machine }
+        TrackedLog { log, machine }
     }
 
     /// Connects the tracker to the built Raft. Call this before the Raft runs, because log readers
@@ -85,12 +85,12 @@ where
 }
 
 /// A log wrapper that notifies a [`MachineTracker`] when openraft drops the log or its readers.
-pub(super) struct LentLog<L> {
+pub(super) struct TrackedLog<L> {
     log: L,
     machine: MachineTracker,
 }
 
-impl<L> Drop for LentLog<L> {
+impl<L> Drop for TrackedLog<L> {
     fn drop(&mut self) {
         if let Some(on_core_exit) = self.machine.on_core_exit.get() {
             on_core_exit();
@@ -98,18 +98,18 @@ impl<L> Drop for LentLog<L> {
     }
 }
 
-/// A reader of a [`LentLog`].
-pub(super) struct LentReader<R> {
+/// A reader of a [`TrackedLog`].
+pub(super) struct TrackedReader<R> {
     reader: R,
     _machine: Option<TaskTrackerToken>,
 }
 
-impl<C, L> RaftLogStorage<C> for LentLog<L>
+impl<C, L> RaftLogStorage<C> for TrackedLog<L>
 where
     C: RaftTypeConfig,
     L: RaftLogStorage<C>,
 {
-    type LogReader = LentReader<L::LogReader>;
+    type LogReader = TrackedReader<L::LogReader>;
 
     async fn get_log_state(&mut self) -> Result<LogState<C>, io::Error> {
         self.log.get_log_state().await
@@ -117,7 +117,7 @@ where
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
         let users = self.machine.users.clone();
-        LentReader {
+        TrackedReader {
             reader: self.log.get_log_reader().await,
             _machine: (!users.is_closed()).then(|| users.token()),
         }
@@ -152,7 +152,7 @@ where
     }
 }
 
-impl<C, R> RaftLogReader<C> for LentReader<R>
+impl<C, R> RaftLogReader<C> for TrackedReader<R>
 where
     C: RaftTypeConfig,
     R: RaftLogReader<C>,

@@ -1,0 +1,213 @@
+//! Handles the encoded requests that are addressed to a group's leader. A request is never
+//! forwarded a second time, so it cannot loop between nodes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use openraft::storage::RaftStateMachine;
+use openraft::{RaftTypeConfig, ReadPolicy};
+use quicraft_transport::frame::PROTOCOL_VERSION;
+use quicraft_transport::openraft_010::{
+    Codec as _, CodecError, RaftCodec, ValueEncoder, ValueForm, decode_value,
+};
+use quicraft_transport::{Refusal, RefusalCode};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::TaskTracker;
+
+use super::change::MembershipChanger;
+use super::leader::LeaderState;
+use super::reads::Reader;
+use super::transfer::Transfer;
+use super::writes::Writer;
+use super::{LocalRaft, leases};
+use crate::ClusterNode;
+use crate::forward::{
+    Answer, Checked, GroupRefusal, Guide, MemberError, answer_bytes_max, encoded, fits_log, method,
+};
+
+/// Decodes each request, passes it to the type that is responsible, and encodes the response.
+pub(super) struct RequestHandler<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
+    raft: Arc<LocalRaft<C, SM>>,
+    pub(super) writer: Arc<Writer<C, SM>>,
+    pub(super) reader: Reader<C, SM>,
+    membership: MembershipChanger<C, SM>,
+    /// Tracks proposals forwarded by peers that have not received a response yet.
+    forwarded: TaskTracker,
+}
+
+impl<C, SM> RequestHandler<C, SM>
+where
+    C: RaftTypeConfig,
+    C::Node: ClusterNode,
+    SM: RaftStateMachine<C>,
+{
+    /// Creates the handler. See [`MembershipChanger`] for `keep_nodes`.
+    pub(super) fn new(raft: &Arc<LocalRaft<C, SM>>, keep_nodes: bool) -> Self {
+        Self {
+            raft: Arc::clone(raft),
+            writer: Arc::new(Writer::new(Arc::clone(raft))),
+            reader: Reader::new(Arc::clone(raft)),
+            membership: MembershipChanger {
+                raft: Arc::clone(raft),
+                keep_nodes,
+            },
+            forwarded: TaskTracker::new(),
+        }
+    }
+
+    /// Waits until every proposal that a peer forwarded to this node has a response, because no
+    /// other node can report the outcome of those proposals.
+    ///
+    /// Returns immediately unless another node is the leader. While this node leads, new proposals
+    /// would keep arriving.
+    pub(super) async fn settle_forwarded(&self, deadline: Instant) {
+        let leader = self.raft.named_leader();
+        if leader.is_some_and(|leader| leader != self.raft.origin.me()) {
+            self.forwarded.close();
+            drop(timeout_at(deadline, self.forwarded.wait()).await);
+        }
+    }
+
+    /// Handles an encoded request for the group's leader and returns the encoded response.
+    /// `version` is the caller's protocol version. Futures for rare requests are boxed, to keep the
+    /// future of every proposal small.
+    pub(super) async fn handle(
+        self: Arc<Self>,
+        method: u16,
+        version: u16,
+        body: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, Refusal> {
+        let response = match method {
+            method::PROPOSE | method::PROPOSE_NAMED => {
+                let (form, config) = (method::form(method), self.raft.origin.handle.config());
+                // The sender checked the size too, but against its own limits.
+                fits_log(config, form, &body)
+                    .map_err(|error| Refusal::new(RefusalCode::TooLarge, error.to_string()))?;
+                let command = decode_value(form, &body).map_err(undecodable)?;
+                let command = self.check_for_older_nodes(command)?;
+                let size = body.len();
+                drop(body);
+                let _in_flight = self.forwarded.token();
+                let written = self.writer.propose(command, size, deadline).await;
+                let encoder = ValueEncoder::new(form, version);
+                let response = Answer::from(written).encode_in(encoder, answer_bytes_max(config));
+                return response.map_err(unsendable_response);
+            }
+            method::READ_POINT => {
+                self.raft.timers.record_request();
+                Answer::from(self.reader.read_point(policy_of(&body)?).await).encode()
+            }
+            method::CHANGE => {
+                let goal = decoded(&body)?;
+                let change = self.membership.change(&self.reader, goal, deadline).boxed();
+                or_refusal(change.await).encode()
+            }
+            method::PROGRESS => {
+                let () = decoded(&body)?;
+                let progress = LeaderState::of(&self.raft).map(|state| state.progress());
+                Answer::from(progress).encode()
+            }
+            method::TRANSFER => {
+                let to = decoded(&body)?;
+                let transfer = Transfer::new(&self.raft, deadline).run(to).boxed();
+                or_refusal(transfer.await).encode()
+            }
+            method::LEASE => {
+                let () = decoded(&body)?;
+                encoded(&leases::granted_millis(&self.raft))
+            }
+            other => {
+                let text = format!("method {other} is not served here");
+                return Err(Refusal::new(RefusalCode::UnknownMethod, text));
+            }
+        };
+        response.map_err(|error| Refusal::new(RefusalCode::Internal, error.in_full()))
+    }
+
+    /// Checks that nodes on an older protocol version can decode a forwarded command. The sender
+    /// made the same check, but it may never have connected to those nodes, and so may not know
+    /// their version.
+    fn check_for_older_nodes(&self, command: C::D) -> Result<C::D, Refusal> {
+        let handle = &self.raft.origin.handle;
+        if ValueEncoder::for_cluster(handle) == ValueForm::Named.encoder() {
+            return Ok(command);
+        }
+        let checked = Checked::new(handle, command, false);
+        let checked =
+            checked.map_err(|error| Refusal::new(RefusalCode::Undecodable, error.to_string()));
+        Ok(checked?.command)
+    }
+}
+
+/// Converts a refusal by the leader into a regular response, so that the request is not retried.
+fn or_refusal<T>(result: Result<T, MemberError>) -> Answer<Result<T, GroupRefusal>> {
+    match result {
+        Err(MemberError::Refused(refusal)) => Answer::Done(Err(refusal)),
+        other => other.map(Ok).into(),
+    }
+}
+
+fn policy_of(body: &[u8]) -> Result<ReadPolicy, Refusal> {
+    match body {
+        [0] => Ok(ReadPolicy::ReadIndex),
+        [1] => Ok(ReadPolicy::LeaseRead),
+        other => {
+            let text = format!(
+                "invalid read policy of {} bytes: expected one byte, 0 or 1",
+                other.len()
+            );
+            Err(Refusal::new(RefusalCode::Undecodable, text))
+        }
+    }
+}
+
+fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refusal> {
+    RaftCodec::decode(body).map_err(undecodable)
+}
+
+/// Returns the refusal to send when a command was applied but its response cannot be encoded.
+///
+/// The caller must not retry, because a retry would apply the command again and fail in the same
+/// way. The refusal uses the code `TooLarge`, the only code for which callers of every release
+/// report an unknown outcome and do not retry.
+fn unsendable_response(error: CodecError) -> Refusal {
+    let cause = error.in_full();
+    let text = format!("the command was applied, but its response cannot be sent: {cause}");
+    Refusal::new(RefusalCode::TooLarge, text)
+}
+
+fn undecodable(error: CodecError) -> Refusal {
+    Refusal::new(RefusalCode::Undecodable, error.in_full())
+}
+
+impl<C, SM> Guide for RequestHandler<C, SM>
+where
+    C: RaftTypeConfig,
+    C::Node: ClusterNode,
+    SM: RaftStateMachine<C>,
+{
+    fn leader(&self) -> Option<u64> {
+        self.raft.live_leader()
+    }
+
+    fn others(&self) -> Vec<u64> {
+        self.raft.other_voters().collect()
+    }
+
+    fn another_than(&self, leader: Option<u64>) -> BoxFuture<'_, ()> {
+        self.raft.wait_for_leader_change(leader).boxed()
+    }
+
+    fn serve(
+        self: Arc<Self>,
+        method: u16,
+        body: Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        Box::pin(self.handle(method, PROTOCOL_VERSION, body, deadline))
+    }
+}

@@ -1,0 +1,63 @@
+//! Confirms this node's leadership for linearizable reads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::linearizable_read::{LinearizerOption, ReadLogId};
+use openraft::storage::RaftStateMachine;
+use openraft::{Config, RaftTypeConfig, ReadPolicy};
+
+use super::leases::Leases;
+use super::{LocalRaft, errors};
+use crate::forward::MemberError;
+
+/// Serves the leader's part of a linearizable read.
+pub(super) struct Reader<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
+    raft: Arc<LocalRaft<C, SM>>,
+    leases: Leases,
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
+    pub(super) fn new(raft: Arc<LocalRaft<C, SM>>) -> Self {
+        let leases = Leases::default();
+        Self { raft, leases }
+    }
+
+    /// Returns the log entry that a state machine must have applied before it serves a linearizable
+    /// read. Fails unless the local Raft is the leader.
+    pub(super) async fn read_point(&self, policy: ReadPolicy) -> Result<ReadLogId<C>, MemberError> {
+        let policy = match policy {
+            ReadPolicy::LeaseRead if !self.leases.is_granted(&self.raft) => ReadPolicy::ReadIndex,
+            policy => policy,
+        };
+        let option = linearizer_option(self.raft.config(), policy, self.raft.silence());
+        match self.raft.get_read_linearizer(option).await {
+            Ok(linearizer) => Ok(linearizer.read_log_id().clone()),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
+                Err(errors::of_redirect(&self.raft, &to))
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(error))) => {
+                Err(MemberError::NotNow(error.to_string()))
+            }
+            Err(RaftError::Fatal(error)) => Err(errors::of_fatal(&error, MemberError::NotNow)),
+        }
+    }
+}
+
+/// Returns the openraft options for a linearizable read with the given `policy`. A read-index read
+/// waits up to `wait` for a quorum.
+///
+/// openraft may timestamp the latest quorum acknowledgement up to one heartbeat interval too late
+/// (see [`quicraft_transport::openraft_010`]), so the leader lease is shortened by that interval.
+fn linearizer_option(config: &Config, policy: ReadPolicy, wait: Duration) -> LinearizerOption {
+    match policy {
+        ReadPolicy::ReadIndex => LinearizerOption::from(policy).with_wait_timeout(wait),
+        ReadPolicy::LeaseRead => {
+            let lease = config.election_timeout_max;
+            let age_max = lease.saturating_sub(config.heartbeat_interval);
+            LinearizerOption::new(Some(Duration::from_millis(age_max)), false)
+                .with_wait_timeout(Duration::ZERO)
+        }
+    }
+}
