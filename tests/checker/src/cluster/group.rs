@@ -44,6 +44,9 @@ impl Group {
         for (node, view) in views {
             self.leads(node, view, limits, found);
         }
+        for (node, _) in views {
+            self.forget_lost_bootstrap(node);
+        }
         for (node, view) in views {
             let replica = self
                 .replicas
@@ -61,6 +64,21 @@ impl Group {
         // Check completeness last, once every node's committed entries have been recorded.
         for (node, view) in views {
             self.is_complete(node.node, view, found);
+        }
+    }
+
+    /// Forgets the group's initial entry if `node` wrote it, and has restarted before it stored a
+    /// vote and before the group had a leader.
+    ///
+    /// The initial entry is the only one that is written without a stored vote. If a crash loses
+    /// it, the node bootstraps the group again with the same log ID, and the members or their
+    /// addresses may have changed by then. No other node can have received the lost entry.
+    fn forget_lost_bootstrap(&mut self, node: &NodeView) {
+        let replica = self.replicas.get(&node.node);
+        let never_voted = replica.is_some_and(|it| it.restarted_without_vote(node));
+        if never_voted && self.granted.term == 0 {
+            self.shown
+                .retain(|id, shown| id.term > 0 || shown.by != node.node);
         }
     }
 

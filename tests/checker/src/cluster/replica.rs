@@ -37,6 +37,11 @@ impl Replica {
         }
     }
 
+    /// Returns whether `node` is a new incarnation, and no earlier one was seen to store a vote.
+    pub(super) fn restarted_without_vote(&self, node: &NodeView) -> bool {
+        self.boot != node.boot && self.saved_vote.is_none_or(|vote| vote.term == 0)
+    }
+
     /// Compares `view` with the previous observation and records it, except for the log.
     pub(super) fn observe(
         &mut self,

@@ -2,7 +2,7 @@
 
 use quicraft_checker::cluster::{EntryView, GroupView, LogView, Violation};
 
-use crate::build::{GROUP, entry, follower, id, last, observation};
+use crate::build::{GROUP, entry, follower, granted, id, last, observation};
 
 #[test]
 fn two_payloads_for_one_log_id_are_reported() {
@@ -28,6 +28,37 @@ fn two_payloads_for_one_log_id_are_reported() {
         last(&[observation([(1, shows(5))]), observation([(2, shows(5))])]),
         []
     );
+}
+
+#[test]
+fn initial_entry_may_change_only_in_a_crash_before_the_first_vote() {
+    let initial = id(0, 1, 0);
+    let shows = |boot, payload, saved_vote| {
+        let entries = vec![EntryView {
+            id: initial,
+            payload,
+        }];
+        let view = GroupView {
+            group: GROUP,
+            saved_vote,
+            last_log: Some(initial),
+            log: Some(LogView { from: 0, entries }),
+            ..GroupView::default()
+        };
+        let mut observation = observation([(1, view)]);
+        observation.nodes[0].boot = boot;
+        observation
+    };
+    let differs = [Violation::EntryDiffers {
+        group: GROUP,
+        id: initial,
+        first: 1,
+        second: 1,
+    }];
+    assert_eq!(last(&[shows(1, 5, None), shows(2, 6, None)]), []);
+    assert_eq!(last(&[shows(1, 5, None), shows(1, 6, None)]), differs);
+    let vote = granted(1, 1);
+    assert_eq!(last(&[shows(1, 5, vote), shows(2, 6, vote)]), differs);
 }
 
 #[test]
