@@ -61,7 +61,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                 let snapshot_end = snapshots.get().next_index();
                 let (upto, is_held) = self.purgeable(&raft, snapshot_end);
                 if let Some(upto) = upto
-                    && raft.trigger().purge_log(upto).await.is_err()
+                    && Box::pin(raft.trigger().purge_log(upto)).await.is_err()
                 {
                     return;
                 }
@@ -74,8 +74,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LogPurger<C, SM> {
                 }
             }
         };
-        let snapshot = OptionFuture::from(sizes.map(|sizes| self.snapshot_by_size(sizes)));
-        tokio::join!(purge, snapshot);
+        // Boxed, so that its memory is freed if the application triggers all snapshots itself.
+        let snapshot = sizes.map(|sizes| Box::pin(self.snapshot_by_size(sizes)));
+        tokio::join!(purge, OptionFuture::from(snapshot));
     }
 
     /// Triggers a snapshot whenever the applied entries after the latest snapshot exceed

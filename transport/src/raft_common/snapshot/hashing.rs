@@ -24,7 +24,8 @@ pub(super) type SnapshotMark = [u8; SNAPSHOT_HASH_BYTES];
 #[derive(Clone, Debug, Default)]
 pub struct HashedPrefix {
     length: u64,
-    hasher: blake3::Hasher,
+    /// The hasher takes 2 KiB. It is boxed so that groups without a snapshot transfer stay small.
+    hasher: Box<blake3::Hasher>,
 }
 
 impl HashedPrefix {

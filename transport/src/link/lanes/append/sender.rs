@@ -113,7 +113,8 @@ struct OpenStream {
 pub struct AppendStreamSender {
     session: Session,
     method: u16,
-    tickets: mpsc::Sender<Ticket>,
+    /// Tickets are boxed, because even an idle channel holds a block of 32 slots.
+    tickets: mpsc::Sender<Box<Ticket>>,
     /// Limits the number of requests in flight.
     window: Budget,
     /// Limits the bytes that this append stream may have in flight, so that it cannot use up the
@@ -127,8 +128,8 @@ pub struct AppendStreamSender {
 #[derive(Debug)]
 pub struct AppendStreamReceiver {
     session: Session,
-    tickets: mpsc::Receiver<Ticket>,
-    current: Option<Ticket>,
+    tickets: mpsc::Receiver<Box<Ticket>>,
+    current: Option<Box<Ticket>>,
     answers: Option<Answers>,
     ended: bool,
 }
@@ -216,7 +217,7 @@ impl AppendStreamSender {
         self.next_id += 1;
         // The channel has room for the whole window, so this fails only if the receiver was
         // dropped.
-        if self.tickets.try_send(ticket).is_err() {
+        if self.tickets.try_send(Box::new(ticket)).is_err() {
             let end = LinkEnd::StreamOnly;
             let reason = "the session's receiver is gone".to_owned();
             return Err(self.session.failed(Failure::Cut { end, reason }));
