@@ -153,6 +153,9 @@ features: ## Check the libraries with other feature combinations (part of verify
 	@if cargo tree -p quicraft-transport -e normal --no-default-features --locked | grep -q 'openraft v'; then \
 		echo "quicraft-transport depends on openraft although no openraft feature is enabled"; exit 1; \
 	fi
+	@if RUSTFLAGS='--cfg without_drills' cargo tree -p quicraft-examples -e normal --locked | grep -qE 'quicraft-(drills|tests) v'; then \
+		echo "kv depends on a test crate although it is built with --cfg without_drills"; exit 1; \
+	fi
 
 # The nemesis is excluded because it is internal, and rustdoc 1.95 panics on its group types.
 doc: ## Build the API documentation (part of verify).

@@ -1,7 +1,7 @@
 # Build from the repository root: docker build -f examples/kubernetes/Dockerfile -t kv:0.1 .
 FROM rust:1-trixie AS build
 COPY . /src
-RUN cargo install --locked --root /out --path /src/examples --bin kv
+RUN RUSTFLAGS='--cfg without_drills' cargo install --locked --root /out --path /src/examples --bin kv
 
 FROM debian:trixie-slim
 # The preStop hook uses curl to drain the node. It is also useful for admin requests.

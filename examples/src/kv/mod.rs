@@ -8,6 +8,8 @@
 pub mod backup;
 mod calls;
 pub mod config;
+#[cfg(without_drills)]
+mod die_at;
 pub mod events;
 pub mod folder;
 pub mod groups;
@@ -28,6 +30,7 @@ pub mod stop;
 pub mod store;
 pub mod types;
 
+#[cfg(not(without_drills))]
 pub use quicraft_drills::die_at;
 
 pub use config::{Config, ConfigError, Settings};

@@ -456,6 +456,26 @@ fn dependencies_point_one_way() {
     );
 }
 
+/// Checks that `kv` builds with `--cfg without_drills`, which is too slow to compile in CI.
+fn unconditional_drills(source: &Source) -> Vec<String> {
+    let path = source.path.as_str();
+    if !path.starts_with("examples/src/") || path.ends_with("/kv-cluster.rs") || source.is_test {
+        return Vec::new();
+    }
+    let gated = "#[cfg(not(without_drills))]\npub use quicraft_drills";
+    let source = Source::new(path, &source.text.replace(gated, "\n"));
+    let found = source.naming("quicraft_drills");
+    let found = found.map(|(line, _)| at(&source, line, "kv must build without the drills"));
+    found.collect()
+}
+
+#[test]
+fn kv_does_not_need_the_drills() {
+    assert_tree_passes(unconditional_drills);
+    let import = "use quicraft_drills::wait;";
+    assert_rejects(unconditional_drills, "examples/src/kv/a.rs", import);
+}
+
 /// Checks that no library sets or reads the process-wide default crypto provider, and that only one
 /// file selects a crypto library.
 fn explicit_provider(source: &Source) -> Vec<String> {

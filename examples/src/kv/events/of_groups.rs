@@ -6,7 +6,6 @@ use quicraft_manager::{Event, FormationStage};
 
 use super::told::Weight::{Alarm, Detail, News, Warning};
 use super::told::{Told, list};
-use crate::kv::die_at;
 
 pub(super) fn describe(event: &Event) -> Option<Told> {
     let told = match event {
@@ -48,8 +47,13 @@ pub(super) fn describe(event: &Event) -> Option<Told> {
             Told::new(News, format!("node {node} was removed in {took:.1} s"))
         }
         Event::StepTaken { node, step, .. } => {
-            let step = die_at::name(*step).replace('-', " ");
-            Told::new(Detail, format!("membership change for node {node}: {step}"))
+            let mut what = format!("membership change for node {node}:");
+            // Spell a step such as `AddLearner` as "add learner".
+            for letter in format!("{step:?}").chars() {
+                what.extend(letter.is_ascii_uppercase().then_some(' '));
+                what.push(letter.to_ascii_lowercase());
+            }
+            Told::new(Detail, what)
         }
         Event::TimingUnsafe { warning } => {
             let (peer, far) = (warning.peer, warning.round_trip.as_millis());
