@@ -2,7 +2,7 @@
 # checkout.
 
 .DEFAULT_GOAL := help
-.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-stable readme release pods fire sabotage mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
+.PHONY: help verify checks verify-aws fix main-job bench plots wan seeds soak upgrade released-api latest-deps openraft-stable readme release pods fire sabotage planted mutants coverage fuzz alerts alert-faults manifests fmt clippy features doc deny guard guard-baseline test
 
 AWS_PACKAGES := -p quicraft-identity -p quicraft-certs -p quicraft-transport -p quicraft-tests
 AWS := quicraft-certs/aws-lc-rs,quicraft-transport/aws-lc-rs,quicraft-tests/aws-lc-rs
@@ -98,6 +98,9 @@ seeds: ## Run N randomized fault simulations (default 2000), skipping seeds that
 
 sabotage: ## Break one guarantee at a time, and check that a test catches each.
 	tests/sabotage/run
+
+planted: ## Plant one bug at a time, and check that the nemesis finds each within SEEDS (default 200).
+	tests/sabotage/run tests/nemesis/planted
 
 mutants: ## Run mutation tests (e.g. PARTS="frame connection_state"; needs cargo-mutants).
 	tests/mutants/run $(PARTS)

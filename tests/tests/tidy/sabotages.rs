@@ -5,39 +5,34 @@
 use crate::rule::{assert_accepts, assert_rejects, assert_tree_passes};
 use crate::source::{Source, tree};
 
-fn check_sabotage(source: &Source) -> Vec<String> {
-    if !source.path.starts_with("tests/sabotage/") || !source.path.ends_with(".patch") {
-        return Vec::new();
-    }
+/// Checks the header that `tests/sabotage/run` reads, and that the patch still applies.
+fn check_patch(source: &Source) -> Vec<String> {
     let path = &source.path;
+    let description = match path.rsplit_once('/') {
+        _ if !path.ends_with(".patch") => return Vec::new(),
+        Some(("tests/sabotage", _)) => "Removes: ",
+        Some(("tests/nemesis/planted", _)) => "Plants: ",
+        _ => return Vec::new(),
+    };
     let Some((header, patch)) = source.text.split_once("\ndiff --git ") else {
         return vec![format!("{path}: no diff follows the header")];
     };
     let field = |name: &str| header.lines().find_map(|line| line.strip_prefix(name));
-    let mut wrong = Vec::new();
-    if field("Removes: ").is_none_or(|text| text.len() < 20) {
-        wrong.push(format!(
-            "{path}: the `Removes:` line is missing or too short"
-        ));
+    let mut wrong = stale_hunks(path, patch);
+    if field(description).is_none_or(|text| text.len() < 20) {
+        wrong.push(format!("{path}: `{description}` is missing or too short"));
     }
     let test = field("Caught by: cargo test --locked ")
         .and_then(|command| command.rsplit_once(" -- --exact "))
         .and_then(|(_, test)| test.rsplit("::").next());
-    match test {
-        None => wrong.push(format!(
-            "{path}: the `Caught by:` line must name exactly one test"
-        )),
-        Some(test) => {
-            let declared = format!("fn {test}(");
-            let known = tree()
-                .iter()
-                .any(|file| file.is_rust() && file.text.contains(&declared));
-            if !known {
-                wrong.push(format!("{path}: there is no test {test}"));
-            }
-        }
+    let exists = |test: &str| {
+        let declared = format!("fn {test}(");
+        let mut files = tree().iter().filter(|file| file.is_rust());
+        files.any(|file| file.text.contains(&declared))
+    };
+    if description == "Removes: " && !test.is_some_and(exists) {
+        wrong.push(format!("{path}: `Caught by:` must name one existing test"));
     }
-    wrong.extend(stale_hunks(path, patch));
     wrong
 }
 
@@ -66,64 +61,32 @@ fn stale_hunks(path: &str, patch: &str) -> Vec<String> {
     wrong
 }
 
-/// Checks that a planted bug has a description and still applies.
-fn check_planted_bug(source: &Source) -> Vec<String> {
-    let path = &source.path;
-    if !path.starts_with("tests/nemesis/planted/") || !path.ends_with(".patch") {
-        return Vec::new();
-    }
-    match source.text.split_once("\ndiff --git ") {
-        Some((header, patch)) if header.starts_with("Plants: ") => stale_hunks(path, patch),
-        _ => vec![format!(
-            "{path}: the patch must start with a `Plants:` line"
-        )],
-    }
-}
-
 #[test]
-fn planted_bug_patches_still_apply() {
-    assert_tree_passes(check_planted_bug);
-    let path = "tests/nemesis/planted/a.patch";
-    let patch = |line: &str| {
-        format!(
-            "Plants: a\n\ndiff --git a/Makefile b/Makefile\n--- a/Makefile\n+++ b/Makefile\n@@ -1 +0,0 @@\n-{line}\n"
-        )
-    };
-    assert_accepts(check_planted_bug, path, &patch(".DEFAULT_GOAL := help"));
-    assert_rejects(check_planted_bug, path, &patch("a line that is gone"));
-    let stale_context = ".DEFAULT_GOAL := help\n a line that is gone";
-    assert_rejects(check_planted_bug, path, &patch(stale_context));
-    assert_rejects(
-        check_planted_bug,
-        path,
-        "diff --git a/Makefile b/Makefile\n",
-    );
-}
-
-#[test]
-fn sabotage_patches_still_apply() {
+fn patches_have_a_header_and_still_apply() {
     let count = tree()
         .iter()
         .filter(|source| source.path.ends_with(".patch"))
         .count();
     assert!(count >= 7, "only {count} patches were found");
-    assert_tree_passes(check_sabotage);
-    let patch = |test: &str, line: &str| {
-        format!(
-            "Removes: nothing, because it is a sample\n\
-             Caught by: cargo test --locked -p quicraft-tests --test tidy -- --exact a::{test}\n\n\
-             diff --git a/Makefile b/Makefile\n--- a/Makefile\n+++ b/Makefile\n@@ -1 +0,0 @@\n-{line}\n"
-        )
-    };
-    let (path, test) = ("tests/sabotage/a.patch", "sabotage_patches_still_apply");
-    let line = ".DEFAULT_GOAL := help";
-    assert_accepts(check_sabotage, path, &patch(test, line));
-    assert_rejects(check_sabotage, path, &patch("a_test_that_is_gone", line));
-    assert_rejects(check_sabotage, path, &patch(test, "a line that is gone"));
-    assert_rejects(
-        check_sabotage,
-        path,
-        &patch(test, line).replace("Removes", "Breaks"),
+    assert_tree_passes(check_patch);
+    let test = "patches_have_a_header_and_still_apply";
+    let removes = format!(
+        "Removes: nothing, because it is a sample\n\
+         Caught by: cargo test --locked -p quicraft-tests --test tidy -- --exact a::{test}"
     );
-    assert_rejects(check_sabotage, path, "Removes: nothing");
+    let plants = "Plants: nothing, because it is a sample";
+    let diff = "diff --git a/Makefile b/Makefile\n--- a/Makefile\n+++ b/Makefile\n@@ -1 +0,0 @@";
+    let patch = |header: &str| format!("{header}\n\n{diff}\n-.DEFAULT_GOAL := help\n");
+    let (sabotage, planted) = ("tests/sabotage/a.patch", "tests/nemesis/planted/a.patch");
+    for (path, header) in [(sabotage, removes.as_str()), (planted, plants)] {
+        let valid = patch(header);
+        assert_accepts(check_patch, path, &valid);
+        let stale_context = format!("{valid} a line that is gone\n");
+        assert_rejects(check_patch, path, &stale_context);
+        assert_rejects(check_patch, path, &valid.replace("help", "gone"));
+        assert_rejects(check_patch, path, &valid.replacen("s: ", "d: ", 1));
+        assert_rejects(check_patch, path, header);
+    }
+    let missing_test = patch(&removes.replace(test, "a_test_that_is_gone"));
+    assert_rejects(check_patch, sabotage, &missing_test);
 }
