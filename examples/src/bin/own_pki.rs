@@ -11,42 +11,51 @@
 //! A node that is listed under a DNS name listens on all IPv4 addresses, because the name may not
 //! resolve until the node is up.
 //!
-//! `quicraft_examples::memory` takes the place of a real application's durable storage, so a node
-//! forgets its votes and its log when it exits.
+//! The storage is in a temporary directory, so a node forgets its votes and its log when it exits.
+//! A real application keeps the directory, and passes `Incarnation::persisted` to the transport.
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{BasicNode, Raft};
-use quicraft_examples::memory::{Log, Machine, State};
 use quicraft_examples::node_list::read_nodes;
 use quicraft_identity::{
     CredentialFiles, CredentialSettings, CredentialStore, Credentials, NodeId,
 };
-use quicraft_manager::raft_config;
-use quicraft_transport::openraft_010::{MemorySnapshots, RaftFactory, RaftTiming, serve};
+use quicraft_storage::log_store::LogStoreOptions;
+use quicraft_storage::{Checkpoint, State, Storage};
+use quicraft_transport::openraft_010::{RaftFactory, RaftTiming, raft_config, serve};
 use quicraft_transport::{GroupId, PeerAddress, Roster, RosterEntry, Transport, TransportConfig};
-use serde::{Deserialize, Serialize};
 
 const GROUP: GroupId = GroupId::new(1);
 
 openraft::declare_raft_types!(Types: D = String, R = u64);
 
-#[derive(Default, Serialize, Deserialize)]
 struct Lines(Vec<String>);
 
 impl State for Lines {
     type Command = String;
-    type Answer = u64;
+    type Response = u64;
 
-    fn apply(&mut self, line: String) -> u64 {
+    fn apply(&mut self, _index: u64, line: String) -> io::Result<u64> {
         println!("in the log: {line}");
         self.0.push(line);
-        self.0.len() as u64
+        Ok(self.0.len() as u64)
+    }
+
+    fn checkpoint(&self) -> io::Result<Checkpoint> {
+        let json = serde_json::to_vec(&self.0)?;
+        Ok(Box::new(move |file: &mut dyn Write| file.write_all(&json)))
+    }
+
+    fn restore(&mut self, file: &mut dyn Read) -> io::Result<()> {
+        self.0 = serde_json::from_reader(file)?;
+        Ok(())
     }
 }
 
@@ -65,9 +74,7 @@ fn follow(roster: &Roster, nodes: &BTreeMap<NodeId, PeerAddress>) -> Result<(), 
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    tracing_subscriber::fmt()
-        .with_writer(std::io::stderr)
-        .init();
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
     let arguments: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();
     let [certificates, list] = arguments.as_slice() else {
         return Err("usage: own_pki CERTIFICATES NODES".into());
@@ -96,11 +103,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     handle.follow_credentials(files, settings);
     follow(handle.roster(), &nodes)?;
 
-    let network = RaftFactory::new(&handle, GROUP, MemorySnapshots::new());
-    let machine = Machine::<Types, Lines>::default();
-    let raft: Raft<Types, _> =
-        Raft::new(me.get(), config, network, Log::default(), machine).await?;
-    let _serving = serve(&handle, GROUP, raft.clone(), MemorySnapshots::new())?;
+    let data = tempfile::tempdir()?;
+    let storage = Storage::open(&data, LogStoreOptions::default())?;
+    let (log, machine) = storage.group::<Types, _>(GROUP, Lines(Vec::new())).await?;
+    let snapshots = machine.snapshots();
+    let network = RaftFactory::new(&handle, GROUP, snapshots.clone());
+    let raft = Raft::new(me.get(), config, network, log, machine).await?;
+    let _serving = serve(&handle, GROUP, raft.clone(), snapshots)?;
     // The node with the lowest ID bootstraps the group. With a durable log, this happens only once.
     if nodes.keys().next() == Some(&me) && !raft.is_initialized().await? {
         let members = nodes.iter().map(|(id, at)| (id.get(), BasicNode::new(at)));
@@ -124,5 +133,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     raft.shutdown().await?;
     transport.shutdown(Duration::from_secs(5)).await;
+    storage.close().await?;
     Ok(())
 }

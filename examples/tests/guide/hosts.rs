@@ -89,6 +89,7 @@ fn start(folder: &TempDir, id: u64) -> Running {
     let log = std::fs::File::create(folder.path().join(format!("log-{id}"))).unwrap();
     node.arg(format!("node-{id}"))
         .arg("nodes")
+        .env("TMPDIR", folder.path())
         .current_dir(folder.path())
         .stdout(Stdio::piped())
         .stderr(log);

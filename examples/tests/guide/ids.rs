@@ -1,5 +1,7 @@
 //! Groups whose Raft node IDs differ from the IDs in their certificates.
 
+#![expect(deprecated, reason = "these are the only tests of `memory::Machine`")]
+
 use std::collections::BTreeMap;
 use std::io::Cursor;
 use std::sync::Arc;
