@@ -6,58 +6,54 @@
 
 use std::collections::BTreeSet;
 
+use pulldown_cmark::{Event, OffsetIter, Options, Parser, Tag};
 use quicraft_transport::close::{CloseClass, CloseCode};
 
 use crate::rule::{assert_accepts, assert_rejects, assert_tree_passes, at};
 use crate::source::{Source, read, repo_root, tree};
 
-fn is_document(source: &Source) -> bool {
-    source.path.ends_with(".md")
+/// Parses a Markdown page into events and their byte ranges. Other files have no events.
+fn markdown(source: &Source) -> OffsetIter<'_> {
+    let text = source.path.ends_with(".md").then_some(source.text.as_str());
+    Parser::new_ext(text.unwrap_or(""), Options::ENABLE_TABLES).into_offset_iter()
+}
+
+fn at_byte(source: &Source, offset: usize, what: &str) -> String {
+    at(source, source.text[..offset].split('\n').count(), what)
 }
 
 /// Returns the link anchor of a heading.
 fn anchor(heading: &str) -> String {
-    let kept = heading.trim_start_matches('#').trim().chars();
-    let kept = kept.filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-    kept.flat_map(char::to_lowercase)
-        .map(|c| if c == ' ' { '-' } else { c })
-        .collect()
+    let heading = heading.trim_start_matches('#').trim().to_lowercase();
+    let kept = heading.replace(|c: char| !c.is_alphanumeric() && !" -_".contains(c), "");
+    kept.replace(' ', "-")
 }
 
 /// Reports links to files or headings that do not exist.
 fn dead_links(source: &Source) -> Vec<String> {
-    if !is_document(source) {
-        return Vec::new();
-    }
-    let directory = source
-        .path
-        .rsplit_once('/')
-        .map_or("", |(directory, _)| directory);
-    let mut dead = Vec::new();
-    for (line, text) in source.lines() {
-        for link in text.split("](").skip(1) {
-            let link = link.split(')').next().unwrap_or("");
-            if link.contains("://") {
-                continue;
-            }
-            let (path, heading) = link.split_once('#').unwrap_or((link, ""));
-            let file = if path.is_empty() {
-                repo_root().join(&source.path)
-            } else {
-                repo_root().join(directory).join(path)
-            };
-            if !file.exists() {
-                dead.push(at(source, line, &format!("{link}: no such file")));
-            } else if !heading.is_empty() {
-                let text = std::fs::read_to_string(file).unwrap_or_default();
-                let mut headings = text.lines().filter(|line| line.starts_with('#'));
-                if !headings.any(|line| anchor(line) == heading) {
-                    dead.push(at(source, line, &format!("{link}: no such heading")));
-                }
-            }
-        }
-    }
-    dead
+    let page = repo_root().join(&source.path);
+    let dead = markdown(source).filter_map(|(event, range)| {
+        let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event else {
+            return None;
+        };
+        let (path, heading) = dest_url.split_once('#').unwrap_or((&dest_url, ""));
+        let file = match path {
+            "" => page.clone(),
+            _ if path.contains("://") => return None,
+            _ => page.parent()?.join(path),
+        };
+        let has_heading = || {
+            let text = std::fs::read_to_string(&file).unwrap_or_default();
+            Parser::new(&text).into_offset_iter().any(|(event, range)| {
+                matches!(event, Event::Start(Tag::Heading { .. }))
+                    && anchor(&text[range]) == heading
+            })
+        };
+        let resolves = file.exists() && (heading.is_empty() || has_heading());
+        let what = format!("{dest_url}: no such file or heading");
+        (!resolves).then(|| at_byte(source, range.start, &what))
+    });
+    dead.collect()
 }
 
 #[test]
@@ -65,35 +61,12 @@ fn every_link_resolves() {
     assert_tree_passes(dead_links);
     assert_rejects(dead_links, "docs/a.md", "see [it](gone.md)");
     assert_rejects(dead_links, "README.md", "see [it](PROTOCOL.md#gone)");
+    assert_rejects(dead_links, "README.md", "see [it]\n\n[it]: gone.md");
     assert_accepts(
         dead_links,
         "docs/a.md",
         "[a](../PROTOCOL.md#t-transport), [b](https://example.org/a)",
     );
-}
-
-/// Returns the cargo and make commands in code blocks and inline code, with their line numbers.
-fn commands(source: &Source) -> Vec<(usize, &str)> {
-    let starts = ["cargo run ", "cargo test ", "make "];
-    let (mut inside, mut found) = (false, Vec::new());
-    for (line, text) in source.lines() {
-        if text.trim_start().starts_with("```") {
-            inside = !inside;
-            continue;
-        }
-        let parts: Vec<_> = if inside {
-            vec![text]
-        } else {
-            text.split('`').skip(1).step_by(2).collect()
-        };
-        for part in parts {
-            let part = part.trim().trim_start_matches("$ ");
-            if starts.iter().any(|start| part.starts_with(start)) {
-                found.push((line, part));
-            }
-        }
-    }
-    found
 }
 
 /// Returns the directory of a package.
@@ -162,13 +135,24 @@ fn missing_target(command: &str) -> Option<String> {
     (!tree().iter().any(names)).then(|| format!("{package} has no test that matches {filter}"))
 }
 
+/// Reports the cargo and make commands in code blocks and inline code that cannot run.
 fn dead_commands(source: &Source) -> Vec<String> {
-    if !is_document(source) {
-        return Vec::new();
+    let starts = ["cargo run ", "cargo test ", "make "];
+    let mut dead = Vec::new();
+    for (event, range) in markdown(source) {
+        let code = match &event {
+            Event::Code(code) => code.as_ref(),
+            Event::Start(Tag::CodeBlock(_)) => &source.text[range.clone()],
+            _ => continue,
+        };
+        let commands = code
+            .lines()
+            .map(|line| line.trim().trim_start_matches("$ "));
+        let commands = commands.filter(|line| starts.iter().any(|start| line.starts_with(start)));
+        let missing = commands.filter_map(missing_target);
+        dead.extend(missing.map(|what| at_byte(source, range.start, &what)));
     }
-    let commands = commands(source).into_iter();
-    let found = commands.filter_map(|(line, text)| Some(at(source, line, &missing_target(text)?)));
-    found.collect()
+    dead
 }
 
 #[test]
