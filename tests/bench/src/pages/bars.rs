@@ -1,9 +1,18 @@
-//! Renders grouped bar charts as SVG. The charts are simple and need a style sheet for light and
-//! dark pages, which plotting libraries do not generate.
+//! Renders grouped bar charts with a logarithmic axis as SVG.
 
-use std::fmt::{self, Write};
+use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-use super::scale::{Run, Scale};
+use crate::pair::Failure;
+
+/// Where the bars start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Run {
+    /// At the tick below the smallest value.
+    Log,
+    /// At a ratio of 1, so that smaller ratios point down.
+    Ratio,
+}
 
 /// A bar chart. The unit of its values is given in `title` or `unit`.
 #[derive(Clone, Debug)]
@@ -21,148 +30,104 @@ pub(crate) struct Bars {
     pub(crate) command: String,
 }
 
-const WIDTH: f64 = 760.0;
-const HEIGHT: f64 = 400.0;
-/// The edges of the plot area.
-const LEFT: f64 = 76.0;
-const RIGHT: f64 = WIDTH - 16.0;
-const TOP: f64 = 72.0;
-const BOTTOM: f64 = HEIGHT - 72.0;
-/// The fraction of its available width that a group of bars fills.
-const FILLED: f64 = 0.82;
+/// The colours of the series, which are legible on white and on black.
+const COLOURS: [RGBColor; 4] = [
+    RGBColor(0x2f, 0x81, 0xf7),
+    RGBColor(0xd9, 0x82, 0x2b),
+    RGBColor(0x3f, 0xa4, 0x5b),
+    RGBColor(0xa3, 0x71, 0xf7),
+];
 
-/// The style sheet. Series colours are legible on white and black, and the rest follows the colour
-/// scheme.
-const STYLE: &str = "\
-.page{fill:#ffffff}text{fill:#1f2328;font:13px system-ui,sans-serif}.title{font-size:16px;font-weight:600}\
-.small{font-size:10.5px}.grid{stroke:#d0d7de}.foot{stroke:#59636e}\
-.s0{fill:#2f81f7}.s1{fill:#d9822b}.s2{fill:#3fa45b}.s3{fill:#a371f7}.s4{fill:#8b949e}\
-@media(prefers-color-scheme:dark){.page{fill:#0d1117}text{fill:#e6edf3}.grid{stroke:#30363d}.foot{stroke:#9198a1}}";
-
-const COLOURS: usize = 5;
+/// Inverts the background, the text and the lines on a dark page.
+const DARK: &str = "<style>@media(prefers-color-scheme:dark){\
+[fill='#FFFFFF']{fill:#0d1117}text{fill:#e6edf3}[stroke='#000000']{stroke:#e6edf3}}</style>";
 
 impl Bars {
-    /// Renders the chart, or returns `None` if it has no values.
-    pub(crate) fn svg(&self) -> Option<String> {
+    /// Renders the chart, or returns `None` if it has no values or one that is not positive.
+    pub(crate) fn svg(&self) -> Result<Option<String>, Failure> {
         let values = self.series.iter().flat_map(|(_, values)| values).flatten();
-        let scale = Scale::of(self.run, values.copied())?;
+        let Some(ticks) = ticks(self.run, values.copied().collect()) else {
+            return Ok(None);
+        };
         let mut svg = String::new();
-        // Writing to a string cannot fail.
-        self.write(&mut svg, &scale).ok()?;
-        Some(svg)
+        self.draw(SVGBackend::with_string(&mut svg, (760, 400)), ticks)?;
+        Ok(Some(svg.replace("</svg>", &format!("{DARK}</svg>"))))
     }
 
-    fn write(&self, svg: &mut String, scale: &Scale) -> fmt::Result {
-        let (title, command) = (escaped(self.title), escaped(&self.command));
-        writeln!(
-            svg,
-            "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">"
-        )?;
-        writeln!(svg, "<title>{title}</title><style>{STYLE}</style>")?;
-        writeln!(
-            svg,
-            "<rect class=\"page\" width=\"{WIDTH}\" height=\"{HEIGHT}\"/>"
-        )?;
-        writeln!(
-            svg,
-            "<text class=\"title\" x=\"16\" y=\"26\">{title}</text>"
-        )?;
-        self.legend(svg)?;
-        self.axis(svg, scale)?;
-        for (group, name) in self.groups.iter().enumerate() {
-            self.group(svg, scale, group, name)?;
-        }
-        let (middle, below) = (f64::midpoint(LEFT, RIGHT), BOTTOM + 38.0);
-        let groups_are = escaped(self.groups_are);
-        writeln!(
-            svg,
-            "<text x=\"{middle}\" y=\"{below}\" text-anchor=\"middle\">{groups_are}</text>"
-        )?;
-        let foot = HEIGHT - 10.0;
-        writeln!(
-            svg,
-            "<text class=\"small\" x=\"16\" y=\"{foot}\">{command}</text>"
-        )?;
-        writeln!(svg, "</svg>")
-    }
+    fn draw(&self, backend: SVGBackend<'_>, mut ticks: Vec<f64>) -> Result<(), Failure> {
+        let font = |size: u32| TextStyle::from(("sans-serif", size));
+        let page = backend.into_drawing_area();
+        page.fill(&WHITE)?;
+        page.draw_text(self.title, &font(20), (16, 12))?;
+        page.draw_text(&self.command, &font(13), (16, 382))?;
 
-    fn legend(&self, svg: &mut String) -> fmt::Result {
-        let mut x = LEFT;
-        for (number, (name, _)) in self.series.iter().enumerate() {
-            let colour = number % COLOURS;
-            writeln!(
-                svg,
-                "<rect class=\"s{colour}\" x=\"{x}\" y=\"42\" width=\"12\" height=\"12\"/>"
-            )?;
-            let (from, name_width) = (x + 17.0, 8.0 * name.chars().count() as f64);
-            writeln!(svg, "<text x=\"{from}\" y=\"53\">{}</text>", escaped(name))?;
-            x = from + name_width + 16.0;
+        let (low, high) = (ticks[0], ticks[ticks.len() - 1]);
+        let foot = if self.run == Run::Ratio { 1.0 } else { low };
+        // Leave room for the labels of bars that point down.
+        let low = if low < foot { low * 0.8 } else { low };
+        // A crowded axis labels only the powers of ten.
+        if ticks.len() > 9 {
+            ticks.retain(|tick| (tick.log10() - tick.log10().round()).abs() < 1e-9);
         }
-        Ok(())
-    }
+        // A bar is two units wide, and each group has a gap of one unit on either side.
+        let width = 2 * self.series.len() + 2;
+        let end = width * self.groups.len();
+        let middles = (width / 2..end).step_by(width).collect();
+        let mut chart = ChartBuilder::on(&page)
+            .margin(16)
+            .margin_top(76)
+            .margin_bottom(28)
+            .x_label_area_size(44)
+            .y_label_area_size(60)
+            .build_cartesian_2d(
+                (0..end).with_key_points(middles),
+                (low..high).log_scale().with_key_points(ticks),
+            )?;
+        chart
+            .configure_mesh()
+            .disable_x_mesh()
+            .label_style(font(16))
+            .x_desc(self.groups_are)
+            .y_desc(self.unit)
+            .x_label_formatter(&|x| self.groups[x / width].clone())
+            .y_label_formatter(&|y| figure(*y))
+            .draw()?;
 
-    fn axis(&self, svg: &mut String, scale: &Scale) -> fmt::Result {
-        for tick in scale.ticks() {
-            let y = height(scale.place(tick));
-            writeln!(
-                svg,
-                "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{RIGHT}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>"
-            )?;
-            let (x, y, name) = (LEFT - 8.0, y + 4.0, figure(tick));
-            writeln!(
-                svg,
-                "<text x=\"{x}\" y=\"{y:.1}\" text-anchor=\"end\">{name}</text>"
-            )?;
+        let mut legend = 76;
+        for (number, (name, values)) in self.series.iter().enumerate() {
+            let colour = COLOURS[number % COLOURS.len()].filled();
+            page.draw(&Rectangle::new([(legend, 42), (legend + 12, 54)], colour))?;
+            page.draw_text(name, &font(16), (legend + 17, 43))?;
+            legend += 36 + 7 * i32::try_from(name.len())?;
+            for (group, value) in values.iter().enumerate() {
+                let Some(value) = *value else { continue };
+                let x = group * width + 2 * number + 2;
+                let mut bar = Rectangle::new([(x - 1, foot), (x + 1, value)], colour);
+                bar.set_margin(0, 0, 1, 1);
+                // Put the label just past the end of the bar, whether it points up or down.
+                let beyond = if value < foot { 8 } else { -8 };
+                let style = font(13).pos(Pos::new(HPos::Center, VPos::Center));
+                let label = Text::new(figure(value), (0, beyond), style);
+                let area = chart.plotting_area();
+                area.draw(&bar)?;
+                area.draw(&(EmptyElement::at((x, value)) + label))?;
+            }
         }
-        let foot = height(scale.foot());
-        writeln!(
-            svg,
-            "<line class=\"foot\" x1=\"{LEFT}\" x2=\"{RIGHT}\" y1=\"{foot:.1}\" y2=\"{foot:.1}\"/>"
-        )?;
-        let (middle, unit) = (f64::midpoint(TOP, BOTTOM), escaped(self.unit));
-        writeln!(
-            svg,
-            "<text transform=\"translate(20 {middle}) rotate(-90)\" text-anchor=\"middle\">{unit}</text>"
-        )
-    }
-
-    fn group(&self, svg: &mut String, scale: &Scale, group: usize, name: &str) -> fmt::Result {
-        let place = (RIGHT - LEFT) / self.groups.len() as f64;
-        let width = place * FILLED / self.series.len() as f64;
-        let left = LEFT + place * (group as f64 + (1.0 - FILLED) / 2.0);
-        for (number, (_, values)) in self.series.iter().enumerate() {
-            let Some(value) = values.get(group).copied().flatten() else {
-                continue;
-            };
-            let (foot, end) = (height(scale.foot()), height(scale.place(value)));
-            let (x, colour) = (left + width * number as f64, number % COLOURS);
-            let (top, tall) = (foot.min(end), (foot - end).abs().max(1.0));
-            writeln!(
-                svg,
-                "<rect class=\"s{colour}\" x=\"{:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{tall:.1}\"/>",
-                x + 1.0,
-                width - 2.0
-            )?;
-            // Put the label just past the end of the bar, whether it points up or down.
-            let beyond = if end <= foot { end - 4.0 } else { end + 12.0 };
-            let (middle, value) = (x + width / 2.0, figure(value));
-            writeln!(
-                svg,
-                "<text class=\"small\" x=\"{middle:.1}\" y=\"{beyond:.1}\" text-anchor=\"middle\">{value}</text>"
-            )?;
-        }
-        let (middle, below) = (LEFT + place * (group as f64 + 0.5), BOTTOM + 18.0);
-        let name = escaped(name);
-        writeln!(
-            svg,
-            "<text x=\"{middle:.1}\" y=\"{below}\" text-anchor=\"middle\">{name}</text>"
-        )
+        Ok(page.present()?)
     }
 }
 
-/// Converts a position on the axis (0 to 1) to a y coordinate.
-fn height(place: f64) -> f64 {
-    BOTTOM - place * (BOTTOM - TOP)
+/// Returns ticks at 1, 2 and 5 times the powers of ten that enclose all bars. plotters would choose
+/// no ticks below the first power of ten on the axis.
+fn ticks(run: Run, mut values: Vec<f64>) -> Option<Vec<f64>> {
+    values.extend((run == Run::Ratio && !values.is_empty()).then_some(1.0));
+    values.sort_by(f64::total_cmp);
+    let (low, high) = (values.first()?, values.last()?);
+    let steps = |exponent| [1.0, 2.0, 5.0].map(|digit| digit * 10_f64.powi(exponent));
+    let all: Vec<f64> = (-6..12).flat_map(steps).collect();
+    let first = all.iter().rposition(|tick| tick <= low)?;
+    let last = all.iter().position(|tick| tick > high)?;
+    Some(all[first..=last].to_vec())
 }
 
 /// Formats a value compactly, with a `k` suffix from 10,000 upwards.
@@ -186,12 +151,6 @@ fn figure(value: f64) -> String {
     format!("{text}{thousands}")
 }
 
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -213,7 +172,7 @@ mod tests {
 
     #[test]
     fn every_value_has_a_labelled_bar() {
-        let svg = bars().svg().unwrap();
+        let svg = bars().svg().unwrap().unwrap().replace('\n', "");
         // Three bars, two legend swatches and the background.
         assert_eq!(svg.matches("<rect").count(), 6);
         for shown in [
@@ -233,7 +192,20 @@ mod tests {
     fn without_values_there_is_no_plot() {
         let mut bars = bars();
         bars.series.clear();
-        assert_eq!(bars.svg(), None);
+        assert_eq!(bars.svg().unwrap(), None);
+        assert_eq!(ticks(Run::Log, vec![0.0, 1.0]), None);
+    }
+
+    #[test]
+    fn ticks_are_round_and_enclose_all_bars() {
+        let of = |run, values: &[f64]| ticks(run, values.to_vec()).unwrap();
+        assert_eq!(of(Run::Log, &[110.0, 30.0]), [20.0, 50.0, 100.0, 200.0]);
+        assert_eq!(of(Run::Ratio, &[3.0]), [1.0, 2.0, 5.0]);
+        assert_eq!(of(Run::Ratio, &[0.6]), [0.5, 1.0, 2.0]);
+        let mut crowded = bars();
+        crowded.series[0].1[0] = Some(110_000.0);
+        let svg = crowded.svg().unwrap().unwrap();
+        assert!(svg.contains("\n10k\n") && !svg.contains("\n20k\n"), "{svg}");
     }
 
     #[test]

@@ -4,7 +4,6 @@
 mod bars;
 mod document;
 mod plots;
-mod scale;
 mod targets;
 
 use std::fs;
@@ -29,7 +28,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let collected = Collected::read(&options.figures)?;
     let folder = options.docs.join("performance");
     fs::create_dir_all(&folder)?;
-    for (file, svg) in plots::all(&collected) {
+    for (file, svg) in plots::all(&collected)? {
         fs::write(folder.join(file), svg)?;
         println!("{}", folder.join(file).display());
     }
@@ -72,7 +71,7 @@ mod tests {
 
         let plot = fs::read_to_string(folder.path().join("performance/rpc.svg")).unwrap();
         assert!(
-            plot.contains(">13<") && plot.contains("quicraft-bench rpc"),
+            plot.contains(">\n13\n<") && plot.contains("quicraft-bench rpc"),
             "{plot}"
         );
         // A benchmark without results gets no plot.

@@ -1,11 +1,11 @@
 //! Defines the plots. The keys refer to each benchmark's JSON output.
 
-use super::bars::Bars;
-use super::scale::Run;
+use super::bars::{Bars, Run};
 use crate::all::{Collected, Measurement};
+use crate::pair::Failure;
 
 /// Returns the file name and SVG of every plot that has results.
-pub(crate) fn all(collected: &Collected) -> Vec<(&'static str, String)> {
+pub(crate) fn all(collected: &Collected) -> Result<Vec<(&'static str, String)>, Failure> {
     let of = |name: &str| collected.of(name);
     let plots = [
         ("rpc.svg", of("rpc").map(calls)),
@@ -24,7 +24,7 @@ pub(crate) fn all(collected: &Collected) -> Vec<(&'static str, String)> {
     ];
     let drawn = plots
         .into_iter()
-        .filter_map(|(file, bars)| Some((file, bars?.svg()?)));
+        .filter_map(|(file, bars)| Some(bars?.svg().transpose()?.map(|svg| (file, svg))));
     drawn.collect()
 }
 
