@@ -108,10 +108,8 @@ impl Cluster {
 
     /// Runs `task` until the cluster stops.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop.clone();
-        let until_stopped = async move {
-            stop.run_until_cancelled_owned(task).await;
-        };
+        // Without the box, each nested `async` function would hold its own copy of the task.
+        let until_stopped = self.stop.clone().run_until_cancelled_owned(Box::pin(task));
         let runtime = self.transport().runtime();
         drop(self.tasks.spawn_on(until_stopped, runtime));
     }
