@@ -52,7 +52,8 @@ pub(crate) fn scan_interval(min: Duration, groups: usize) -> Duration {
     min.max(times(SCAN_INTERVAL_PER_GROUP, groups))
 }
 
-fn times(duration: Duration, count: usize) -> Duration {
+/// Multiplies `duration` by `count`, without overflowing.
+pub(crate) fn times(duration: Duration, count: usize) -> Duration {
     duration.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
 }
 

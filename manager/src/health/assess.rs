@@ -9,6 +9,8 @@ use tokio::time::Instant;
 use super::limits::PROBE_INTERVAL;
 use super::probe::Response;
 use super::quorum::{Condition, Evidence, Facts, QuorumTrack, quorum_age};
+use crate::many::times;
+use crate::timing::IDLE_ELECTION_INTERVAL;
 use crate::{GroupName, GroupSample, GroupStatus};
 
 /// The state that is kept between two assessments.
@@ -18,6 +20,8 @@ pub(super) struct Assessor {
     grace: Duration,
     /// The latest response of each peer, if it arrived within the grace period.
     pub(super) responses: BTreeMap<u64, Response>,
+    /// The number of groups on this node, including those that are at rest.
+    pub(super) group_count: usize,
     tracks: BTreeMap<u64, QuorumTrack>,
     /// The time since which cluster formation has reported each group as pending.
     pending_since: BTreeMap<GroupName, Instant>,
@@ -50,6 +54,7 @@ impl Assessor {
             me,
             grace,
             responses: BTreeMap::new(),
+            group_count: 0,
             tracks: BTreeMap::new(),
             pending_since: BTreeMap::new(),
         }
@@ -109,7 +114,8 @@ impl Assessor {
         }
         result.to_probe.remove(&self.me);
 
-        let patience = grace + samples.iter().map(election_time).max().unwrap_or_default();
+        let elections = samples.iter().map(|sample| self.election_time(sample));
+        let patience = grace + elections.max().unwrap_or_default();
         let since = &mut self.pending_since;
         since.retain(|name, _| pending.contains_key(name));
         for (name, cause) in pending {
@@ -153,7 +159,7 @@ impl Assessor {
             applied: status.applied_index,
             // Evidence is renewed only by a heartbeat, and then has to reach the followers.
             grace: self.grace.max((renewal + PROBE_INTERVAL) * 2),
-            election: election_time(sample) * u32::from(reaches_majority),
+            election: self.election_time(sample) * u32::from(reaches_majority),
         };
         track.update(&facts, now);
 
@@ -202,12 +208,48 @@ impl Assessor {
             }
         }
     }
+
+    /// Returns the time to allow for an election.
+    fn election_time(&self, sample: &GroupSample) -> Duration {
+        let wait = match sample.has_leader {
+            // With fixed timing, followers first wait for the old leader's lease to end.
+            None => sample.dead_after,
+            // Adaptive timing has no lease, but idle groups take turns to hold their elections.
+            Some(_) => times(IDLE_ELECTION_INTERVAL, self.group_count),
+        };
+        wait + sample.dead_after
+    }
 }
 
-/// Returns the time to allow for an election.
-fn election_time(sample: &GroupSample) -> Duration {
-    // With fixed timing, followers wait for the old leader's lease to end before their own timers
-    // start. Adaptive timing has no lease.
-    let is_fixed = sample.has_leader.is_none();
-    sample.dead_after * (1 + u32::from(is_fixed))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether a group counts as having no quorum after `seconds` without a leader, on a
+    /// node that has `group_count` groups and gets responses from `peers`.
+    fn lacks_quorum(group_count: usize, peers: &[u64], seconds: u64) -> bool {
+        let mut sample = GroupSample::of_follower(1, None);
+        sample.has_leader = Some(false);
+        sample.dead_after = Duration::from_millis(450);
+        let mut assessor = Assessor::new(1, Duration::from_millis(3_500));
+        assessor.group_count = group_count;
+        let (start, samples) = (Instant::now(), [sample]);
+        let [_, last] = [start, start + Duration::from_secs(seconds)].map(|received| {
+            let response = || Response {
+                received,
+                report: None,
+            };
+            assessor.responses = peers.iter().map(|&peer| (peer, response())).collect();
+            assessor.assess(&samples, BTreeMap::new(), true, |_| false, received)
+        });
+        !last.no_quorum.is_empty()
+    }
+
+    #[test]
+    fn group_keeps_its_quorum_while_it_may_be_waiting_for_its_turn_to_elect() {
+        assert!(lacks_quorum(16, &[2], 5));
+        assert!(!lacks_quorum(4_096, &[2], 12));
+        assert!(lacks_quorum(4_096, &[2], 13));
+        assert!(lacks_quorum(4_096, &[], 4), "no majority is reachable");
+    }
 }

@@ -165,6 +165,7 @@ impl Monitor {
         state.formed_at = is_formed.then(|| formed_at.unwrap_or_else(Instant::now));
         let (was_ready, has_rested) = (state.was_ready, |name: &GroupName| table.has_rested(name));
         let assessor = &mut state.assessor;
+        assessor.group_count = counts.all;
         let mut groups = assessor.assess(&samples, pending, was_ready, has_rested, Instant::now());
         groups.asleep += counts.resting_led;
         groups.to_probe.extend(local.probed_peers());

@@ -43,7 +43,7 @@ pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The interval at which a node starts elections in idle groups. When a node that led thousands of
 /// groups fails, this leaves most of the CPU time to the groups that are in use.
-pub(super) const IDLE_ELECTION_INTERVAL: Duration = Duration::from_millis(2);
+pub(crate) const IDLE_ELECTION_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long after its last request or message a group counts as in use.
 pub(crate) const URGENT_FOR: Duration = Duration::from_secs(10);

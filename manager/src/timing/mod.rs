@@ -35,7 +35,7 @@ use openraft::Config;
 
 pub(crate) use follower::{Campaign, Following, Surroundings, Tenure};
 pub(crate) use leader::{Follower, Leading, Replication};
-pub(crate) use limits::{HEARTBEAT_INTERVAL, URGENT_FOR};
+pub(crate) use limits::{HEARTBEAT_INTERVAL, IDLE_ELECTION_INTERVAL, URGENT_FOR};
 pub(crate) use probe::{PROBES, PeerProbe, Probes};
 pub(crate) use roles::Role;
 pub(crate) use signals::Signals;

@@ -118,3 +118,35 @@ where
     });
     moves.boxed()
 }
+
+#[cfg(test)]
+impl GroupSample {
+    /// Returns a sample of the group `orders/0`, which has three voters and fixed timing.
+    pub(crate) fn of_follower(term: u64, leader: Option<u64>) -> Self {
+        let config = openraft::Config::default();
+        Self {
+            has_leader: None,
+            asleep: false,
+            unused: false,
+            dead_after: Duration::from_secs(2),
+            status: GroupStatus {
+                name: "orders/0".parse().unwrap(),
+                id: quicraft_transport::GroupId::new(1),
+                failure: None,
+                term: term.to_string(),
+                leader,
+                voters: vec![1, 2, 3],
+                learners: Vec::new(),
+                last_log_index: Some(10),
+                applied_index: Some(10),
+                snapshot_index: None,
+                since_quorum: None,
+            },
+            term: Some(term),
+            committed: Some(10),
+            closing: false,
+            config: Arc::new(config),
+            followers: None,
+        }
+    }
+}

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use quicraft_transport::GroupId;
-
 use super::*;
-use crate::{GroupName, GroupStatus};
+use crate::GroupName;
 
 const MS: Duration = Duration::from_millis(1);
 const S: Duration = Duration::from_secs(1);
@@ -19,31 +17,7 @@ fn name() -> GroupName {
 }
 
 fn sample(term: u64, leader: Option<u64>) -> GroupSample {
-    let config = openraft::Config::default();
-    GroupSample {
-        has_leader: None,
-        asleep: false,
-        unused: false,
-        dead_after: Duration::from_secs(2),
-        status: GroupStatus {
-            name: name(),
-            id: GroupId::new(1),
-            failure: None,
-            term: term.to_string(),
-            leader,
-            voters: vec![1, 2, 3],
-            learners: Vec::new(),
-            last_log_index: Some(10),
-            applied_index: Some(10),
-            snapshot_index: None,
-            since_quorum: None,
-        },
-        term: Some(term),
-        committed: Some(10),
-        closing: false,
-        config: Arc::new(config),
-        followers: None,
-    }
+    GroupSample::of_follower(term, leader)
 }
 
 fn follower(node: u64, matched: u64, since_acked: Duration) -> FollowerSample {
