@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::home::{Backup, Home};
 use super::load::{Load, Requests, ServingNodes, assert_kept};
-use super::machine::MetaMachine;
+use super::meta::MetaMachine;
 use super::node::{Hosted, ManagedNode, Opened};
 use super::opener::Opener;
 use super::spec::ManagedSpec;
@@ -434,7 +434,7 @@ impl ManagedCluster {
     /// Returns the desired voters of `group`, according to the most up-to-date node.
     fn voters(&self, group: &GroupName) -> Vec<u64> {
         let states = self.nodes().map(|node| {
-            let applied = node.meta.applied();
+            let applied = node.meta.applied_id().map(|id| id.index);
             (applied, node.state())
         });
         let newest = states.max_by_key(|(applied, _)| *applied);

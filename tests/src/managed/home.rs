@@ -8,8 +8,7 @@ use quicraft_certs::{Authority, CredentialStore};
 use quicraft_transport::GroupId;
 use tempfile::TempDir;
 
-use super::machine::MetaMachine;
-use super::types::MetaTypes;
+use super::meta::{MetaMachine, MetaTypes};
 use crate::folder::copied;
 use crate::raft::MemLog;
 use crate::sim::{Disk, address_of, issue};

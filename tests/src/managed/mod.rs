@@ -18,17 +18,15 @@
 mod cluster;
 mod home;
 mod load;
-mod machine;
+mod meta;
 mod node;
 mod opener;
 mod spec;
-mod types;
 
 pub use self::cluster::ManagedCluster;
 pub use self::home::Backup;
 pub use self::load::{Load, Requests};
-pub use self::machine::MetaMachine;
+pub use self::meta::{MetaEntry, MetaMachine, MetaResponse, MetaTypes, MetaWithNotes};
 pub use self::node::{Hosted, ManagedNode, MetaGroup, OnNode, Opened};
 pub use self::opener::Opener;
 pub use self::spec::{ManagedSpec, meta_name, orders};
-pub use self::types::{MetaAnswer, MetaEntry, MetaTypes};

@@ -11,9 +11,8 @@ use quicraft_transport::{LinkStatus, Transport};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::machine::MetaMachine;
+use super::meta::{MetaMachine, MetaTypes};
 use super::opener::Opener;
-use super::types::MetaTypes;
 use crate::raft::{InMemory, Machine, TypeConfig};
 use crate::sim::node_id;
 

@@ -14,10 +14,9 @@ use quicraft_transport::openraft_010::{MemorySnapshots, NodeIds};
 use tokio::time::sleep;
 
 use super::home::Disks;
-use super::machine::MetaMachine;
+use super::meta::{MetaMachine, MetaTypes};
 use super::node::{Hosted, MetaGroup, Opened};
 use super::spec::meta_name;
-use super::types::MetaTypes;
 use crate::raft::MemLog;
 
 /// The ID of the meta group.
@@ -89,7 +88,7 @@ impl Opener {
         manager: &RaftManager,
         cluster: ClusterSpec,
     ) -> Result<(), ClusterError> {
-        let meta = self.disks.meta.machine.meta().clone();
+        let meta = self.disks.meta.machine.meta();
         let factory = Arc::new(self.clone());
         let group = self.meta_group();
         manager

@@ -1,4 +1,7 @@
 //! An in-memory Raft log whose simulated disk can be slow, fail or lose power.
+//!
+//! The log store of `quicraft-storage` cannot replace it, because all groups share that store's
+//! writes. Tests delay, stall or fail the log of a single group.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

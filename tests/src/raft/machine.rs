@@ -1,4 +1,7 @@
-//! An in-memory state machine that records every command that it applies.
+//! The openraft state machine of all test groups. It runs any [`State`] of `quicraft-storage`.
+//!
+//! That crate's own `Machine` lacks the controls that tests need: this one can stall after each
+//! entry, can be copied at the instant of a crash, and offers both kinds of [`SnapshotStore`].
 //!
 //! A test that restarts a node can reuse the state machine, or pass a new one, which openraft
 //! restores from the snapshot and the log.
@@ -7,167 +10,169 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{
-    EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
+    DefaultEntryOf, EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
 };
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, RaftTypeConfig, Snapshot};
+use quicraft_storage::State;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::history::{Applied, History};
 use super::snapshots::SnapshotStore;
-use super::types::{Command, Recorded, TypeConfig};
-
-/// A command that was applied.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
-    /// The index of the command's log entry.
-    pub index: u64,
-    /// The command's payload.
-    pub command: Bytes,
-}
+use super::types::TypeConfig;
 
 /// The state machine of one group on one node. Clones share the same state.
-#[derive(Debug, Clone)]
-pub struct Machine<S> {
-    state: Arc<Mutex<State>>,
-    /// Publishes the number of commands applied so far.
-    count: Arc<watch::Sender<usize>>,
+#[derive(Debug)]
+pub struct Machine<S, T = History, C: RaftTypeConfig = TypeConfig> {
+    inner: Arc<Mutex<Inner<T, C>>>,
+    /// Signals every change of the state.
+    changed: watch::Sender<()>,
     snapshots: S,
 }
 
 #[derive(Debug, Clone, Default)]
-struct State {
-    last: Option<LogIdOf<TypeConfig>>,
-    membership: StoredMembershipOf<TypeConfig>,
-    applied: Vec<Applied>,
+struct Inner<T, C: RaftTypeConfig> {
+    state: T,
+    /// The last applied entry and the membership.
+    position: SnapshotMetaOf<C>,
     /// The current snapshot, either built locally or received.
-    snapshot: Option<(SnapshotMetaOf<TypeConfig>, Bytes)>,
+    snapshot: Option<(SnapshotMetaOf<C>, Bytes)>,
     snapshots_installed: u64,
     stall: Duration,
 }
 
-impl<S: SnapshotStore> Machine<S> {
-    /// Creates an empty state machine that stores its snapshots in `snapshots`.
-    pub fn new(snapshots: S) -> Self {
+impl<S: Clone, T, C: RaftTypeConfig> Clone for Machine<S, T, C> {
+    fn clone(&self) -> Self {
         Self {
-            state: Arc::default(),
-            count: Arc::new(watch::Sender::new(0)),
+            inner: Arc::clone(&self.inner),
+            changed: self.changed.clone(),
+            snapshots: self.snapshots.clone(),
+        }
+    }
+}
+
+impl<S: Default, T: Default, C: RaftTypeConfig> Default for Machine<S, T, C> {
+    fn default() -> Self {
+        Self::from_parts(Inner::default(), S::default())
+    }
+}
+
+impl<S> Machine<S> {
+    /// Creates an empty state machine that records every command, and stores its snapshots in
+    /// `snapshots`.
+    pub fn new(snapshots: S) -> Self {
+        Self::from_parts(Inner::default(), snapshots)
+    }
+
+    /// Returns every command applied so far, in order.
+    pub fn applied(&self) -> Vec<Applied> {
+        self.read(|history| history.0.clone())
+    }
+
+    /// Waits until at least `count` commands have been applied. The caller should add a timeout.
+    pub async fn wait_for(&self, count: usize) {
+        let mut changes = self.changed.subscribe();
+        let reached = changes.wait_for(|()| self.read(|history| history.0.len() >= count));
+        reached.await.expect("`self` holds the sender");
+    }
+}
+
+impl<S, T, C: RaftTypeConfig> Machine<S, T, C> {
+    fn from_parts(inner: Inner<T, C>, snapshots: S) -> Self {
+        Self {
+            inner: Arc::new(Mutex::new(inner)),
+            changed: watch::Sender::new(()),
             snapshots,
         }
     }
 
     /// Returns an independent copy of the current state, as a process crash would leave it.
-    pub fn copy(&self) -> Self {
-        let state = self.state().clone();
-        Self {
-            count: Arc::new(watch::Sender::new(state.applied.len())),
-            state: Arc::new(Mutex::new(state)),
-            snapshots: self.snapshots.clone(),
-        }
+    pub fn copy(&self) -> Self
+    where
+        S: Clone,
+        T: Clone,
+    {
+        Self::from_parts(self.inner().clone(), self.snapshots.clone())
+    }
+
+    /// Calls `read` with the current state.
+    pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> R {
+        read(&self.inner().state)
+    }
+
+    /// Returns the log ID of the last applied entry.
+    pub fn applied_id(&self) -> Option<LogIdOf<C>> {
+        self.inner().position.last_log_id.clone()
+    }
+
+    /// Returns the current state, encoded as in a snapshot.
+    ///
+    /// # Errors
+    ///
+    /// If the state cannot be encoded.
+    pub fn content(&self) -> io::Result<Vec<u8>>
+    where
+        T: State,
+    {
+        let mut bytes = Vec::new();
+        self.read(T::checkpoint)?(&mut bytes)?;
+        Ok(bytes)
     }
 
     /// Sets how long the state machine stalls after applying each entry.
     pub fn set_stall(&self, stall: Duration) {
-        self.state().stall = stall;
-    }
-
-    /// Returns every command applied so far, in order.
-    pub fn applied(&self) -> Vec<Applied> {
-        self.state().applied.clone()
+        self.inner().stall = stall;
     }
 
     /// Returns the number of snapshots installed from other nodes.
     pub fn snapshots_installed(&self) -> u64 {
-        self.state().snapshots_installed
+        self.inner().snapshots_installed
     }
 
-    /// Waits until at least `count` commands have been applied. The caller should add a timeout.
-    pub async fn wait_for(&self, count: usize) {
-        let mut counts = self.count.subscribe();
-        // The sender lives in `self`, so waiting cannot fail.
-        if counts.wait_for(|&now| now >= count).await.is_err() {
-            unreachable!("the machine holds the sender");
-        }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn inner(&self) -> MutexGuard<'_, Inner<T, C>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn apply(&mut self, id: LogIdOf<TypeConfig>, payload: EntryPayloadOf<TypeConfig>) {
-        self.last = Some(id);
-        match payload {
-            EntryPayload::Blank => {}
-            EntryPayload::Normal(Command(command)) => self.applied.push(Applied {
-                index: id.index,
-                command,
-            }),
-            EntryPayload::Membership(membership) => {
-                self.membership = StoredMembershipOf::<TypeConfig>::new(Some(id), membership);
-            }
-        }
-    }
-}
-
-/// Encodes the index, length and payload of each command, big-endian. Only tests use this format.
-fn encode(applied: &[Applied]) -> Bytes {
-    let mut bytes = BytesMut::new();
-    for Applied { index, command } in applied {
-        bytes.put_u64(*index);
-        bytes.put_u64(command.len() as u64);
-        bytes.put_slice(command);
-    }
-    bytes.freeze()
-}
-
-fn decode(mut bytes: Bytes) -> io::Result<Vec<Applied>> {
-    let cut_short = || io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot is truncated");
-    let mut applied = Vec::new();
-    while bytes.has_remaining() {
-        let index = bytes.try_get_u64().map_err(|_| cut_short())?;
-        let length = bytes.try_get_u64().map_err(|_| cut_short())?;
-        let length = usize::try_from(length).map_err(|_| cut_short())?;
-        if length > bytes.len() {
-            return Err(cut_short());
-        }
-        applied.push(Applied {
-            index,
-            command: bytes.split_to(length),
-        });
-    }
-    Ok(applied)
-}
-
-impl<S: SnapshotStore> RaftStateMachine<TypeConfig> for Machine<S> {
+impl<S: SnapshotStore, T, C> RaftStateMachine<C> for Machine<S, T, C>
+where
+    C: RaftTypeConfig<R: Default, Payload = EntryPayloadOf<C>, Entry = DefaultEntryOf<C>>,
+    T: State<Command = C::D, Response = C::R>,
+{
     type SnapshotData = S::Data;
-    type SnapshotBuilder = MachineSnapshotBuilder<S>;
+    type SnapshotBuilder = Self;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogIdOf<TypeConfig>>, StoredMembershipOf<TypeConfig>), io::Error> {
-        let state = self.state();
-        Ok((state.last, state.membership.clone()))
+    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<C>>, StoredMembershipOf<C>)> {
+        let position = self.inner().position.clone();
+        Ok((position.last_log_id, position.last_membership))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    async fn apply<I>(&mut self, mut entries: I) -> io::Result<()>
     where
-        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+        I: Stream<Item = io::Result<EntryResponder<C>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            let index = entry.log_id.index;
-            let (count, stall) = {
-                let mut state = self.state();
-                state.apply(entry.log_id, entry.payload);
-                (state.applied.len(), state.stall)
+            let (response, stall) = {
+                let (mut inner, id) = (self.inner(), entry.log_id);
+                let response = match entry.payload {
+                    EntryPayload::Blank => C::R::default(),
+                    EntryPayload::Normal(command) => inner.state.apply(id.index, command)?,
+                    EntryPayload::Membership(membership) => {
+                        inner.position.last_membership =
+                            StoredMembershipOf::<C>::new(Some(id.clone()), membership);
+                        C::R::default()
+                    }
+                };
+                inner.position.last_log_id = Some(id);
+                (response, inner.stall)
             };
-            self.count.send_replace(count);
+            self.changed.send_replace(());
             if let Some(responder) = responder {
-                responder.send(Recorded { index });
+                responder.send(response);
             }
             if !stall.is_zero() {
                 sleep(stall).await;
@@ -176,37 +181,29 @@ impl<S: SnapshotStore> RaftStateMachine<TypeConfig> for Machine<S> {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        MachineSnapshotBuilder {
-            machine: self.clone(),
-        }
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
     }
 
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMetaOf<TypeConfig>,
-        snapshot: Self::SnapshotData,
-    ) -> Result<(), io::Error> {
+        meta: &SnapshotMetaOf<C>,
+        snapshot: S::Data,
+    ) -> io::Result<()> {
         let bytes = self.snapshots.read(snapshot).await?;
-        let applied = decode(bytes.clone())?;
-        let count = applied.len();
         {
-            let mut state = self.state();
-            state.last = meta.last_log_id;
-            state.membership = meta.last_membership.clone();
-            state.applied = applied;
-            state.snapshot = Some((meta.clone(), bytes));
-            state.snapshots_installed += 1;
+            let mut inner = self.inner();
+            inner.state.restore(&mut &*bytes)?;
+            inner.position = meta.clone();
+            inner.snapshot = Some((meta.clone(), bytes));
+            inner.snapshots_installed += 1;
         }
-        self.count.send_replace(count);
+        self.changed.send_replace(());
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<SnapshotOf<TypeConfig, Self::SnapshotData>>, io::Error> {
-        let current = self.state().snapshot.clone();
-        let Some((meta, bytes)) = current else {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, S::Data>>> {
+        let Some((meta, bytes)) = self.inner().snapshot.clone() else {
             return Ok(None);
         };
         let snapshot = self.snapshots.open(&bytes).await?;
@@ -214,27 +211,17 @@ impl<S: SnapshotStore> RaftStateMachine<TypeConfig> for Machine<S> {
     }
 }
 
-/// Builds a snapshot of the state machine's current state.
-#[derive(Debug)]
-pub struct MachineSnapshotBuilder<S> {
-    machine: Machine<S>,
-}
-
-impl<S: SnapshotStore> RaftSnapshotBuilder<TypeConfig> for MachineSnapshotBuilder<S> {
+impl<S: SnapshotStore, T: State, C: RaftTypeConfig> RaftSnapshotBuilder<C> for Machine<S, T, C> {
     type SnapshotData = S::Data;
 
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, S::Data>, io::Error> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, S::Data>> {
         let (meta, bytes) = {
-            let mut state = self.machine.state();
-            let meta = SnapshotMeta {
-                last_log_id: state.last,
-                last_membership: state.membership.clone(),
-            };
-            let bytes = encode(&state.applied);
-            state.snapshot = Some((meta.clone(), bytes.clone()));
-            (meta, bytes)
+            let (mut inner, mut bytes) = (self.inner(), Vec::new());
+            inner.state.checkpoint()?(&mut bytes)?;
+            let snapshot = (inner.position.clone(), Bytes::from(bytes));
+            inner.snapshot.insert(snapshot).clone()
         };
-        let snapshot = self.machine.snapshots.open(&bytes).await?;
+        let snapshot = self.snapshots.open(&bytes).await?;
         Ok(Snapshot { meta, snapshot })
     }
 }

@@ -6,12 +6,13 @@
 //! - [`TypeConfig`]: the Raft types of the test groups, which replicate opaque bytes.
 //! - [`SeededRuntime`]: tokio with optionally seeded random numbers.
 //! - [`MemLog`]: the log and the vote, with delayed flushes and simulated power loss.
-//! - [`Machine`]: a state machine that records what it applies, with snapshots in memory
-//!   ([`InMemory`]) or in files ([`InFiles`]).
+//! - [`Machine`]: a state machine with snapshots in memory ([`InMemory`]) or in files
+//!   ([`InFiles`]). By default, its state is the [`History`] of all commands.
 //! - [`ChannelNetwork`]: in-process calls, which give an upper bound for any network's performance.
 //! - [`RaftNode`]: all of the above, combined into one node of one group.
 
 mod channel;
+mod history;
 mod log;
 mod machine;
 mod node;
@@ -20,8 +21,9 @@ mod snapshots;
 mod types;
 
 pub use self::channel::{ChannelClient, ChannelFactory, ChannelNetwork};
+pub use self::history::{Applied, History};
 pub use self::log::MemLog;
-pub use self::machine::{Applied, Machine, MachineSnapshotBuilder};
+pub use self::machine::Machine;
 pub use self::node::{RaftNode, config};
 pub use self::runtime::SeededRuntime;
 pub use self::snapshots::{InFiles, InMemory, SnapshotStore};

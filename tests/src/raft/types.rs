@@ -36,7 +36,7 @@ impl fmt::Display for Command {
 }
 
 /// The response to a command: its position in the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recorded {
     /// The index of the log entry.
     pub index: u64,

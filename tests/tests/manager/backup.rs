@@ -61,7 +61,7 @@ async fn a_backup_has_the_latest_write_of_a_remote_group_and_restores_with_a_new
         let spec = GroupSpec::new(name, id, Arc::clone(&raft), log, machine, io);
         ready(Ok(StoppedGroup::new::<TypeConfig, _, _, _>(spec)))
     };
-    let state = meta.meta().clone();
+    let state = meta.meta();
     let node = StoppedNode::open::<MetaTypes, _, _, _, _>(9, directory.path(), state, group, open);
     let spec = ClusterSpec::new(9, [NodeRecord::new(9, ["10.9.9.9:4000"])]);
     let restore = Recovery::restore(spec, file.expect("it is intact"), "managed.example");

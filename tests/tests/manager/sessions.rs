@@ -2,22 +2,18 @@
 //! run it again.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Read};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use futures_util::{Stream, TryStreamExt as _, stream};
+use openraft::BasicNode;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
-use openraft::{BasicNode, EntryPayload, OptionalSend};
 use quicraft_manager::{
     ClientSession, CommandId, Group, GroupSpec, RaftManager, RaftManagerConfig, RequestError,
     SessionLimits, SessionTable,
 };
-use quicraft_tests::raft::{
-    Command, InMemory, Machine, MachineSnapshotBuilder, MemLog, Recorded, TypeConfig,
-};
+use quicraft_storage::{Checkpoint, State};
+use quicraft_tests::raft::{Command, InMemory, Machine, MemLog, Recorded, TypeConfig};
 use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
 use quicraft_tests::switch::host;
 use quicraft_transport::GroupId;
@@ -26,12 +22,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::{ROUND_TRIP, name};
 
-/// A state machine that applies each command once, however often it appears in the log.
-#[derive(Clone)]
+/// A state that executes each command once, however often it appears in the log.
 struct Once {
-    machine: Machine<InMemory>,
-    table: Arc<Mutex<SessionTable<Recorded>>>,
+    table: SessionTable<Recorded>,
+    executions: usize,
 }
+
+type OnceMachine = Machine<InMemory, Once>;
 
 /// Returns a command that contains only its ID.
 fn command(id: CommandId) -> Command {
@@ -40,74 +37,34 @@ fn command(id: CommandId) -> Command {
     Command::new(bytes.freeze())
 }
 
-impl RaftStateMachine<TypeConfig> for Once {
-    type SnapshotData = std::io::Cursor<Vec<u8>>;
-    type SnapshotBuilder = MachineSnapshotBuilder<InMemory>;
-
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogIdOf<TypeConfig>>, StoredMembershipOf<TypeConfig>), io::Error> {
-        self.machine.applied_state().await
-    }
-
-    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
-    where
-        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
-    {
-        while let Some((mut entry, responder)) = entries.try_next().await? {
-            let index = entry.log_id.index;
-            let mut answer = None;
-            if let EntryPayload::Normal(Command(bytes)) = &entry.payload {
-                let id: CommandId = RaftCodec::decode(bytes).expect("an id");
-                let mut fresh = false;
-                let recorded = self.table().apply(id, index, || {
-                    fresh = true;
-                    Recorded { index }
-                });
-                answer = Some(recorded.expect("not stale"));
-                if !fresh {
-                    entry.payload = EntryPayload::Blank;
-                }
-            }
-            let mut one = stream::iter([Ok((entry, None))]);
-            self.machine.apply(&mut one).await?;
-            if let Some(responder) = responder {
-                responder.send(answer.unwrap_or(Recorded { index }));
-            }
+impl Default for Once {
+    fn default() -> Self {
+        Self {
+            table: SessionTable::new(SessionLimits::default()),
+            executions: 0,
         }
-        Ok(())
-    }
-
-    async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        self.machine.get_snapshot_builder().await
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMetaOf<TypeConfig>,
-        snapshot: Self::SnapshotData,
-    ) -> Result<(), io::Error> {
-        self.machine.install_snapshot(meta, snapshot).await
-    }
-
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<SnapshotOf<TypeConfig, Self::SnapshotData>>, io::Error> {
-        self.machine.get_current_snapshot().await
     }
 }
 
-impl Once {
-    fn new() -> Self {
-        let limits = SessionLimits::default();
-        Self {
-            machine: Machine::new(InMemory),
-            table: Arc::new(Mutex::new(SessionTable::new(limits))),
-        }
+impl State for Once {
+    type Command = Command;
+    type Response = Recorded;
+
+    fn apply(&mut self, index: u64, Command(bytes): Command) -> io::Result<Recorded> {
+        let id: CommandId = RaftCodec::decode(&bytes).expect("an id");
+        let recorded = self.table.apply(id, index, || {
+            self.executions += 1;
+            Recorded { index }
+        });
+        Ok(recorded.expect("not stale"))
     }
 
-    fn table(&self) -> std::sync::MutexGuard<'_, SessionTable<Recorded>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    fn checkpoint(&self) -> io::Result<Checkpoint> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
 
@@ -115,8 +72,8 @@ impl Once {
 struct Cluster {
     sim: SimCluster,
     managers: BTreeMap<u64, RaftManager>,
-    groups: BTreeMap<u64, Group<TypeConfig, Once>>,
-    machines: BTreeMap<u64, Once>,
+    groups: BTreeMap<u64, Group<TypeConfig, OnceMachine>>,
+    machines: BTreeMap<u64, OnceMachine>,
 }
 
 impl Cluster {
@@ -132,7 +89,7 @@ impl Cluster {
             if node.id > 3 {
                 continue;
             }
-            let machine = Once::new();
+            let machine = OnceMachine::default();
             let spec = GroupSpec::new(
                 name("orders/0"),
                 GroupId::new(1),
@@ -175,7 +132,7 @@ impl Cluster {
     }
 
     fn applied(&self, node: u64) -> usize {
-        self.machines[&node].machine.applied().len()
+        self.machines[&node].read(|once| once.executions)
     }
 }
 

@@ -3,7 +3,7 @@
 use quicraft_manager::{ClusterSpec, CommandId, group_factory};
 use quicraft_tests::sim::LIMIT;
 
-use super::typed_cluster::{Command, Tagged, TypedCluster, Types, once};
+use super::typed_cluster::{Command, Tagged, TypedCluster, Types, group_spec, once};
 
 const ID: CommandId = CommandId {
     client: u128::MAX / 3,
@@ -28,8 +28,9 @@ async fn cluster_forms_if_its_commands_are_tagged() {
     for (node, manager) in (1..).zip(&nodes.managers) {
         let cluster = ClusterSpec::new(node as u64, [1, 2, 3].map(|node| nodes.record(node)));
         let factory = group_factory(|_, _, _| async { Ok(()) }, |_, _| async { Ok(()) });
-        let meta = nodes.recorders[node - 1].meta.clone();
-        let group = nodes.group_spec::<Types>(node, "meta");
+        let machine = nodes.machines[node - 1].clone();
+        let meta = machine.read(|recorder| recorder.meta.clone());
+        let group = group_spec("meta", machine);
         let started = manager.initialize_cluster::<Types, _, _, _>(cluster, meta, group, factory);
         started.await.expect("the node starts");
     }

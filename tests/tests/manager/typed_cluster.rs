@@ -2,21 +2,18 @@
 
 use std::any::Any;
 use std::fmt::{self, Debug};
-use std::io::{self, Cursor};
-use std::sync::{Arc, Mutex};
+use std::io::{self, Read};
+use std::marker::PhantomData;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt as _};
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use openraft::type_config::alias::{
-    DefaultEntryOf, EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
-};
-use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
+use openraft::RaftTypeConfig;
 use quicraft_manager::{
     CommandId, Group, GroupName, GroupOperations as _, GroupSpec, Meta, MetaCommand, MetaReply,
     NodeRecord, RaftManager, RaftManagerConfig, RequestOptions, raft_config,
 };
-use quicraft_tests::raft::MemLog;
+use quicraft_storage::{Checkpoint, State};
+use quicraft_tests::raft::{InMemory, Machine, MemLog};
 use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::MemorySnapshots;
@@ -96,8 +93,9 @@ pub(crate) enum ResponseKind {
     Unencodable,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Response {
+    #[default]
     Done,
     Cluster(MetaReply),
     Value(Option<serde_json::Value>),
@@ -120,87 +118,49 @@ impl fmt::Display for OldCommand {
 openraft::declare_raft_types!(pub(crate) Types: D = Command, R = Response);
 openraft::declare_raft_types!(pub(crate) OldTypes: D = OldCommand, R = Response);
 
-/// A state machine that records the debug form of each command.
-#[derive(Clone, Default)]
-pub(crate) struct Recorder {
+/// A state that records the debug form of each command.
+#[derive(Default)]
+pub(crate) struct Recorder<C> {
     pub(crate) meta: Meta,
-    applied: Arc<Mutex<Vec<String>>>,
+    applied: Vec<String>,
+    types: PhantomData<C>,
 }
 
-impl Recorder {
-    fn run<D: Debug + 'static>(&self, command: &D) -> Response {
-        let mut applied = self.applied.lock().expect("no panic");
-        applied.push(format!("{command:?}"));
-        match (command as &dyn Any).downcast_ref::<Command>() {
+impl<C: RaftTypeConfig> State for Recorder<C> {
+    type Command = C::D;
+    type Response = Response;
+
+    fn apply(&mut self, _index: u64, command: C::D) -> io::Result<Response> {
+        self.applied.push(format!("{command:?}"));
+        Ok(match (&command as &dyn Any).downcast_ref::<Command>() {
             Some(Command::Tagged(Tagged::Cluster(command))) => {
-                Response::Cluster(self.meta.apply(command))
+                Response::Cluster(Meta::apply(&self.meta, command))
             }
             Some(Command::Respond(ResponseKind::Unencodable)) => Response::Unencodable,
             Some(Command::Respond(ResponseKind::Null)) => {
                 Response::Value(Some(serde_json::Value::Null))
             }
             _ => Response::Done,
-        }
+        })
+    }
+
+    fn checkpoint(&self) -> io::Result<Checkpoint> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
 
-type Data = Cursor<Vec<u8>>;
-
-impl<C> RaftStateMachine<C> for Recorder
-where
-    C: RaftTypeConfig<R = Response, Payload = EntryPayloadOf<C>, Entry = DefaultEntryOf<C>>,
-{
-    type SnapshotData = Data;
-    type SnapshotBuilder = Self;
-
-    async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<C>>, StoredMembershipOf<C>)> {
-        Ok((None, StoredMembershipOf::<C>::default()))
-    }
-
-    async fn apply<I>(&mut self, mut entries: I) -> io::Result<()>
-    where
-        I: Stream<Item = io::Result<EntryResponder<C>>> + Unpin + OptionalSend,
-    {
-        while let Some((entry, responder)) = entries.try_next().await? {
-            let response = match &entry.payload {
-                EntryPayload::Normal(command) => self.run(command),
-                _ => Response::Done,
-            };
-            if let Some(responder) = responder {
-                responder.send(response);
-            }
-        }
-        Ok(())
-    }
-
-    async fn get_snapshot_builder(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<C>, _: Data) -> io::Result<()> {
-        Err(io::Error::other("snapshots are not supported"))
-    }
-
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, Data>>> {
-        Ok(None)
-    }
-}
-
-impl<C: RaftTypeConfig> RaftSnapshotBuilder<C> for Recorder {
-    type SnapshotData = Data;
-
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, Data>> {
-        Err(io::Error::other("snapshots are not supported"))
-    }
-}
-
-pub(crate) type TypedGroup = Group<Types, Recorder>;
+type TypedMachine<C> = Machine<InMemory, Recorder<C>, C>;
+pub(crate) type TypedGroup = Group<Types, TypedMachine<Types>>;
 
 /// Nodes that each have a manager, and a state machine for one group.
 pub(crate) struct TypedCluster {
     pub(crate) cluster: SimCluster,
     pub(crate) managers: Vec<RaftManager>,
-    pub(crate) recorders: Vec<Recorder>,
+    pub(crate) machines: Vec<TypedMachine<Types>>,
 }
 
 impl TypedCluster {
@@ -214,7 +174,7 @@ impl TypedCluster {
         let managers = handles.map(|it| RaftManager::new(it, RaftManagerConfig::default()));
         Self {
             managers: managers.map(|it| it.expect("a valid config")).collect(),
-            recorders: cluster.nodes().map(|_| Recorder::default()).collect(),
+            machines: cluster.nodes().map(|_| Machine::default()).collect(),
             cluster,
         }
     }
@@ -237,38 +197,18 @@ impl TypedCluster {
 
     /// Returns the commands that `node` has applied.
     pub(crate) fn applied(&self, node: usize) -> Vec<String> {
-        let applied = self.recorders[node - 1].applied.lock();
-        applied.expect("no panic").clone()
-    }
-
-    pub(crate) fn group_spec<C: RaftTypeConfig>(
-        &self,
-        node: usize,
-        name: &str,
-    ) -> GroupSpec<MemLog<C>, Recorder, MemorySnapshots> {
-        let (name, id) = (GroupName::parse(name).expect("a name"), GroupId::new(1));
-        let (raft, recorder) = (
-            Arc::new(raft_config::lan()),
-            self.recorders[node - 1].clone(),
-        );
-        GroupSpec::new(
-            name,
-            id,
-            raft,
-            MemLog::new(),
-            recorder,
-            MemorySnapshots::new(),
-        )
+        self.machines[node - 1].read(|recorder| recorder.applied.clone())
     }
 
     pub(crate) async fn open(&self, node: usize) -> TypedGroup {
-        let started = self.managers[node - 1].start_group(self.group_spec::<Types>(node, "orders"));
+        let spec = group_spec("orders", self.machines[node - 1].clone());
+        let started = self.managers[node - 1].start_group(spec);
         started.await.expect("the group starts")
     }
 
     /// Starts the group with the types of the previous release.
-    pub(crate) async fn open_old(&self, node: usize) -> Group<OldTypes, Recorder> {
-        let spec = self.group_spec::<OldTypes>(node, "orders");
+    pub(crate) async fn open_old(&self, node: usize) -> Group<OldTypes, TypedMachine<OldTypes>> {
+        let spec = group_spec("orders", Machine::default());
         let started = self.managers[node - 1].start_group(spec);
         started.await.expect("the group starts")
     }
@@ -280,6 +220,15 @@ impl TypedCluster {
         let written = first.propose(put("first", None), once()).await;
         assert_eq!(written.expect("written").leader, 1);
     }
+}
+
+pub(crate) fn group_spec<C: RaftTypeConfig>(
+    name: &str,
+    machine: TypedMachine<C>,
+) -> GroupSpec<MemLog<C>, TypedMachine<C>, MemorySnapshots> {
+    let (name, id) = (GroupName::parse(name).expect("a name"), GroupId::new(1));
+    let (raft, log) = (Arc::new(raft_config::lan()), MemLog::new());
+    GroupSpec::new(name, id, raft, log, machine, MemorySnapshots::new())
 }
 
 pub(crate) fn once() -> RequestOptions {

@@ -135,7 +135,7 @@ impl Opener {
         let mut log = ObservedLog::open(log, disk, |entry| hashed(&format!("{entry:?}"))).await?;
         log.hides_committed = self.hides_committed;
         let (raft, machine) = (Arc::clone(&self.raft), self.storage.meta.clone());
-        let meta = machine.meta().clone();
+        let meta = machine.meta();
         let group = GroupSpec::new(
             meta_name(),
             META,

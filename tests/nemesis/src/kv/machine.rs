@@ -1,5 +1,8 @@
 //! The state machine of one group on one node. A crash loses everything except the snapshot on its
 //! disk.
+//!
+//! The `Machine` of `quicraft-storage`, which the `api` runs use, cannot replace it. The checks need
+//! the log ID of every entry and every membership, and the power can fail around each entry.
 
 use std::io::{self, Cursor};
 use std::marker::PhantomData;
