@@ -10,19 +10,23 @@
 //!   serves as a baseline.
 //! - [`sim`]: clusters of such nodes on the switch, using the real transport.
 //! - [`raft09`]: openraft 0.9 groups on the nodes of such a cluster.
-//! - [`managed`]: clusters in which each node runs a manager that bootstraps, grows and repairs the
-//!   cluster.
-//! - [`folder`]: copies of the directory of a node that crashed while writing.
+//! - [`cluster`]: clusters in which each node runs a manager and any application.
+//! - [`managed`]: such clusters with a simple application, for the manager's tests.
+//! - [`directory`]: copies of the directory of a node that crashed while writing.
 //! - [`fuzz`]: fuzz targets for the code that parses bytes from peers.
 //!
-//! Only `sim`, `raft09`, `managed` and `fuzz` depend on the transport under test. To run a
-//! transport on the switch, pass the results of [`switch::Switch::socket`] and
+//! Only `sim`, `raft09`, `cluster`, `managed` and `fuzz` depend on the transport under test. To run
+//! a transport on the switch, pass the results of [`switch::Switch::socket`] and
 //! [`switch::Switch::runtime`] to `Transport::builder(..)`.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use quicraft_switch as switch;
 
 pub mod bare_quinn;
-pub mod folder;
+#[cfg(feature = "managed")]
+pub mod cluster;
+pub mod directory;
 pub mod fuzz;
 pub mod half_open;
 #[cfg(feature = "managed")]
@@ -32,3 +36,8 @@ pub mod raft;
 pub mod raft09;
 #[cfg(feature = "sim")]
 pub mod sim;
+
+/// Locks `shared`, even if a failed test has poisoned it.
+pub fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,74 +1,57 @@
 //! A managed cluster: starts and crashes its nodes, and checks the data that they retain.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::RaftLogStorage as _;
-use quicraft_certs::{Authority, ClusterName};
 use quicraft_manager::{
-    ChangeOptions, ChangeReport, ClusterSpec, GroupName, GroupSelection, NewGroup, NodeRecord,
-    RaftManager,
+    ChangeOptions, ChangeReport, ClusterSpec, GroupName, GroupSelection, NewGroup,
 };
 use quicraft_transport::frame::Versions;
-use quicraft_transport::{Incarnation, Roster, RosterEntry, Transport};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::home::{Backup, Home};
-use super::load::{Load, Requests, ServingNodes, assert_kept};
+use super::app::{Backup, Hosted, Opened, TestApp};
+use super::load::{Load, Requests, assert_kept};
 use super::meta::MetaMachine;
-use super::node::{Hosted, ManagedNode, Opened};
-use super::opener::Opener;
 use super::spec::ManagedSpec;
-use crate::sim::{LIMIT, MS, address_of, node_id};
-use crate::switch::Switch;
+use crate::cluster::{Cluster, NodeConfig};
+use crate::lock;
+use crate::sim::{LIMIT, MS, address_of};
+use crate::switch::SocketOptions;
 
-/// How long the manager of a crashed node keeps running. After a second, everything it had started
-/// has failed, and any side effects would be visible to a test.
-const REMAINS: Duration = Duration::from_secs(1);
-
-/// A cluster of managed nodes on a switch.
+/// A [`Cluster`] whose nodes run a [`TestApp`], and are configured from a [`ManagedSpec`].
 #[derive(Debug)]
 pub struct ManagedCluster {
-    /// The simulated network.
-    pub switch: Switch,
-    authority: Authority,
+    base: Cluster<TestApp>,
     spec: ManagedSpec,
-    homes: BTreeMap<u64, Home>,
     /// Each node's configured members, if they differ from the bootstrap nodes plus the node
     /// itself.
     members: BTreeMap<u64, Vec<u64>>,
-    nodes: BTreeMap<u64, ManagedNode>,
-    serving: ServingNodes,
-    /// Tasks that shut down the managers of crashed nodes.
-    remains: JoinSet<()>,
+}
+
+impl Deref for ManagedCluster {
+    type Target = Cluster<TestApp>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.base
+    }
+}
+
+impl DerefMut for ManagedCluster {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.base
+    }
 }
 
 impl ManagedCluster {
     /// Creates a cluster with a network but no nodes.
-    ///
-    /// # Panics
-    ///
-    /// Never, because the cluster name is valid.
     pub fn new(spec: ManagedSpec) -> Self {
-        let switch = Switch::new(spec.seed);
-        switch.set_default(spec.conditions.clone());
-        let name = ClusterName::new("managed.example").ok();
-        let Some(authority) = name.and_then(|name| Authority::new(name).ok()) else {
-            panic!("the cluster's name is valid, and so is its authority");
-        };
         Self {
-            switch,
-            authority,
+            base: Cluster::new(spec.seed, spec.conditions.clone()),
             spec,
-            homes: BTreeMap::new(),
             members: BTreeMap::new(),
-            nodes: BTreeMap::new(),
-            serving: ServingNodes::default(),
-            remains: JoinSet::new(),
         }
     }
 
@@ -119,21 +102,10 @@ impl ManagedCluster {
         self.members.insert(node, members.into_iter().collect());
     }
 
-    /// Returns the record of `node`, which contains its current address.
-    pub fn record(&self, node: u64) -> NodeRecord {
-        NodeRecord::new(node, [self.address(node).to_string()])
-    }
-
-    /// Returns the address that `node` binds to.
-    pub fn address(&self, node: u64) -> SocketAddr {
-        let home = self.homes.get(&node);
-        home.map_or_else(|| address_of(node), |home| home.address)
-    }
-
     /// Makes `node` bind to the address of node `number` from its next start. Peers are not
     /// notified.
     pub fn move_to(&mut self, node: u64, number: u64) {
-        self.home_mut(node).address = address_of(number);
+        self.host(node).bound = address_of(number);
     }
 
     /// Sets the protocol versions that `node` supports from its next start.
@@ -205,30 +177,9 @@ impl ManagedCluster {
     /// If initialization fails.
     pub async fn initialize(&self, id: u64) {
         let node = self.node(id);
-        if let Err(error) = node
-            .opener
-            .begin(&node.manager, self.cluster_spec(id))
-            .await
-        {
+        if let Err(error) = node.begin(&node.manager, self.cluster_spec(id)).await {
             panic!("node {id}: {error}");
         }
-    }
-
-    /// Returns a running node.
-    ///
-    /// # Panics
-    ///
-    /// If the node is not running.
-    pub fn node(&self, id: u64) -> &ManagedNode {
-        match self.nodes.get(&id) {
-            Some(node) => node,
-            None => panic!("node {id} is not running"),
-        }
-    }
-
-    /// Returns the running nodes, ordered by ID.
-    pub fn nodes(&self) -> impl Iterator<Item = &ManagedNode> + Clone {
-        self.nodes.values()
     }
 
     /// Starts a new or crashed node with the data on its disks.
@@ -237,115 +188,50 @@ impl ManagedCluster {
     ///
     /// If the node is already running or fails to start.
     pub fn start(&mut self, id: u64) {
-        assert!(
-            !self.nodes.contains_key(&id),
-            "node {id} is already running"
-        );
-        let (address, roster) = (self.address(id), self.roster(id));
-        let authority = &self.authority;
-        let home = self
-            .homes
-            .entry(id)
-            .or_insert_with(|| Home::new(authority, id));
-        let incarnation = match self.spec.persisted {
-            true => Incarnation::persisted(home.directory.path()),
-            false => Ok(Incarnation::unordered()),
+        let process = self.new_process(id);
+        let (disks, spec) = (self.base.host(id).disk.clone(), &self.spec);
+        let config = NodeConfig {
+            members: self.cluster_spec(id).members,
+            transport: spec.transport.clone(),
+            manager: spec.manager.clone(),
+            versions: spec.versions.get(&id).copied().unwrap_or(Versions::SPOKEN),
+            release: spec.releases.get(&id).copied().unwrap_or_default(),
+            socket: SocketOptions::default(),
+            persisted: spec.persisted,
         };
-        let incarnation = incarnation.unwrap_or_else(|error| panic!("node {id}: {error}"));
-        let versions = self.spec.versions.get(&id).copied();
-        let started = Transport::builder(Arc::clone(&home.credentials))
-            .incarnation(incarnation)
-            .config(self.spec.transport.clone())
-            .roster(roster)
-            .abstract_socket(self.switch.socket(address), self.switch.runtime())
-            .speaking(versions.unwrap_or(Versions::SPOKEN))
-            .release(self.spec.releases.get(&id).copied().unwrap_or_default())
-            .start();
-        let transport =
-            started.unwrap_or_else(|error| panic!("node {id} failed to start: {error}"));
-        let manager = RaftManager::new(transport.handle(), self.spec.manager.clone());
-        let manager = manager.unwrap_or_else(|error| panic!("node {id}: {error}"));
-        let (down, _) = watch::channel(false);
-        let opener = Opener {
-            raft: Arc::new(self.spec.raft.clone()),
-            disks: self.homes[&id].disks.clone(),
+        let app = TestApp {
+            meta: disks.meta.machine.clone(),
             opened: Opened::default(),
-            ids: self.spec.ids.clone(),
+            raft: Arc::new(spec.raft.clone()),
+            disks,
+            ids: spec.ids.clone(),
         };
-        let node = ManagedNode {
-            id,
-            transport,
-            manager,
-            meta: self.homes[&id].disks.meta.machine.clone(),
-            opened: opener.opened.clone(),
-            opener,
-            down,
-            tasks: std::sync::Mutex::default(),
-        };
-        self.serving.open(id, node.client_access());
-        self.nodes.insert(id, node);
+        self.launch(process, &config, app);
     }
 
-    /// Returns a roster of the configured members, which `node` may contact before it knows the
-    /// cluster.
-    fn roster(&self, node: u64) -> Roster {
-        let roster = Roster::closed();
-        for record in self.cluster_spec(node).members {
-            let entry = RosterEntry::new(node_id(record.node), record.peer_addresses());
-            if let Err(error) = roster.insert(entry) {
-                panic!("node {} does not fit the roster: {error}", record.node);
-            }
-        }
-        roster
-    }
-
-    /// Kills a node like `kill -9`: it sends and stores nothing more, and peers are not notified.
+    /// Kills a node like `kill -9`. Everything that it has written to its disks survives.
     ///
     /// # Panics
     ///
-    /// If the node is not running. This also applies to the other faults.
+    /// If the node is not running.
     pub fn crash(&mut self, id: u64) {
-        let Some(node) = self.nodes.remove(&id) else {
-            panic!("node {id} is not running");
-        };
-        assert!(
-            self.switch.crash(self.address(id)),
-            "node {id} has no socket"
-        );
-        self.serving.close(id);
-        self.home_mut(id).cut_off();
-        node.down.send_replace(true);
-        node.opened.clear();
-        let mut tasks = node
-            .tasks
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner);
-        tasks.abort_all();
-        drop(node.transport);
-        let manager = node.manager;
-        self.remains.spawn(async move {
-            sleep(REMAINS).await;
-            drop(manager.shutdown().await);
-        });
+        let app = self.node(id).app.clone();
+        self.kill(id, app.disks.copy());
+        lock(&app.opened.groups).clear();
     }
 
     /// Restarts a crashed node under the same ID, with empty disks and an empty directory.
     pub fn start_empty(&mut self, id: u64) {
-        self.home_mut(id).lose();
+        self.host(id).wipe();
         self.start(id);
     }
 
     /// Crashes a node, copies its data, and starts it again.
     pub async fn back_up(&mut self, id: u64) -> Backup {
         self.crash(id);
-        let backup = self.home_mut(id).back_up();
+        let backup = self.host(id).back_up();
         self.begin(id).await;
         backup
-    }
-
-    /// Replaces the data of a crashed node with a backup.
-    pub fn restore(&mut self, id: u64, backup: &Backup) {
-        self.home_mut(id).restore(backup);
     }
 
     /// Gives a crashed node an earlier state machine of the meta group, and a log that does not
@@ -355,29 +241,11 @@ impl ManagedCluster {
     ///
     /// Never, because the log is in memory.
     pub async fn set_meta_back(&mut self, id: u64, machine: MetaMachine) {
-        let disk = &mut self.home_mut(id).disks.meta;
+        let disk = &mut self.host(id).disk.meta;
         disk.machine = machine;
         if let Err(error) = disk.log.save_committed(None).await {
             panic!("node {id}: {error}");
         }
-    }
-
-    /// Pauses a node like SIGSTOP. See [`Switch::pause`] for what is not modelled.
-    pub fn pause(&self, id: u64) {
-        assert!(
-            self.switch.pause(self.address(id)),
-            "node {id} has no socket"
-        );
-    }
-
-    /// Resumes a paused node.
-    pub fn resume(&self, id: u64) {
-        self.switch.resume(self.address(id));
-    }
-
-    /// Stops load clients from sending new requests to `node`.
-    pub fn close_door(&self, node: u64) {
-        self.serving.close(node);
     }
 
     /// Starts a load on all initial groups. Each request times out after `limit`.
@@ -459,13 +327,6 @@ impl ManagedCluster {
                 "timed out after {limit:?} waiting for: {what}; {:#?}",
                 states.collect::<Vec<_>>()
             );
-        }
-    }
-
-    fn home_mut(&mut self, node: u64) -> &mut Home {
-        match self.homes.get_mut(&node) {
-            Some(home) => home,
-            None => panic!("there is no node {node}"),
         }
     }
 }

@@ -1,59 +1,23 @@
 //! Clients that write to and read from every group through any live node, and record the outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::ReadPolicy;
 use quicraft_manager::{GroupName, RequestError, RequestOptions};
+use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::node::{ClientAccess, Hosted};
+use super::app::{Hosted, TestApp};
+use crate::cluster::ServingNodes;
+use crate::lock;
 use crate::raft::Command;
 use crate::sim::MS;
-
-/// The nodes that currently serve clients. Clones share the same set.
-#[derive(Debug, Clone, Default)]
-pub(super) struct ServingNodes {
-    open: Arc<Mutex<BTreeMap<u64, ClientAccess>>>,
-}
-
-impl ServingNodes {
-    pub(super) fn open(&self, node: u64, access: ClientAccess) {
-        self.serving().insert(node, access);
-    }
-
-    pub(super) fn close(&self, node: u64) {
-        self.serving().remove(&node);
-    }
-
-    /// Picks a random node that hosts `group`.
-    fn choose(
-        &self,
-        group: &GroupName,
-        rng: &mut SmallRng,
-    ) -> Option<(Hosted, watch::Receiver<bool>)> {
-        let serving = self.serving();
-        let mut having: Vec<_> = serving
-            .values()
-            .filter_map(|access| Some((access.opened.get(group)?, access.down.clone())))
-            .collect();
-        if having.is_empty() {
-            return None;
-        }
-        let chosen = rng.random_range(0..having.len());
-        Some(having.swap_remove(chosen))
-    }
-
-    fn serving(&self) -> MutexGuard<'_, BTreeMap<u64, ClientAccess>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// The outcomes of all requests.
 #[derive(Debug, Clone, Default)]
@@ -95,7 +59,7 @@ const PERIOD: Duration = Duration::from_millis(100);
 
 impl Load {
     pub(super) fn start(
-        serving: &ServingNodes,
+        serving: &ServingNodes<TestApp>,
         groups: &[GroupName],
         seed: u64,
         limit: Duration,
@@ -160,7 +124,7 @@ impl Load {
 }
 
 struct Client {
-    serving: ServingNodes,
+    serving: ServingNodes<TestApp>,
     group: GroupName,
     rng: SmallRng,
     requests: Arc<Mutex<Requests>>,
@@ -174,14 +138,14 @@ impl Client {
                 return;
             }
             sleep(PERIOD).await;
-            let Some((hosted, mut down)) = self.serving.choose(&self.group, &mut self.rng) else {
+            let Some((hosted, mut access)) = self.serving.choose(&self.group, &mut self.rng) else {
                 continue;
             };
             let body = format!("{} {number}", self.group);
             let options = RequestOptions::until(Instant::now() + self.limit);
             let command = Command::new(body.clone());
             let result = tokio::select! {
-                _ = down.wait_for(|&down| down) => None,
+                _ = access.down.wait_for(|&down| down) => None,
                 result = hosted.group.propose(command, options) => Some(result),
             };
             let mut requests = lock(&self.requests);
@@ -199,7 +163,7 @@ impl Client {
     async fn read(mut self, stopped: watch::Receiver<bool>) {
         while !*stopped.borrow() {
             sleep(PERIOD).await;
-            let Some((hosted, mut down)) = self.serving.choose(&self.group, &mut self.rng) else {
+            let Some((hosted, mut access)) = self.serving.choose(&self.group, &mut self.rng) else {
                 continue;
             };
             let last = {
@@ -209,7 +173,7 @@ impl Client {
             };
             let deadline = Instant::now() + self.limit;
             let result = tokio::select! {
-                _ = down.wait_for(|&down| down) => None,
+                _ = access.down.wait_for(|&down| down) => None,
                 result = hosted.group.read(ReadPolicy::ReadIndex, deadline) => Some(result),
             };
             let mut requests = lock(&self.requests);
@@ -247,10 +211,6 @@ impl Hosted {
 
 fn describe(what: &str, error: &RequestError) -> String {
     format!("{:?} {what}: {error}", Instant::now())
-}
-
-fn lock(requests: &Mutex<Requests>) -> MutexGuard<'_, Requests> {
-    requests.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Waits until `members` have applied the same entries, then checks that no acknowledged write is

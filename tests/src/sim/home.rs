@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use super::sink::Sink;
 use super::spec::SimSpec;
+use crate::directory::new_directory;
 use crate::raft::{InMemory, Machine, MemLog};
 use crate::switch::{address, address_v6};
 
@@ -64,10 +65,9 @@ pub(super) struct Home {
 
 impl Home {
     pub(super) fn new(authority: &Authority, id: u64, spec: &SimSpec) -> Self {
-        let directory = TempDir::with_prefix("quicraft-sim-");
         let bound = bound(id, spec.families.get(&id).copied().unwrap_or_default());
         Self {
-            directory: directory.unwrap_or_else(|error| panic!("no temporary directory: {error}")),
+            directory: new_directory(),
             credentials: CredentialStore::new(issue(authority, id)),
             disks: (1..=spec.groups)
                 .map(|group| (group, Disk::new()))
@@ -89,7 +89,7 @@ fn bound(node: u64, families: Families) -> Vec<SocketAddr> {
 }
 
 /// Returns the initial address of an IPv4-only node.
-pub(crate) fn address_of(node: u64) -> SocketAddr {
+pub fn address_of(node: u64) -> SocketAddr {
     address(number(node))
 }
 
@@ -100,12 +100,13 @@ fn number(node: u64) -> u8 {
     }
 }
 
-pub(crate) fn node_id(node: u64) -> NodeId {
+/// Converts a number into a node ID.
+pub fn node_id(node: u64) -> NodeId {
     NodeId::new(node).unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Issues new credentials for `node`, with a new key.
-pub(crate) fn issue(authority: &Authority, node: u64) -> Credentials {
+pub(super) fn issue(authority: &Authority, node: u64) -> Credentials {
     let issued = authority.issue(node_id(node));
     let issued = issued.unwrap_or_else(|error| panic!("node {node}: {error}"));
     match issued.credentials(authority) {

@@ -38,9 +38,7 @@ pub use self::callers::{Called, Callers, Calls};
 pub use self::cluster::SimCluster;
 pub use self::faults::name_of;
 pub use self::hello::{RawHello, confirm};
-pub use self::home::Families;
-#[cfg(feature = "managed")]
-pub(crate) use self::home::{Disk, address_of, issue, node_id};
+pub use self::home::{Families, address_of, node_id};
 pub use self::latencies::Latencies;
 pub use self::names::Names;
 pub use self::node::{SimGroup, SimNode};
@@ -50,3 +48,5 @@ pub use self::sink::{ECHO, STORE, Sink};
 pub use self::spec::{HOLE, LIMIT, MS, SimSpec};
 pub use self::stranger::Stranger;
 pub use self::terms::Terms;
+#[cfg(feature = "managed")]
+pub(crate) use self::{home::Disk, node::link_until};

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use quicraft_transport::link::{CallLane, Peer, Request};
 use quicraft_transport::{
-    CallError, Event, GroupId, LinkState, LinkStatus, NodeId, Registration, Transport,
+    CallError, Event, GroupId, LinkState, LinkStatus, Registration, Transport,
 };
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, timeout};
 
+use super::home::node_id;
 use super::spec::LIMIT;
 use crate::raft::{InMemory, RaftNode};
 
@@ -44,10 +45,7 @@ impl SimNode {
     ///
     /// If `node` is 0.
     pub fn peer(&self, node: u64) -> Peer {
-        match NodeId::new(node) {
-            Ok(id) => self.transport.peer(id),
-            Err(error) => panic!("{error}"),
-        }
+        self.transport.peer(node_id(node))
     }
 
     /// Returns the status of the link to another node.
@@ -92,19 +90,8 @@ impl SimNode {
     /// # Panics
     ///
     /// If that takes longer than [`LIMIT`].
-    pub async fn link_until(&self, node: u64, mut wanted: impl FnMut(&LinkStatus) -> bool) {
-        let mut events = self.transport.events();
-        let waiting = async {
-            while !wanted(&self.link(node)) {
-                match events.recv().await {
-                    Ok(_) | Err(RecvError::Lagged(_)) => {}
-                    Err(RecvError::Closed) => panic!("the transport of node {} ended", self.id),
-                }
-            }
-        };
-        if timeout(LIMIT, waiting).await.is_err() {
-            panic!("node {}: {:?}", self.id, self.link(node));
-        }
+    pub async fn link_until(&self, node: u64, wanted: impl FnMut(&LinkStatus) -> bool) {
+        link_until(&self.transport, self.id, node, wanted).await;
     }
 
     /// Waits until there is a link to another node.
@@ -143,6 +130,29 @@ impl SimNode {
             .metrics()
             .borrow_watched()
             .current_term
+    }
+}
+
+/// Waits until the status of the link from node `id` to `node` satisfies `wanted`.
+pub(crate) async fn link_until(
+    transport: &Transport,
+    id: u64,
+    node: u64,
+    mut wanted: impl FnMut(&LinkStatus) -> bool,
+) {
+    let (mut events, link) = (transport.events(), || {
+        transport.peer(node_id(node)).status()
+    });
+    let waiting = async {
+        while !wanted(&link()) {
+            match events.recv().await {
+                Ok(_) | Err(RecvError::Lagged(_)) => {}
+                Err(RecvError::Closed) => panic!("the transport of node {id} ended"),
+            }
+        }
+    };
+    if timeout(LIMIT, waiting).await.is_err() {
+        panic!("node {id}: {:?}", link());
     }
 }
 

@@ -9,6 +9,7 @@ use openraft::storage::RaftStateMachine as _;
 use quicraft_manager::backup::{BackupError, BackupFile, verify};
 use quicraft_manager::recovery::{Recovery, StoppedGroup, StoppedNode};
 use quicraft_manager::{ChangeOptions, ClusterSpec, GroupSelection, GroupSpec, NodeRecord};
+use quicraft_tests::cluster::CLUSTER_NAME;
 use quicraft_tests::managed::{
     ManagedCluster, ManagedSpec, MetaMachine, MetaTypes, meta_name, orders,
 };
@@ -64,7 +65,7 @@ async fn a_backup_has_the_latest_write_of_a_remote_group_and_restores_with_a_new
     let state = meta.meta();
     let node = StoppedNode::open::<MetaTypes, _, _, _, _>(9, directory.path(), state, group, open);
     let spec = ClusterSpec::new(9, [NodeRecord::new(9, ["10.9.9.9:4000"])]);
-    let restore = Recovery::restore(spec, file.expect("it is intact"), "managed.example");
+    let restore = Recovery::restore(spec, file.expect("it is intact"), CLUSTER_NAME);
     let node = node.await.expect("the storage opens");
     let plan = restore.expect("it fits").plan(node).await.expect("a plan");
     // Spawning shows that the future is `Send`.

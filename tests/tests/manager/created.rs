@@ -157,7 +157,7 @@ async fn retried_deletion_spares_a_new_group_with_the_same_name() {
 async fn hanging_log_does_not_block_other_groups() {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2, 3], 1)).await;
     let manager = cluster.node(2).manager.clone();
-    let log = cluster.node(1).opener.log(GroupId::new(9));
+    let log = cluster.node(1).log(GroupId::new(9));
     log.set_flush_delay(1_000 * LIMIT);
     let hanging = NewGroup::new(queue(), [1]).numbered(9);
     let created = manager.create_group(hanging.clone(), Instant::now() + 10 * SECOND);
@@ -282,9 +282,9 @@ async fn group_data_is_eventually_deleted_after_leaving() {
     let left = cluster.node(1).manager.place(3, groups, None, &options);
     left.await.expect("the node is removed from the group");
     assert_eq!(hosts(&cluster, &orders(0)), [1, 2]);
-    assert_eq!(node.opener.stored(), 2);
+    assert_eq!(node.stored(), 2);
     node.opened.allow(&orders(0));
-    let destroyed = |cluster: &ManagedCluster| cluster.node(3).opener.stored() == 1;
+    let destroyed = |cluster: &ManagedCluster| cluster.node(3).stored() == 1;
     cluster
         .until(LIMIT, "the group data is deleted", destroyed)
         .await;
@@ -303,8 +303,7 @@ async fn node_removed_during_a_partition_closes_the_group_later() {
     left.await.expect("the node is removed from the group");
     assert_eq!(hosts(&cluster, &orders(0)), [1, 2, 3]);
     cluster.switch.heal();
-    let ended =
-        |it: &ManagedCluster| hosts(it, &orders(0)) == [1, 2] && it.node(3).opener.stored() == 1;
+    let ended = |it: &ManagedCluster| hosts(it, &orders(0)) == [1, 2] && it.node(3).stored() == 1;
     cluster
         .until(LIMIT, "node 3 has closed the group", ended)
         .await;
@@ -397,7 +396,7 @@ async fn group_data_is_deleted_after_the_last_entry_is_applied() {
     let left = manager.place(3, groups, None, &options);
     left.await.expect("the node is removed from the group");
     assert!(machine.applied().len() < WRITES, "nothing is queued");
-    let destroyed = |it: &ManagedCluster| it.node(3).opener.stored() == 1;
+    let destroyed = |it: &ManagedCluster| it.node(3).stored() == 1;
     cluster
         .until(LIMIT, "the group data is deleted", destroyed)
         .await;

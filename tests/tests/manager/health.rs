@@ -160,7 +160,7 @@ async fn follower_that_lags_is_not_ready_and_one_whose_group_failed_is_not_live(
     let cluster = ready(1..=3, Timing::Adaptive).await;
     lead_all(&cluster, 1).await;
     let group = cluster.node(3).opened.get(&orders(0)).expect("open").group;
-    let log = cluster.node(3).opener.log(group.id());
+    let log = cluster.node(3).log(group.id());
     let leader = cluster.node(1).opened.get(&orders(0)).expect("open").group;
     log.set_stall(2 * PROMPTLY);
     for _ in 0..2 {

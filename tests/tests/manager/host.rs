@@ -29,7 +29,7 @@ async fn opened(nodes: u64) -> ManagedCluster {
 async fn open(cluster: &mut ManagedCluster, id: u64) {
     cluster.start(id);
     let node = cluster.node(id);
-    let opening = node.opener.open(&node.manager, orders(0), ORDERS);
+    let opening = node.open(&node.manager, orders(0), ORDERS);
     opening.await.expect("opened");
 }
 
@@ -104,7 +104,7 @@ async fn a_crash_keeps_what_was_on_the_disks_and_nothing_later() {
     cluster.start_empty(1);
     assert_eq!(cluster.node(1).transport.epoch(), 1);
     let node = cluster.node(1);
-    let opening = node.opener.open(&node.manager, orders(0), ORDERS);
+    let opening = node.open(&node.manager, orders(0), ORDERS);
     opening.await.expect("opened");
     let hosted = node.opened.get(&orders(0)).expect("opened");
     assert_eq!(hosted.bodies(), Vec::<String>::new());
@@ -117,7 +117,7 @@ async fn application_notes_survive_crashes() {
     for run in 0..3 {
         cluster.start(1);
         let node = cluster.node(1);
-        let opening = node.opener.open_meta(&node.manager);
+        let opening = node.open_meta(&node.manager);
         let meta = opening.await.expect("opened");
         if run == 0 {
             let alone = BTreeMap::from([(1, BasicNode::default())]);

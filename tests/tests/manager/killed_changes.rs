@@ -119,7 +119,7 @@ impl Kind {
         }
         if self == Self::Remove {
             // Stop sending client requests to node 4 before it leaves.
-            cluster.close_door(4);
+            cluster.serving.close(4);
         }
         cluster
     }
@@ -477,7 +477,7 @@ async fn restarted_node_opens_every_group_that_needs_its_vote() {
     let options = ChangeOptions::until(Instant::now() + LIMIT);
     let left = manager.place(3, groups(), None, &options).await;
     left.expect("the node leaves the group");
-    let destroyed = |it: &ManagedCluster| it.node(3).opener.stored() == 0;
+    let destroyed = |it: &ManagedCluster| it.node(3).stored() == 0;
     cluster
         .until(LIMIT, "the group data is deleted", destroyed)
         .await;
@@ -490,7 +490,7 @@ async fn restarted_node_opens_every_group_that_needs_its_vote() {
 /// while it is still a voter. Returns the crash points that were passed.
 async fn leaver_killed_at(cluster_too: bool, at: Option<CrashPoint>) -> BTreeSet<CrashPoint> {
     let mut cluster = ManagedCluster::formed(ManagedSpec::new([1, 2], 2)).await;
-    cluster.close_door(2);
+    cluster.serving.close(2);
     let load = cluster.load(LIMIT);
     load.more(10, LIMIT).await;
     let manager = cluster.node(1).manager.clone();
@@ -516,7 +516,7 @@ async fn leaver_killed_at(cluster_too: bool, at: Option<CrashPoint>) -> BTreeSet
     if at.is_some() {
         cluster.crash(2);
         cluster.start(2);
-        cluster.close_door(2);
+        cluster.serving.close(2);
         cluster.initialize(2).await;
         let left = leaving(ChangeOptions::until(Instant::now() + LIMIT)).await;
         left.unwrap_or_else(|error| panic!("node 2 died at {at:?}: {error}"));

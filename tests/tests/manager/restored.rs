@@ -66,7 +66,7 @@ async fn restored_node_is_refused_and_does_not_vote_after_it_is_let_in() {
     assert!(write(&cluster, 1, "acknowledged").await);
     cluster.crash(1);
     cluster.crash(2);
-    cluster.restore(2, &backup);
+    cluster.host(2).restore(&backup);
     cluster.begin(3).await;
     cluster.begin(2).await;
     reaches(&cluster, 2, RestoreState::Behind).await;
@@ -110,7 +110,7 @@ async fn node_that_was_forgotten_in_advance_does_not_vote() {
     cluster.crash(2);
     cluster.begin(3).await;
     forget(&cluster, 3, 2);
-    cluster.restore(2, &backup);
+    cluster.host(2).restore(&backup);
     cluster.begin(2).await;
     linked(&cluster, 3, 2).await;
     assert_eq!(state(&cluster, 2), RestoreState::Behind);
@@ -130,7 +130,7 @@ async fn restored_node_catches_up_with_the_same_leaders() {
     assert!(write(&cluster, 1, "new").await);
     has(&cluster, 2, "new").await;
     cluster.crash(2);
-    cluster.restore(2, &backup);
+    cluster.host(2).restore(&backup);
     cluster.begin(2).await;
     reaches(&cluster, 2, RestoreState::Behind).await;
     for on in [1, 3] {
@@ -160,7 +160,7 @@ async fn restored_node_catches_up_in_a_group_that_it_rejoins() {
     place(&cluster, Some(GroupRole::Voter)).await;
     assert!(write(&cluster, 1, "new").await);
     cluster.crash(2);
-    cluster.restore(2, &backup);
+    cluster.host(2).restore(&backup);
     cluster.begin(2).await;
     reaches(&cluster, 2, RestoreState::Behind).await;
     for on in [1, 3] {
@@ -176,7 +176,7 @@ async fn operator_finishes_a_restore_that_has_no_majority() {
     let (mut cluster, backup) = backed_up(&[1, 2]).await;
     assert!(write(&cluster, 1, "new").await);
     cluster.crash(2);
-    cluster.restore(2, &backup);
+    cluster.host(2).restore(&backup);
     cluster.begin(2).await;
     forget(&cluster, 1, 2);
     linked(&cluster, 1, 2).await;
@@ -200,7 +200,7 @@ async fn cluster_that_is_restored_from_one_backup_is_not_refused() {
     assert!(write(&cluster, 1, "dropped").await);
     for (node, backup) in nodes.into_iter().zip(&backups) {
         cluster.crash(node);
-        cluster.restore(node, backup);
+        cluster.host(node).restore(backup);
     }
     for node in nodes {
         cluster.begin(node).await;

@@ -20,7 +20,7 @@ async fn initialize(cluster: &ManagedCluster, id: u64) {
     let spec = ClusterSpec::new(id, NODES.map(|node| cluster.record(node)));
     let spec = spec.taking_over(NewGroup::new(orders(0), NODES), GROUP);
     let node = cluster.node(id);
-    let begun = node.opener.begin(&node.manager, spec).await;
+    let begun = node.begin(&node.manager, spec).await;
     begun.expect("the cluster starts");
 }
 
@@ -30,7 +30,7 @@ async fn taken_over() -> ManagedCluster {
     for id in NODES {
         cluster.start(id);
         let node = cluster.node(id);
-        let opened = node.opener.open(&node.manager, orders(0), GROUP).await;
+        let opened = node.open(&node.manager, orders(0), GROUP).await;
         opened.expect("the group opens");
     }
     let voters = NODES.map(|node| cluster.record(node)).to_vec();

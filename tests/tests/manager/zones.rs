@@ -182,7 +182,7 @@ async fn voters_stay_spread_while_nodes_are_added_replaced_and_removed() {
         .first()
         .expect("a voter");
     let voter = if voter == 1 { 1 } else { 4 };
-    cluster.close_door(voter);
+    cluster.serving.close(voter);
     let options = ChangeOptions::until(soon());
     manager.remove_node(voter, &options).await.expect("removed");
     cluster.crash(voter);

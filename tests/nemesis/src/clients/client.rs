@@ -65,7 +65,7 @@ impl Client {
             sleep(self.rng.random_range(Duration::ZERO..pace.rest)).await;
             let register = self.rng.random_range(0..pace.registers);
             match self.rng.random_range(0..5) {
-                _ if self.shared.serving.is_read_only() => self.read(register).await,
+                _ if self.shared.read_only.load(Ordering::Relaxed) => self.read(register).await,
                 0 | 1 => self.read(register).await,
                 choice => self.change(register, choice == 4).await,
             };

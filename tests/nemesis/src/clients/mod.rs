@@ -4,19 +4,19 @@
 mod client;
 mod proposals;
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quicraft_checker::history::History;
-use quicraft_manager::GroupName;
+use quicraft_tests::cluster::ServingNodes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::client::Client;
 pub(crate) use self::proposals::Proposals;
-use crate::cluster::{ServingNodes, scratch_group};
+use crate::cluster::{App, Cluster, scratch_group};
 use crate::kv::Encoding;
 use crate::trace::Trace;
 
@@ -64,7 +64,8 @@ pub(crate) struct Workload {
 /// State shared by all clients.
 #[derive(Debug, Clone)]
 struct Shared {
-    serving: ServingNodes,
+    serving: ServingNodes<App>,
+    read_only: Arc<AtomicBool>,
     history: Arc<Mutex<History>>,
     proposals: Arc<Mutex<Proposals>>,
     operations: Arc<AtomicU64>,
@@ -81,15 +82,11 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Starts the clients of all groups.
-    pub(crate) fn start(
-        serving: &ServingNodes,
-        groups: &[GroupName],
-        workload: Workload,
-        seed: u64,
-        trace: &Trace,
-    ) -> Self {
+    pub(crate) fn start(cluster: &Cluster, workload: Workload, trace: &Trace) -> Self {
+        let (groups, seed) = (&cluster.plan().groups, cluster.plan().seed);
         let shared = Shared {
-            serving: serving.clone(),
+            serving: cluster.serving.clone(),
+            read_only: Arc::clone(&cluster.read_only),
             history: Arc::default(),
             proposals: Arc::default(),
             operations: Arc::default(),

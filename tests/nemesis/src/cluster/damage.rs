@@ -3,12 +3,10 @@
 use futures_util::FutureExt as _;
 use quicraft::ErrorKind;
 use quicraft_manager::ClusterError;
-use quicraft_tests::folder::copied;
-use tempfile::TempDir;
+use quicraft_tests::directory::new_directory;
 
 use super::lifecycle::Cluster;
-use super::state::new_directory;
-use crate::disk::{FileDamage, Image, Tail};
+use crate::disk::{FileDamage, Tail};
 
 /// A loss of stored data that a crash cannot cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,30 +25,17 @@ pub enum Damage {
     Restored,
 }
 
-/// A copy of all the data of a stopped node.
-#[derive(Debug)]
-pub(super) struct Backup {
-    directory: TempDir,
-    image: Image,
-    /// The number of the last incarnation that the copy knows.
-    run: u64,
-}
-
 impl Cluster {
     /// Copies the data of a stopped node.
     pub fn back_up(&mut self, id: u64) {
         if let Some(state) = self.states.get_mut(&id) {
-            state.full_backup = Some(Backup {
-                directory: copied(&state.directory),
-                image: state.image.copy(),
-                run: state.runs,
-            });
+            state.full_backup = Some(self.base.host(id).back_up());
         }
     }
 
     /// Returns the number of the last incarnation in a node's backup, if it has one.
     pub fn backed_up_run(&self, id: u64) -> Option<u64> {
-        Some(self.states.get(&id)?.full_backup.as_ref()?.run)
+        Some(self.states.get(&id)?.full_backup.as_ref()?.incarnation)
     }
 
     /// Damages the data of a running node.
@@ -63,20 +48,20 @@ impl Cluster {
             return;
         };
         match damage {
-            Damage::Files(damage) => state.image.damage(damage, &mut self.rng),
-            Damage::BitFlipInUse => self.nodes[&id].storage.flip_bit(&mut self.rng),
+            Damage::Files(damage) => self.base.host(id).disk.damage(damage, &mut self.rng),
+            Damage::BitFlipInUse => self.base.node(id).storage.flip_bit(&mut self.rng),
             Damage::IncarnationLost => {
-                (state.directory, state.full_backup) = (new_directory(), None);
+                (self.base.host(id).directory, state.full_backup) = (new_directory(), None);
                 state.disk += 1;
             }
             Damage::Wiped | Damage::WipedAlone => {
-                (state.directory, state.image) = (new_directory(), Image::default());
+                self.base.host(id).wipe();
                 state.is_alone = damage == Damage::WipedAlone;
                 state.disk += 1;
             }
             Damage::Restored => {
                 if let Some(backup) = state.full_backup.take() {
-                    (state.directory, state.image) = (backup.directory, backup.image);
+                    self.base.host(id).restore(&backup);
                     state.disk += 1;
                 }
             }
@@ -86,7 +71,7 @@ impl Cluster {
     /// Returns the error with which a node refused to start or stopped working. The removal of a
     /// node is not such an error.
     pub fn refusal(&self, id: u64) -> Option<String> {
-        let Some(node) = self.nodes.get(&id) else {
+        let Some(node) = self.running(id) else {
             return self.states.get(&id)?.refusal.clone();
         };
         if let Some(error) = node.storage.failure() {

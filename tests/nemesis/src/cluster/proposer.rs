@@ -11,8 +11,8 @@ use quicraft_transport::GroupId;
 use tokio::time::Instant;
 
 use super::api;
+use super::app::ClientAccess;
 use super::hosted::Hosted;
-use super::serving::ClientAccess;
 use crate::kv::{
     ApiRegisters, Command as _, Encoding, InSession, KvCommand, KvMachine, KvResponse, KvTypes,
     PricedTypes, Release, Request, SESSION_LIMITS, Version,
@@ -61,7 +61,7 @@ impl Proposer {
     /// Returns a proposer that needs no local replica, or `None` if the node does not know the
     /// group.
     pub fn remote(name: &GroupName, access: ClientAccess) -> Option<Self> {
-        let (id, route) = match (access.opened.api.get(), access.version) {
+        let (id, route) = match (access.app.api(), access.app.version) {
             (Some(node), _) => {
                 let id = GroupId::new(node.cluster().groups.get(name)?.id);
                 (id, AnyRoute::Api(api::shard(node, name)?))

@@ -1,19 +1,13 @@
-//! The state that survives a node's restart: its directory, its certificate and its disks.
+//! The configuration and history of a node, which survive its restarts.
 
 use std::fs;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
 
-use quicraft_certs::{CredentialStore, NodeId};
-use quicraft_tests::folder::copied;
-use quicraft_tests::switch::address;
+use quicraft_tests::cluster::Backup;
 use quicraft_transport::frame::Versions;
 use tempfile::TempDir;
 
-use super::credentials::Issued;
-use super::damage::Backup;
+use super::app::App;
 use super::plan::Preset;
-use crate::disk::Image;
 use crate::kv::Version;
 
 /// The directory that a node's second process starts with.
@@ -62,28 +56,19 @@ pub enum Next {
     Managed,
 }
 
-/// The state that survives a node's restart.
-#[derive(Debug)]
+/// The configuration and history of a node.
+#[derive(Debug, Default)]
 pub(super) struct NodeState {
-    pub(super) directory: TempDir,
     /// A copy of the directory as the first incarnation left it.
     pub(super) backup: Option<TempDir>,
-    pub(super) issued: Issued,
-    pub(super) credentials: Arc<CredentialStore>,
-    /// The stored data as the most recent incarnation left it.
-    pub(super) image: Image,
     /// The operator's copy of all the node's data.
-    pub(super) full_backup: Option<Backup>,
+    pub(super) full_backup: Option<Backup<App>>,
     /// How often the node's data has been wiped or replaced.
     pub(super) disk: u64,
     /// The error with which the log store refused the last start.
     pub(super) refusal: Option<String>,
     /// Whether the node's member list contains only the node itself.
     pub(super) is_alone: bool,
-    /// The address that the node binds to.
-    pub(super) bound: SocketAddr,
-    /// The address at which the network sees the node. A power failure disconnects this address.
-    pub(super) seen: Arc<Mutex<SocketAddr>>,
     /// The timeouts for the next start.
     pub(super) preset: Preset,
     /// The application release for the next start.
@@ -92,20 +77,9 @@ pub(super) struct NodeState {
     pub(super) protocol: Protocol,
     /// Whether the node joins the managed cluster at its next start.
     pub(super) managed: bool,
-    pub(super) runs: u64,
 }
 
 impl NodeState {
-    pub(super) fn prepare(&mut self, next: Next) {
-        match next {
-            Next::Version(version) => self.version = version,
-            Next::Protocol(protocol) => self.protocol = protocol,
-            Next::Preset(preset) => self.preset = preset,
-            Next::Address(number) => self.bound = address(number),
-            Next::Managed => self.managed = true,
-        }
-    }
-
     /// Returns the timeouts for the next start. Releases with the oldest protocol version have no
     /// adaptive timing.
     pub(super) fn preset(&self) -> Preset {
@@ -113,30 +87,6 @@ impl NodeState {
             (Preset::Adaptive, Protocol::Oldest) => Preset::Fast,
             (preset, _) => preset,
         }
-    }
-
-    /// Replaces the directory with a copy, so that leftover tasks can no longer change it.
-    pub(super) fn cut_off(&mut self) {
-        self.directory = copied(&self.directory);
-        self.backup.get_or_insert_with(|| copied(&self.directory));
-    }
-
-    /// Returns a directory for a second process, or `None` if it needs a backup that does not exist
-    /// yet.
-    pub(super) fn second(&self, directory: Directory) -> Option<TempDir> {
-        match directory {
-            Directory::Empty => Some(new_directory()),
-            Directory::Copy => Some(copied(&self.directory)),
-            Directory::Backup => self.backup.as_ref().map(copied),
-        }
-    }
-
-    pub(super) fn seen(&self) -> SocketAddr {
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn set_seen(&self, address: SocketAddr) {
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = address;
     }
 }
 
@@ -156,14 +106,4 @@ pub(super) fn supersede(from: &TempDir, to: &TempDir) {
     if let Err(error) = written.and_then(|()| fs::write(to.path().join("lineage"), "0 0\n")) {
         panic!("the directory cannot be changed: {error}");
     }
-}
-
-pub(super) fn new_directory() -> TempDir {
-    let directory = TempDir::with_prefix("quicraft-nemesis-");
-    directory.unwrap_or_else(|error| panic!("no temporary directory: {error}"))
-}
-
-/// Converts a number into a node ID.
-pub fn node_id(node: u64) -> NodeId {
-    NodeId::new(node).unwrap_or_else(|error| panic!("{error}"))
 }

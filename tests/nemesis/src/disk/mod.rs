@@ -17,16 +17,11 @@ mod simulated;
 mod storage;
 mod volume;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use quicraft_manager::log_store::simulation::{Disk, DiskFile};
+use quicraft_tests::lock;
 
 pub use self::group::{DiskView, GroupDisk};
 pub use self::image::{FileDamage, Image};
 pub use self::log::ObservedLog;
 pub use self::power::{Power, SyncTime};
 pub use self::storage::{Storage, Tail};
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}

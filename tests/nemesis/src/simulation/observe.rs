@@ -124,7 +124,7 @@ impl Observer {
                 let promotions = hosted.internals().map(|(it, _)| it.promotions());
                 for Promotion { node, added } in promotions.into_iter().flatten() {
                     let id = hosted.node(node);
-                    let replica = cluster.node(id).and_then(|node| node.opened.get(&name));
+                    let replica = cluster.running(id).and_then(|node| node.opened.get(&name));
                     let disk = replica.as_ref().and_then(Hosted::internals);
                     if disk.is_some_and(|(_, disk)| disk.last_index() < Some(added)) {
                         self.violate(format_args!(
@@ -140,7 +140,7 @@ impl Observer {
     /// running.
     pub(super) fn linked(&mut self, cluster: &Cluster) {
         let Some(healed) = self.healed else { return };
-        let is_rested = |node: &&Node| node.begun.max(healed).elapsed() > LINK_TIMEOUT;
+        let is_rested = |node: &&Node| node.started.max(healed).elapsed() > LINK_TIMEOUT;
         let rested: Vec<_> = cluster.nodes().filter(is_rested).collect();
         for node in &rested {
             for link in node.transport.status() {

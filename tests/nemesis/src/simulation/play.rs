@@ -77,8 +77,7 @@ impl Simulation {
             // An application that does not wait stalls its old nodes, but must not lose writes.
             waits_for_upgrade: (self.plan.seed / 40).is_multiple_of(2),
         };
-        let (groups, seed) = (&self.plan.groups, self.plan.seed);
-        let clients = Clients::start(cluster.serving(), groups, workload, seed, &trace);
+        let clients = Clients::start(&cluster, workload, &trace);
         let mut injector = Injector::new(cluster);
         self.faults(&mut injector, &mut observer, &trace).await;
         if self.spec.kind == Kind::Commands {

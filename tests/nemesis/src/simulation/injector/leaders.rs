@@ -31,7 +31,7 @@ impl Injector {
                 };
                 // Any running node will do, because it forwards the request to the leader.
                 let asked = self.cluster.nodes().map(|node| node.id).next();
-                let Some(node) = asked.and_then(|id| self.cluster.node_mut(id)) else {
+                let Some(node) = asked.and_then(|id| self.cluster.running(id)) else {
                     return;
                 };
                 node.run(|manager| async move {
@@ -39,7 +39,7 @@ impl Injector {
                 });
             }
             Step::Drain(id) => {
-                let Some(node) = self.cluster.node_mut(id) else {
+                let Some(node) = self.cluster.running(id) else {
                     return;
                 };
                 node.run(move |manager| async move {
@@ -54,7 +54,7 @@ impl Injector {
                 let Some(group) = group_name(group) else {
                     return;
                 };
-                let Some(node) = self.cluster.node_mut(id) else {
+                let Some(node) = self.cluster.running(id) else {
                     return;
                 };
                 node.run(move |manager| async move {

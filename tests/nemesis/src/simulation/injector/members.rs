@@ -23,7 +23,7 @@ impl Injector {
         // A removed node no longer knows the cluster.
         let asked = asked.filter(|asked| *asked != id && self.members.contains(asked));
         let asked = asked.min();
-        let Some(node) = asked.and_then(|asked| self.cluster.node_mut(asked)) else {
+        let Some(node) = asked.and_then(|asked| self.cluster.running(asked)) else {
             return;
         };
         node.run(move |manager| async move {
@@ -57,11 +57,15 @@ impl Injector {
 
     /// Returns the first running member from `id` on, wrapping around. Other nodes may no longer
     /// know the cluster.
-    pub(super) fn member_from(&mut self, id: u64) -> Option<&mut Node> {
+    pub(super) fn member_from(&self, id: u64) -> Option<&Node> {
         let mut members = self.members.range(id..).chain(&self.members);
-        let runs = |id: &&u64| self.cluster.node(**id).is_some_and(|node| !node.is_alone);
+        let runs = |id: &&u64| {
+            self.cluster
+                .running(**id)
+                .is_some_and(|node| !node.is_alone)
+        };
         let id = *members.find(runs)?;
-        self.cluster.node_mut(id)
+        self.cluster.running(id)
     }
 
     /// Creates the scratch group on three members, starting with `founder`.
@@ -105,7 +109,7 @@ impl Injector {
         let addresses = self.cluster.record(id).addresses;
         let asked = self.cluster.nodes().map(|node| node.id);
         let asked = asked.filter(|asked| self.members.contains(asked)).min();
-        let Some(node) = asked.and_then(|asked| self.cluster.node_mut(asked)) else {
+        let Some(node) = asked.and_then(|asked| self.cluster.running(asked)) else {
             return;
         };
         node.run(move |manager| async move {
@@ -119,7 +123,7 @@ impl Injector {
     /// all vote in every group, no node is damaged, and the scratch group is deleted. Earlier
     /// requests must also have finished, because they could still remove a node.
     pub(in crate::simulation) fn settle(&mut self) -> bool {
-        let busy = self.cluster.is_busy();
+        let busy = self.cluster.nodes().any(Node::is_busy);
         let has_scratch = |node: &&Node| {
             let state = node.cluster_state();
             self.members.contains(&node.id) && state.groups.contains_key(&scratch_group())

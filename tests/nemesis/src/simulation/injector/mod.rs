@@ -7,11 +7,12 @@ mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quicraft_manager::GroupName;
 use quicraft_manager::zones::ZonePolicy;
-use quicraft_tests::switch::Conditions;
+use quicraft_tests::switch::{Conditions, address};
 use tokio::time::Instant;
 
 use self::repair::Repairs;
@@ -78,7 +79,7 @@ impl Injector {
                 }
             }
             Step::Pause(node) => {
-                if self.cluster.pause(node) {
+                if self.cluster.try_pause(node) {
                     self.paused.insert(node);
                 }
             }
@@ -91,7 +92,7 @@ impl Injector {
             Step::Start(node) => self.start(node),
             Step::CrashAfter(..) | Step::CrashInSnapshot(..) => self.disk(step),
             Step::SlowDisk(..) | Step::HealthyDisk(_) | Step::Stall(..) => self.disk(step),
-            Step::Skew(node, seconds) => self.cluster.skew(node, seconds),
+            Step::Skew(node, seconds) => self.cluster.clocks.skew(node, seconds),
             Step::Renew(node) => self.cluster.renew(node, None),
             Step::Expire(node, seconds) => {
                 let valid = Duration::from_secs(u64::from(seconds));
@@ -100,9 +101,9 @@ impl Injector {
             Step::Revoke(node) => self.cluster.revoke(node),
             Step::Rebind(node) => {
                 self.moves = self.moves.checked_add(1).unwrap_or(MOVES);
-                self.cluster.rebind(node, self.moves);
+                self.cluster.rebind(node, address(self.moves));
             }
-            Step::RebindBack(node) => self.cluster.rebind_back(node),
+            Step::RebindBack(node) => self.cluster.rebind(node, self.cluster.address(node)),
             Step::Suspend(a, b) => {
                 self.suspended.insert((a, b));
                 self.suspend(a, b, true);
@@ -172,11 +173,12 @@ impl Injector {
                 self.cluster.prepare(node, Next::Address(self.moves));
             }
             Step::FailDns | Step::RestoreDns => {
-                self.cluster.set_names_fail(step == Step::FailDns);
+                self.cluster.names.set_fail(step == Step::FailDns);
             }
-            Step::ReadOnly | Step::ReadWrite => {
-                self.cluster.serving().set_read_only(step == Step::ReadOnly)
-            }
+            Step::ReadOnly | Step::ReadWrite => self
+                .cluster
+                .read_only
+                .store(step == Step::ReadOnly, Ordering::Relaxed),
             Step::AnnounceAddress(node) => self.announce_address(node),
             Step::Place(place) => self.place(place),
             Step::Restart(node, tail) => self.restart(node, tail),
@@ -200,7 +202,7 @@ impl Injector {
 
     /// Crashes and restarts a node if it is running.
     fn restart(&mut self, node: u64, tail: Tail) {
-        if self.cluster.node(node).is_some() {
+        if self.cluster.running(node).is_some() {
             self.cluster.crash(node, tail);
             self.start(node);
         }
@@ -223,7 +225,7 @@ impl Injector {
             }),
             _ => return,
         };
-        if let Some(node) = self.cluster.node(node) {
+        if let Some(node) = self.cluster.running(node) {
             change(&node.storage.power);
         }
     }
@@ -240,8 +242,8 @@ impl Injector {
 
     /// Clears all faults and starts all nodes.
     pub(in crate::simulation) fn heal(&mut self) {
-        self.cluster.serving().set_read_only(false);
-        self.cluster.set_names_fail(false);
+        self.cluster.read_only.store(false, Ordering::Relaxed);
+        self.cluster.names.set_fail(false);
         self.stop_suspect();
         self.cuts.clear();
         self.impairment.clear();
@@ -249,14 +251,14 @@ impl Injector {
             self.suspend(a, b, false);
         }
         for node in 1..=self.nodes {
-            self.cluster.skew(node, 0);
+            self.cluster.clocks.skew(node, 0);
             self.cluster.end_duplicate(node);
             self.cluster.manage(node);
             self.cluster.start(node);
             self.cluster.resume(node);
-            self.cluster.rebind_back(node);
+            self.cluster.rebind(node, self.cluster.address(node));
             self.cluster.renew(node, None);
-            if let Some(node) = self.cluster.node(node) {
+            if let Some(node) = self.cluster.running(node) {
                 node.storage.power.set_sync(SyncTime::HEALTHY);
                 node.storage.power.never_fail();
             }

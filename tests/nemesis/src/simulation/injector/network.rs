@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use quicraft_tests::sim::node_id;
+
 use super::Injector;
-use crate::cluster::node_id;
 use crate::simulation::schedule::Step;
 
 impl Injector {
@@ -60,7 +61,7 @@ impl Injector {
     }
 
     pub(super) fn suspend(&self, at: u64, peer: u64, suspend: bool) {
-        if let Some(node) = self.cluster.node(at) {
+        if let Some(node) = self.cluster.running(at) {
             let roster = node.transport.roster();
             // A node whose cluster state is behind may not know the peer yet.
             let _known = if suspend {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quicraft_manager::ChangeOptions;
 use quicraft_tests::managed::meta_name;
+use quicraft_tests::sim::node_id;
 use quicraft_transport::RestoreState;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 
 use super::Injector;
 use super::members::CHANGE_TIMEOUT;
-use crate::cluster::{Damage, Node, Tail, node_id};
+use crate::cluster::{Damage, Node, Tail};
 
 /// The longest time that the operator takes to react.
 const REACTION_MAX: Duration = Duration::from_secs(3);
@@ -99,7 +100,7 @@ impl Injector {
     /// Returns whether `node` is running and all other nodes have their data.
     pub(super) fn may_damage(&self, node: u64) -> bool {
         let repairs = &self.repairs;
-        repairs.has_formed && repairs.current.is_none() && self.cluster.node(node).is_some()
+        repairs.has_formed && repairs.current.is_none() && self.cluster.running(node).is_some()
     }
 
     /// Returns whether the documentation promises that a restore of `node` is detected: all its
@@ -117,7 +118,10 @@ impl Injector {
         if !self.may_damage(node) || (is_restore && !self.is_restore_detectable(node)) {
             return self.repairs.count("skipped");
         }
-        let run = self.cluster.node(node).map_or(0, |node| node.run);
+        let run = self
+            .cluster
+            .running(node)
+            .map_or(0, |node| node.incarnation);
         let stage = match damage {
             Damage::Files(_) | Damage::BitFlipInUse => Stage::Suspect { run },
             Damage::Wiped | Damage::WipedAlone => Stage::Wiped,
@@ -135,8 +139,8 @@ impl Injector {
             && let Stage::Suspect { run } = repair.stage
             && self
                 .cluster
-                .node(repair.node)
-                .is_some_and(|it| it.run == run)
+                .running(repair.node)
+                .is_some_and(|it| it.incarnation == run)
         {
             self.cluster.crash(repair.node, Tail::Kept);
         }
@@ -175,14 +179,14 @@ impl Injector {
     fn watch_nodes(&mut self) {
         let (cluster, repairs) = (&self.cluster, &mut self.repairs);
         let is_formed = |node: &Node| node.manager.formation().is_ok_and(|it| it.is_done());
-        let mut members = self.members.iter().map(|&id| cluster.node(id));
+        let mut members = self.members.iter().map(|&id| cluster.running(id));
         repairs.has_formed = repairs.has_formed || members.all(|it| it.is_some_and(is_formed));
         for peer in cluster
             .nodes()
             .filter(|it| cluster.backed_up_run(it.id).is_some())
         {
             for node in cluster.nodes().filter(|node| is_linked(node, peer)) {
-                repairs.met.insert((node.id, peer.id), peer.run);
+                repairs.met.insert((node.id, peer.id), peer.incarnation);
             }
         }
     }
@@ -192,7 +196,10 @@ impl Injector {
         let (old, now) = (repair.node, Instant::now());
         match &mut repair.stage {
             Stage::Suspect { run } => {
-                let node = self.cluster.node(old).filter(|node| node.run > *run)?;
+                let node = self
+                    .cluster
+                    .running(old)
+                    .filter(|node| node.incarnation > *run)?;
                 return node
                     .manager
                     .operations(&meta_name())
@@ -202,7 +209,7 @@ impl Injector {
             _ if now < repair.due => {}
             // Peers that remember a higher epoch refuse the node with `STALE_INCARNATION`. It can
             // ask them whether it has lost its disk only after the remedy for that close code.
-            Stage::Wiped if self.cluster.node(old).is_some_and(is_behind) => {
+            Stage::Wiped if self.cluster.running(old).is_some_and(is_behind) => {
                 repair.due = now + RETRY_INTERVAL;
                 self.readmit(old);
             }
@@ -264,10 +271,10 @@ impl Injector {
     /// Tells the members that have no link to a restored node to admit it. Returns whether the node
     /// has a link to every member and has caught up.
     fn readmit(&self, id: u64) -> bool {
-        let restored = self.cluster.node(id);
+        let restored = self.cluster.running(id);
         let mut is_admitted = true;
         for &member in self.members.iter().filter(|&&member| member != id) {
-            match self.cluster.node(member) {
+            match self.cluster.running(member) {
                 Some(member) if restored.is_some_and(|it| is_linked(member, it)) => continue,
                 Some(member) => {
                     member.transport.forget_peer(node_id(id));

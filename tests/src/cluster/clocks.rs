@@ -11,9 +11,10 @@ use tokio::time::Instant;
 /// reproducible.
 const BEGIN: Duration = Duration::from_secs(1_795_478_400);
 
-/// The clocks of all nodes, and the reference clock that is used to issue certificates.
+/// The clocks of all nodes, and the reference clock that is used to issue certificates. They stand
+/// still until [`Clocks::follow`] is called.
 #[derive(Debug)]
-pub(super) struct Clocks {
+pub struct Clocks {
     begin: Instant,
     reference: WallClock,
     nodes: BTreeMap<u64, (WallClock, Skew)>,
@@ -45,7 +46,7 @@ impl Clocks {
     }
 
     /// Offsets the clock of `node` from the reference clock by `seconds`.
-    pub(super) fn skew(&mut self, node: u64, seconds: Skew) {
+    pub fn skew(&mut self, node: u64, seconds: i64) {
         if let Some((_, skew)) = self.nodes.get_mut(&node) {
             *skew = seconds;
         }
@@ -53,7 +54,7 @@ impl Clocks {
     }
 
     /// Advances all clocks to the current virtual time.
-    pub(super) fn follow(&self) {
+    pub fn follow(&self) {
         let now = BEGIN.as_secs() + self.begin.elapsed().as_secs();
         let set = |clock: &WallClock, seconds: u64| {
             clock.set(UnixTime::since_unix_epoch(Duration::from_secs(seconds)));

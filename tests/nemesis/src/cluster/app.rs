@@ -1,8 +1,7 @@
-//! A running node: its transport, its manager and its open groups.
+//! The application on a running node, which opens the register groups.
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -10,16 +9,15 @@ use openraft::Config;
 use quicraft_manager::{
     ClusterSpec, FactoryError, GroupFactory, GroupName, GroupSpec, MetaState, RaftManager,
 };
+use quicraft_tests::cluster::{self, Application};
+use quicraft_tests::lock;
 use quicraft_tests::managed::{MetaTypes, meta_name};
+use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::MemorySnapshots;
-use quicraft_transport::{GroupId, Transport};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use super::api;
 use super::hosted::{Hosted, HostedIn};
-use crate::disk::{GroupDisk, ObservedLog, Storage};
+use crate::disk::{GroupDisk, Image, ObservedLog, Storage};
 use crate::kv::{Version, hashed};
 
 /// The ID of the meta group.
@@ -38,7 +36,7 @@ impl Opened {
     pub fn get(&self, group: &GroupName) -> Option<Hosted> {
         match self.api.get() {
             Some(node) => api::hosted(node, group).map(Hosted::Api),
-            None => self.groups().get(group).cloned(),
+            None => lock(&self.groups).get(group).cloned(),
         }
     }
 
@@ -46,30 +44,21 @@ impl Opened {
     pub fn all(&self) -> Vec<(GroupName, Hosted)> {
         let names = match self.api.get() {
             Some(node) => node.manager().group_names(),
-            None => self.groups().keys().cloned().collect(),
+            None => lock(&self.groups).keys().cloned().collect(),
         };
         let hosted = |name| self.get(&name).map(|hosted| (name, hosted));
         names.into_iter().filter_map(hosted).collect()
     }
-
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupName, Hosted>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// A running node.
-#[derive(Debug)]
-pub struct Node {
-    /// The node ID.
-    pub id: u64,
-    /// The number of this incarnation.
-    pub run: u64,
-    /// When this incarnation started.
-    pub begun: Instant,
-    /// The node's transport.
-    pub transport: Transport,
-    /// The node's manager.
-    pub manager: RaftManager,
+pub type Node = cluster::Node<App>;
+/// A client's access to a node.
+pub type ClientAccess = cluster::ClientAccess<App>;
+
+/// The application on one incarnation of a node. Clones share the same disks and groups.
+#[derive(Debug, Clone)]
+pub struct App {
     /// How often the node's data has been wiped or replaced.
     pub disk: u64,
     /// Whether the node has bootstrapped a cluster of its own after losing its disk.
@@ -80,11 +69,33 @@ pub struct Node {
     pub storage: Storage,
     /// The meta group's disk.
     pub meta_disk: GroupDisk,
-    pub(super) down: watch::Sender<bool>,
-    pub(super) tasks: JoinSet<()>,
+    pub(super) raft: Arc<Config>,
+    pub(super) version: Version,
+    /// Whether the meta group's log hides its committed log ID.
+    pub(super) hides_committed: bool,
 }
 
-impl Node {
+impl Application for App {
+    type Disk = Image;
+    type Replica = Hosted;
+
+    fn copy(image: &Image) -> Image {
+        image.copy()
+    }
+
+    fn replica(&self, group: &GroupName) -> Option<Hosted> {
+        self.opened.get(group)
+    }
+
+    async fn shut_down(&self, manager: &RaftManager) {
+        match self.api() {
+            Some(node) => drop(node.shutdown().await),
+            None => drop(manager.shutdown().await),
+        }
+    }
+}
+
+impl App {
     /// Returns the node if it has started through the `quicraft` crate.
     pub fn api(&self) -> Option<&quicraft::Node> {
         self.opened.api.get()
@@ -96,42 +107,13 @@ impl Node {
         self.api().map_or_else(own, quicraft::Node::cluster)
     }
 
-    /// Runs `work` as part of this node's application, so that a crash of the node aborts it.
-    pub fn run<F>(&mut self, work: impl FnOnce(RaftManager) -> F)
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let working = work(self.manager.clone());
-        self.tasks.spawn(working);
-    }
-
-    /// Returns whether any of the application's tasks is still running.
-    pub fn is_busy(&mut self) -> bool {
-        while self.tasks.try_join_next().is_some() {}
-        !self.tasks.is_empty()
-    }
-}
-
-/// Opens register groups on a node. Clones share the same disks and groups.
-#[derive(Debug, Clone)]
-pub(super) struct Opener {
-    pub(super) raft: Arc<Config>,
-    pub(super) storage: Storage,
-    pub(super) version: Version,
-    /// Whether the meta group's log hides its committed log ID.
-    pub(super) hides_committed: bool,
-    pub(super) opened: Opened,
-}
-
-impl Opener {
     /// Initializes this node's cluster membership from the data on its disk.
     pub(super) async fn begin(
         &self,
         manager: &RaftManager,
         cluster: ClusterSpec,
-        disk: GroupDisk,
     ) -> Result<(), FactoryError> {
-        let log = self.storage.log::<MetaTypes>(META)?;
+        let (log, disk) = (self.storage.log::<MetaTypes>(META)?, self.meta_disk.clone());
         let mut log = ObservedLog::open(log, disk, |entry| hashed(&format!("{entry:?}"))).await?;
         log.hides_committed = self.hides_committed;
         let (raft, machine) = (Arc::clone(&self.raft), self.storage.meta.clone());
@@ -180,20 +162,20 @@ impl Opener {
             Version::One => Hosted::One(HostedIn::start(manager, of, id, raft, storage).await?),
             Version::Two => Hosted::Two(HostedIn::start(manager, of, id, raft, storage).await?),
         };
-        self.opened.groups().insert(name, hosted);
+        lock(&self.opened.groups).insert(name, hosted);
         Ok(())
     }
 }
 
-impl GroupFactory for Opener {
+impl GroupFactory for App {
     fn open(
         &self,
         manager: RaftManager,
         name: GroupName,
         id: GroupId,
     ) -> BoxFuture<'static, Result<(), FactoryError>> {
-        let opener = self.clone();
-        async move { Self::open(&opener, &manager, name, id).await }.boxed()
+        let app = self.clone();
+        async move { Self::open(&app, &manager, name, id).await }.boxed()
     }
 
     fn destroy(
@@ -203,7 +185,7 @@ impl GroupFactory for Opener {
     ) -> BoxFuture<'static, Result<(), FactoryError>> {
         // The name may already belong to a later group.
         let is_other = |it: &GroupName, hosted: &mut Hosted| *it != name || hosted.id() != id.get();
-        self.opened.groups().retain(is_other);
+        lock(&self.opened.groups).retain(is_other);
         let storage = self.storage.clone();
         async move { Ok(storage.delete(id).await?) }.boxed()
     }

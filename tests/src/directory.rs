@@ -9,6 +9,15 @@ use tempfile::TempDir;
 /// The maximum number of attempts to copy a directory without a file disappearing meanwhile.
 const TRIES: usize = 10;
 
+/// Creates an empty temporary directory.
+///
+/// # Panics
+///
+/// If the directory cannot be created.
+pub fn new_directory() -> TempDir {
+    TempDir::with_prefix("quicraft-node-").expect("a temporary directory")
+}
+
 /// Copies the current contents of a directory that has no subdirectories.
 ///
 /// A thread may still be finishing one of the node's writes, and rename a file while the others are
@@ -18,23 +27,23 @@ const TRIES: usize = 10;
 /// # Panics
 ///
 /// If the directory cannot be read, or a file disappears during every attempt.
-pub fn copied(folder: &TempDir) -> TempDir {
+pub fn copied(directory: &TempDir) -> TempDir {
     for _ in 0..TRIES {
-        match copy_once(folder.path()) {
+        match copy_once(directory.path()) {
             Ok(copy) => return copy,
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => panic!("{} cannot be copied: {error}", folder.path().display()),
+            Err(error) => panic!("{} cannot be copied: {error}", directory.path().display()),
         }
     }
     panic!(
         "a file disappeared during every attempt to copy {}",
-        folder.path().display()
+        directory.path().display()
     );
 }
 
-fn copy_once(folder: &Path) -> io::Result<TempDir> {
+fn copy_once(directory: &Path) -> io::Result<TempDir> {
     let copy = TempDir::with_prefix("quicraft-copy-")?;
-    for file in fs::read_dir(folder)? {
+    for file in fs::read_dir(directory)? {
         let file = file?;
         fs::copy(file.path(), copy.path().join(file.file_name()))?;
     }
@@ -49,11 +58,14 @@ mod tests {
 
     #[test]
     fn copy_includes_a_file_that_is_replaced_concurrently() {
-        let folder = TempDir::new().expect("a temporary directory");
-        let (partial, whole) = (folder.path().join("partial"), folder.path().join("whole"));
+        let directory = TempDir::new().expect("a temporary directory");
+        let (partial, whole) = (
+            directory.path().join("partial"),
+            directory.path().join("whole"),
+        );
         fs::write(&whole, "old").expect("written");
         for other in 0..20 {
-            fs::write(folder.path().join(other.to_string()), "other").expect("written");
+            fs::write(directory.path().join(other.to_string()), "other").expect("written");
         }
         for _ in 0..100 {
             thread::scope(|threads| {
@@ -64,7 +76,7 @@ mod tests {
                     }
                 });
                 while !writes.is_finished() {
-                    let copy = copied(&folder);
+                    let copy = copied(&directory);
                     assert!(copy.path().join("whole").exists());
                 }
             });

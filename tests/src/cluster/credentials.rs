@@ -3,18 +3,20 @@
 //! All keys are Ed25519, because ECDSA signatures vary in length and would make datagram sizes
 //! differ between two runs of a seed. Every run uses the same CA, which provides no security.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quicraft_certs::{
-    Authority, CertificateRequest, CredentialPem, CredentialSettings, CredentialStore, Credentials,
-    IssueOptions, NodeCertificate, NodeIdentity, NodeRequest, Serial, WallClock,
+    Authority, CertificateRequest, CredentialPem, CredentialSettings, Credentials, IssueOptions,
+    NodeCertificate, NodeIdentity, NodeRequest, Serial, WallClock,
 };
 use rustls::pki_types::UnixTime;
 
-use super::state::node_id;
+use super::{Application, Cluster};
+use crate::sim::node_id;
 
-/// The CA certificate of the cluster `nemesis.example`, valid from 2026 to 2125.
+/// The name of every cluster, which the CA certificate determines.
+pub const CLUSTER_NAME: &str = "nemesis.example";
+/// The CA certificate of the cluster, valid from 2026 to 2125.
 const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----
 MIIBfTCCAS+gAwIBAgIHTmVtZXNpczAFBgMrZXAwLzEYMBYGA1UECgwPbmVtZXNp
 cy5leGFtcGxlMRMwEQYDVQQDDApOZW1lc2lzIENBMCAXDTI2MDEwMTAwMDAwMFoY
@@ -42,12 +44,6 @@ const BEFORE: Duration = Duration::from_secs(5 * 60);
 pub(super) struct Issued {
     certificate: NodeCertificate,
     key: String,
-}
-
-impl Issued {
-    pub(super) const fn serial(&self) -> &Serial {
-        self.certificate.serial()
-    }
 }
 
 /// Issues node certificates using the reference clock.
@@ -94,11 +90,6 @@ impl Issuer {
         }
     }
 
-    /// Adds a certificate to the CRL of all credentials built from now on.
-    pub(super) fn revoke(&mut self, issued: &Issued) {
-        self.revoked.push(issued.serial().clone());
-    }
-
     /// Builds a node's credentials from its certificate, the CA and the CRL. Returns `None` if any
     /// of them is invalid according to `clock`.
     pub(super) fn credentials(&self, issued: &Issued, clock: &WallClock) -> Option<Credentials> {
@@ -124,7 +115,35 @@ impl Issuer {
     }
 }
 
-/// Wraps `credentials` in a store.
-pub(super) fn store(credentials: Credentials) -> Arc<CredentialStore> {
-    CredentialStore::new(credentials)
+impl<A: Application> Cluster<A> {
+    /// Gives a node a new certificate and key, valid for `valid` or for the default lifetime.
+    pub fn renew(&mut self, id: u64, valid: Option<Duration>) {
+        let issued = self.issuer.issue(id, valid);
+        if let Some(host) = self.hosts.get_mut(&id) {
+            host.issued = issued;
+        }
+        self.load_credentials(|node| node == id);
+    }
+
+    /// Revokes a node's certificate and distributes the new CRL.
+    pub fn revoke(&mut self, id: u64) {
+        if let Some(host) = self.hosts.get(&id) {
+            self.issuer
+                .revoked
+                .push(host.issued.certificate.serial().clone());
+            self.load_credentials(|_| true);
+        }
+    }
+
+    /// Loads the current certificate and CRL on each selected node, unless the node's own clock
+    /// makes them appear invalid.
+    fn load_credentials(&mut self, is_selected: impl Fn(u64) -> bool) {
+        for (&id, host) in self.hosts.iter().filter(|(id, _)| is_selected(**id)) {
+            if let Some(credentials) = self.issuer.credentials(&host.issued, &self.clocks.of(id))
+                && let Err(error) = host.credentials.replace(credentials)
+            {
+                panic!("node {id}: {error}");
+            }
+        }
+    }
 }

@@ -1,0 +1,67 @@
+//! The nodes that clients can currently reach.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use quicraft_manager::{GroupName, RaftManager};
+use rand::RngExt as _;
+use rand::rngs::SmallRng;
+use rand::seq::IteratorRandom as _;
+use tokio::sync::watch;
+
+use super::Application;
+use crate::lock;
+
+/// A client's access to a node.
+#[derive(Debug, Clone)]
+pub struct ClientAccess<A> {
+    /// The node ID.
+    pub node: u64,
+    /// The node's manager.
+    pub manager: RaftManager,
+    /// The node's application.
+    pub app: A,
+    /// Becomes `true` when the node crashes.
+    pub down: watch::Receiver<bool>,
+}
+
+/// The nodes that currently serve clients. Clones share the same set.
+#[derive(Debug, Clone)]
+pub struct ServingNodes<A>(Arc<Mutex<BTreeMap<u64, ClientAccess<A>>>>);
+
+impl<A: Application> ServingNodes<A> {
+    pub(super) fn new() -> Self {
+        Self(Arc::default())
+    }
+
+    pub(super) fn open(&self, access: ClientAccess<A>) {
+        lock(&self.0).insert(access.node, access);
+    }
+
+    /// Stops clients from sending new requests to `node`, until it starts again.
+    pub fn close(&self, node: u64) {
+        lock(&self.0).remove(&node);
+    }
+
+    /// Picks a random node.
+    pub fn any(&self, rng: &mut SmallRng) -> Option<ClientAccess<A>> {
+        lock(&self.0).values().choose(rng).cloned()
+    }
+
+    /// Picks a random node that hosts `group`.
+    pub fn choose(
+        &self,
+        group: &GroupName,
+        rng: &mut SmallRng,
+    ) -> Option<(A::Replica, ClientAccess<A>)> {
+        let serving = lock(&self.0);
+        let hosting = serving.values();
+        let hosting = hosting.filter_map(|access| Some((access.app.replica(group)?, access)));
+        let mut hosting: Vec<_> = hosting.collect();
+        if hosting.is_empty() {
+            return None;
+        }
+        let (replica, access) = hosting.swap_remove(rng.random_range(0..hosting.len()));
+        Some((replica, access.clone()))
+    }
+}
