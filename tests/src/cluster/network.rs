@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use quicraft_manager::NodeRecord;
+use quicraft_transport::LinkState;
 
 use super::{Application, Cluster};
 use crate::lock;
@@ -33,6 +34,16 @@ impl<A: Application> Cluster<A> {
             false => bound.to_string(),
         };
         NodeRecord::new(node, [address])
+    }
+
+    /// Waits until both ends of every pair of running nodes report a link.
+    pub async fn linked(&self) {
+        for node in self.nodes() {
+            for other in self.nodes().filter(|other| other.id != node.id) {
+                node.link_until(other.id, |link| link.state == LinkState::Up)
+                    .await;
+            }
+        }
     }
 
     /// Changes a running node's address while its socket stays open, as a NAT does. No node is

@@ -65,6 +65,16 @@ impl ManagedCluster {
         &mut self.spec
     }
 
+    /// Starts all bootstrap nodes without initializing a cluster, for tests that open their own
+    /// groups.
+    pub fn started(spec: ManagedSpec) -> Self {
+        let mut cluster = Self::new(spec);
+        for id in cluster.spec.founders.clone() {
+            cluster.start(id);
+        }
+        cluster
+    }
+
     /// Starts all bootstrap nodes and waits until each reports that the cluster has formed.
     ///
     /// # Panics

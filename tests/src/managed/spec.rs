@@ -68,6 +68,14 @@ impl ManagedSpec {
             persisted: true,
         }
     }
+
+    /// Describes the nodes 1 to `nodes` without any groups, on a network with this round trip.
+    pub fn without_groups(nodes: u64, round_trip: Duration) -> Self {
+        Self {
+            conditions: Conditions::delayed(round_trip / 2),
+            ..Self::new(1..=nodes, 0)
+        }
+    }
 }
 
 /// Returns the name of the meta group.

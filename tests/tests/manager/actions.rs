@@ -49,10 +49,10 @@ async fn a_snapshot_and_a_purge_report_what_they_did() {
         max_in_snapshot_log_to_keep: 1_000,
         ..managed.cluster.spec().raft.clone()
     };
-    let kept = start_group(&managed.managers[&1], "kept", 2, &raft).await;
+    let kept = start_group(managed.manager(1), "kept", 2, &raft).await;
     let group = &kept.expect("the group starts").group;
     group
-        .bootstrap(vec![managed.record(1)])
+        .bootstrap(vec![managed.cluster.record(1)])
         .await
         .expect("bootstrapped");
     let purge = |upto| GroupAction::Purge { upto };

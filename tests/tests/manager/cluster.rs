@@ -7,11 +7,12 @@ use std::time::Duration;
 use openraft::Config;
 use openraft::async_runtime::WatchReceiver as _;
 use quicraft_manager::{
-    Group, GroupGoal, GroupName, GroupOperations, GroupRole, GroupSpec, GroupStep, NodeRecord,
-    RaftManager, RaftManagerConfig, RequestError, RequestOptions, StartGroupError,
+    Group, GroupGoal, GroupName, GroupOperations, GroupRole, GroupSpec, GroupStep, RaftManager,
+    RaftManagerConfig, RequestError, RequestOptions, StartGroupError,
 };
+use quicraft_tests::managed::{ManagedCluster, ManagedSpec};
 use quicraft_tests::raft::{Command, InMemory, Machine, MemLog, TypeConfig};
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
+use quicraft_tests::sim::{LIMIT, MS};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::MemorySnapshots;
 use tokio::time::{Instant, sleep, timeout};
@@ -41,8 +42,7 @@ impl Member {
 }
 
 pub(crate) struct Managed {
-    pub(crate) cluster: SimCluster,
-    pub(crate) managers: BTreeMap<u64, RaftManager>,
+    pub(crate) cluster: ManagedCluster,
     pub(crate) members: BTreeMap<u64, Member>,
 }
 
@@ -83,30 +83,26 @@ impl Managed {
 
     /// Like `start`, but with `nodes` nodes.
     pub(crate) async fn start_of(nodes: u64, on: &[u64], config: RaftManagerConfig) -> Self {
-        Self::start_in(SimSpec::new(nodes, 0, ROUND_TRIP), on, config).await
+        Self::start_in(ManagedSpec::without_groups(nodes, ROUND_TRIP), on, config).await
     }
 
     /// Like `start`, but with the cluster described by `spec`.
-    pub(crate) async fn start_in(spec: SimSpec, on: &[u64], config: RaftManagerConfig) -> Self {
-        let cluster = SimCluster::start_unlinked(spec).await;
-        let mut managers = BTreeMap::new();
-        let mut members = BTreeMap::new();
-        for node in cluster.nodes() {
-            let handle = node.transport.handle();
-            let manager = RaftManager::new(handle, config.clone()).expect("a valid config");
-            if on.contains(&node.id) {
-                let raft = &cluster.spec().raft;
-                let member = start_group(&manager, "orders/0", 1, raft).await;
-                members.insert(node.id, member.expect("the group starts"));
-            }
-            managers.insert(node.id, manager);
-        }
-        let managed = Self {
-            cluster,
-            managers,
-            members,
+    pub(crate) async fn start_in(
+        spec: ManagedSpec,
+        on: &[u64],
+        manager: RaftManagerConfig,
+    ) -> Self {
+        let mut managed = Self {
+            cluster: ManagedCluster::started(ManagedSpec { manager, ..spec }),
+            members: BTreeMap::new(),
         };
-        let voters = on.iter().map(|&node| managed.record(node)).collect();
+        for &node in on {
+            managed.open(node).await;
+        }
+        let voters = on
+            .iter()
+            .map(|&node| managed.cluster.record(node))
+            .collect();
         let founder = managed.group(on[0]);
         founder.bootstrap(voters).await.expect("bootstrapped");
         managed.led().await;
@@ -119,19 +115,18 @@ impl Managed {
         managed
     }
 
-    /// Returns the record of `node`, which holds its address.
-    pub(crate) fn record(&self, node: u64) -> NodeRecord {
-        NodeRecord::new(node, [self.cluster.address(node).to_string()])
+    pub(crate) fn manager(&self, node: u64) -> &RaftManager {
+        &self.cluster.node(node).manager
     }
 
     pub(crate) fn goal(&self, node: u64, role: Option<GroupRole>) -> GroupGoal {
-        GroupGoal::new(self.record(node), role)
+        GroupGoal::new(self.cluster.record(node), role)
     }
 
     /// Opens the group on another node. The node becomes a member only when the leader adds it.
     pub(crate) async fn open(&mut self, node: u64) {
         let raft = self.cluster.spec().raft.clone();
-        let member = start_group(&self.managers[&node], "orders/0", 1, &raft).await;
+        let member = start_group(self.manager(node), "orders/0", 1, &raft).await;
         self.members.insert(node, member.expect("the group starts"));
     }
 

@@ -26,7 +26,7 @@ fn until() -> RequestOptions {
 
 fn remote(managed: &Managed, node: u64, members: &[u64]) -> RemoteGroup<TypeConfig> {
     let members = members.to_vec();
-    let manager = &managed.managers[&node];
+    let manager = managed.manager(node);
     manager.remote_group(name("orders/0"), GroupId::new(1), move || members.clone())
 }
 
@@ -109,14 +109,17 @@ async fn lookup_by_name_works_on_the_leader_too() {
 #[tokio::test(start_paused = true)]
 async fn request_finds_a_group_opened_locally_in_the_meantime() {
     let managed = Managed::start(&[2, 3], RaftManagerConfig::default()).await;
-    let manager = &managed.managers[&1];
+    let manager = managed.manager(1);
     let group = manager.remote_group::<TypeConfig>(name("orders/1"), GroupId::new(2), || vec![1]);
     let opening = async {
         sleep(200 * MS).await;
         let raft = &managed.cluster.spec().raft;
         let member = start_group(manager, "orders/1", 2, raft).await;
         let member = member.expect("the group starts");
-        let founded = member.group.bootstrap(vec![managed.record(1)]).await;
+        let founded = member
+            .group
+            .bootstrap(vec![managed.cluster.record(1)])
+            .await;
         founded.expect("bootstrapped");
     };
     let (written, ()) = tokio::join!(group.propose(Command::new("x"), until()), opening);
@@ -132,9 +135,11 @@ async fn node_that_hosts_nothing_can_administer_a_group() {
     let members = Arc::new(Mutex::new(vec![5, 1, 2, 3]));
     let named = Arc::clone(&members);
     let far: GroupClient =
-        managed.managers[&5].group_client(name("orders/0"), GroupId::new(1), move || {
-            named.lock().expect("the lock is not poisoned").clone()
-        });
+        managed
+            .manager(5)
+            .group_client(name("orders/0"), GroupId::new(1), move || {
+                named.lock().expect("the lock is not poisoned").clone()
+            });
     let deadline = || Instant::now() + LIMIT;
     let progress = far
         .progress(deadline())
@@ -179,7 +184,7 @@ async fn node_that_hosts_nothing_can_administer_a_group() {
 #[tokio::test(start_paused = true)]
 async fn request_for_an_unknown_group_fails_at_the_deadline() {
     let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
-    let manager = &managed.managers[&4];
+    let manager = managed.manager(4);
     for members in [vec![], vec![1, 2, 3], vec![4]] {
         let far = manager.group_client(name("no"), GroupId::new(9), move || members.clone());
         let start = Instant::now();
@@ -241,7 +246,9 @@ async fn refused(
     let handle = managed.cluster.node(1).transport.handle();
     let _reachable = handle.register(id, Arc::clone(&leader) as Arc<dyn Service>);
     let remote: RemoteGroup<TypeConfig> =
-        managed.managers[&2].remote_group(name("orders/9"), id, || vec![1]);
+        managed
+            .manager(2)
+            .remote_group(name("orders/9"), id, || vec![1]);
     let proposed = remote.propose(Command::new("once"), options).await;
     let error = proposed.expect_err("the proposal fails");
     (leader.asked.load(Ordering::Relaxed), error)

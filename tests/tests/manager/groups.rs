@@ -13,7 +13,7 @@ use super::cluster::{Managed, TestGroup, name, start_group};
 #[tokio::test(start_paused = true)]
 async fn duplicate_name_or_group_id_is_refused() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let manager = &managed.managers[&1];
+    let manager = managed.manager(1);
     let raft = &managed.cluster.spec().raft;
     let same = start_group(manager, "orders/0", 2, raft).await.err();
     assert!(
@@ -41,7 +41,7 @@ async fn group_is_looked_up_and_queried_by_type() {
     let written = managed.group(leader).propose(Command::new("x"), options);
     written.await.expect("written");
 
-    let manager = &managed.managers[&follower];
+    let manager = managed.manager(follower);
     let group: TestGroup = manager.group(&name("orders/0")).expect("the types match");
     let look = |machine: &Machine<InMemory>| machine.applied().len();
     let deadline = Instant::now() + LIMIT;
@@ -65,7 +65,7 @@ async fn group_is_looked_up_and_queried_by_type() {
 async fn removed_group_serves_no_requests() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
-    let manager = &managed.managers[&leader];
+    let manager = managed.manager(leader);
     manager
         .stop_group(&name("orders/0"))
         .await
@@ -116,7 +116,7 @@ async fn shutdown_timeout_fails_pending_requests_without_panicking() {
         for other in (1..=3).filter(|&other| other != leader) {
             managed.cluster.cut(leader, other);
         }
-        let manager = &managed.managers[&leader];
+        let manager = managed.manager(leader);
         manager.stop_group(&name("orders/0")).await
     };
     let (written, removed) = tokio::join!(writing, removing);
@@ -131,7 +131,7 @@ async fn shutdown_timeout_fails_pending_requests_without_panicking() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_stops_all_groups_and_refuses_new_ones() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let manager = &managed.managers[&1];
+    let manager = managed.manager(1);
     let raft = &managed.cluster.spec().raft;
     for shard in 1..70 {
         let text = format!("orders/{shard}");
@@ -164,7 +164,7 @@ async fn for_all_groups_limits_concurrency() {
     let mut config = RaftManagerConfig::default();
     config.parallelism = 3;
     let managed = Managed::start(&[1, 2, 3], config).await;
-    let manager = &managed.managers[&1];
+    let manager = managed.manager(1);
     for shard in 1..10 {
         let raft = &managed.cluster.spec().raft;
         let text = format!("orders/{shard}");

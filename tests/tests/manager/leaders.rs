@@ -8,11 +8,12 @@ use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{BasicNode, ServerState};
 use quicraft_manager::{
-    GroupRefusal, GroupResult, LeaderMove, OperationError, RaftManager, RaftManagerConfig,
-    RequestError, RequestOptions,
+    GroupRefusal, GroupResult, LeaderMove, OperationError, RaftManagerConfig, RequestError,
+    RequestOptions,
 };
+use quicraft_tests::managed::{ManagedCluster, ManagedSpec};
 use quicraft_tests::raft::Command;
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
+use quicraft_tests::sim::{LIMIT, MS};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::{Member, ROUND_TRIP, name, start_group};
@@ -20,28 +21,22 @@ use super::cluster::{Member, ROUND_TRIP, name, start_group};
 /// Three nodes that all host the groups `orders/0`, `orders/1` and so on. Node 1 initially leads
 /// every group.
 struct Shards {
-    cluster: SimCluster,
-    managers: BTreeMap<u64, RaftManager>,
+    cluster: ManagedCluster,
     /// The replicas of each group, by node.
     groups: Vec<BTreeMap<u64, Member>>,
 }
 
 impl Shards {
-    async fn start(count: u64, config: RaftManagerConfig) -> Self {
-        let cluster = SimCluster::start_unlinked(SimSpec::new(3, 0, ROUND_TRIP)).await;
+    async fn start(count: u64, manager: RaftManagerConfig) -> Self {
+        let spec = ManagedSpec::without_groups(3, ROUND_TRIP);
+        let cluster = ManagedCluster::started(ManagedSpec { manager, ..spec });
         cluster.linked().await;
-        let managers: BTreeMap<_, _> = cluster
-            .nodes()
-            .map(|node| {
-                let manager = RaftManager::new(node.transport.handle(), config.clone());
-                (node.id, manager.expect("a valid config"))
-            })
-            .collect();
         let members: BTreeMap<_, _> = (1..=3).map(|id| (id, BasicNode::default())).collect();
         let mut groups = Vec::new();
         for shard in 0..count {
             let mut group = BTreeMap::new();
-            for (&node, manager) in &managers {
+            for node in cluster.nodes() {
+                let (node, manager) = (node.id, &node.manager);
                 let text = format!("orders/{shard}");
                 let member = start_group(manager, &text, shard + 1, &cluster.spec().raft).await;
                 group.insert(node, member.expect("started"));
@@ -53,11 +48,7 @@ impl Shards {
                 .expect("bootstrapped");
             groups.push(group);
         }
-        let shards = Self {
-            cluster,
-            managers,
-            groups,
-        };
+        let shards = Self { cluster, groups };
         shards
             .until("node 1 leads all", |s| {
                 s.led() == [(1, s.groups.len())].into()
@@ -147,7 +138,13 @@ fn moved(results: &[GroupResult<LeaderMove>]) -> usize {
 #[tokio::test(start_paused = true)]
 async fn w22_a_balance_moves_one_group_at_a_time() {
     let shards = Shards::start(13, RaftManagerConfig::default()).await;
-    let balance = |node| shards.managers[&node].balance(Instant::now() + LIMIT);
+    let balance = |node| {
+        shards
+            .cluster
+            .node(node)
+            .manager
+            .balance(Instant::now() + LIMIT)
+    };
     let (most, results) = shards.most_leaderless(balance(2)).await;
     assert_eq!((results.len(), moved(&results)), (13, 8));
     assert_eq!(most, 1, "groups without a leader at once");
@@ -166,7 +163,12 @@ async fn balance_skips_unreachable_nodes() {
     let shards = Shards::start(4, RaftManagerConfig::default()).await;
     shards.cluster.pause(3);
     sleep(Duration::from_secs(4)).await;
-    let results = shards.managers[&1].balance(Instant::now() + LIMIT).await;
+    let results = shards
+        .cluster
+        .node(1)
+        .manager
+        .balance(Instant::now() + LIMIT)
+        .await;
     assert_eq!(moved(&results), 2);
     let led = |s: &Shards, node| {
         let leads = |group: &&BTreeMap<u64, Member>| group[&1].leader() == Some(node);
@@ -189,7 +191,11 @@ async fn a_drained_node_leads_nothing() {
             proposed.expect("proposed");
         }
     }));
-    let draining = shards.managers[&3].drain(1, Instant::now() + LIMIT);
+    let draining = shards
+        .cluster
+        .node(3)
+        .manager
+        .drain(1, Instant::now() + LIMIT);
     let ((most, results), _) = tokio::join!(shards.most_leaderless(draining), writing);
     assert_eq!((results.len(), moved(&results)), (12, 12));
     assert!(
@@ -199,14 +205,19 @@ async fn a_drained_node_leads_nothing() {
     shards
         .until("drained", |s| s.led() == [(2, 6), (3, 6)].into())
         .await;
-    let again = shards.managers[&1].drain(1, Instant::now() + LIMIT).await;
+    let again = shards
+        .cluster
+        .node(1)
+        .manager
+        .drain(1, Instant::now() + LIMIT)
+        .await;
     assert_eq!(moved(&again), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn transfer_and_step_down_move_a_single_leader() {
     let shards = Shards::start(1, RaftManagerConfig::default()).await;
-    let manager = &shards.managers[&2];
+    let manager = &shards.cluster.node(2).manager;
     let group = name("orders/0");
     let until = || Instant::now() + LIMIT;
     let transferred = manager.transfer(&group, 3, until()).await.expect("moved");
@@ -253,7 +264,7 @@ async fn shutdown_transfers_leadership_first() {
     let proposing = group[&1].group.propose(Command::new("last"), options());
     let stopping = async {
         sleep(MS).await;
-        let stopping = shards.managers[&1].shutdown();
+        let stopping = shards.cluster.node(1).manager.shutdown();
         shards.most_leaderless(stopping).await
     };
     let late = async {
@@ -296,7 +307,7 @@ async fn shutdown_transfers_leadership_first() {
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_of_the_last_node_is_bounded() {
     let shards = Shards::start(2, RaftManagerConfig::default()).await;
-    let manager = &shards.managers[&1];
+    let manager = &shards.cluster.node(1).manager;
     let alone = start_group(manager, "alone", 99, &shards.cluster.spec().raft).await;
     let alone = alone.expect("started");
     let only = BTreeMap::from([(1, BasicNode::default())]);
@@ -337,7 +348,7 @@ async fn sequential_shutdown_does_not_wait_for_stopped_nodes() {
     let mut shards = Shards::start(2, RaftManagerConfig::default()).await;
     for node in 1..=3 {
         let start = Instant::now();
-        let stopped = shards.managers[&node].shutdown().await;
+        let stopped = shards.cluster.node(node).manager.shutdown().await;
         assert!(
             start.elapsed() < ROUND_TRIP * 5,
             "node {node}: {stopped:?}, {:?}",
@@ -348,7 +359,9 @@ async fn sequential_shutdown_does_not_wait_for_stopped_nodes() {
             stopped.leadership.is_ok()
         });
         assert_eq!(given, node < 3, "node {node}");
-        shards.cluster.stop(node, LIMIT).await;
+        shards.cluster.take(node).transport.shutdown(LIMIT).await;
+        // The socket closes when the process exits.
+        shards.cluster.switch.crash(shards.cluster.address(node));
     }
 }
 

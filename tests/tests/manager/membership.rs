@@ -189,7 +189,10 @@ async fn invalid_node_record_is_refused_locally() {
 #[tokio::test(start_paused = true)]
 async fn second_group_bootstrap_is_ignored() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let again = managed.group(1).bootstrap(vec![managed.record(1)]).await;
+    let again = managed
+        .group(1)
+        .bootstrap(vec![managed.cluster.record(1)])
+        .await;
     again.expect("bootstrapping is idempotent");
     managed.settled(&[1, 2, 3], &[]).await;
 }

@@ -17,7 +17,7 @@ async fn learner_that_cannot_decode_an_entry_is_not_promoted() {
         nodes.bootstrap(&first).await;
         let old = nodes.open_old(4).await;
         let step = async || {
-            let goal = GroupGoal::new(nodes.record(4), Some(GroupRole::Voter));
+            let goal = GroupGoal::new(nodes.cluster.record(4), Some(GroupRole::Voter));
             let changed = first.change(goal, Instant::now() + LIMIT).await;
             changed.expect("the leader responds").step
         };

@@ -7,10 +7,10 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Config, ReadPolicy};
 use quicraft_manager::{GroupOperations as _, RaftManagerConfig, RequestError, RequestOptions};
 use quicraft_tests::raft::{Command, TypeConfig};
-use quicraft_tests::sim::{LIMIT, MS};
+use quicraft_tests::sim::{LIMIT, MS, node_id};
 use quicraft_tests::switch::host;
 use quicraft_transport::limits::ENTRY_BYTES_MAX;
-use quicraft_transport::link::CallLane;
+use quicraft_transport::link::{CallLane, Request};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use quicraft_transport::{CallError, GroupId, RefusalCode};
 use tokio::time::{Instant, sleep};
@@ -152,7 +152,7 @@ async fn graceful_leader_stop_does_not_fail_peer_requests() {
             metrics.changed().await.expect("still running");
         }
         let orders = name("orders/0");
-        let removed = managed.managers[&leader].stop_group(&orders).await;
+        let removed = managed.manager(leader).stop_group(&orders).await;
         removed.expect("the group stops gracefully");
         let ended = Instant::now();
         managed.cluster.switch.heal();
@@ -182,11 +182,11 @@ async fn no_request_waits_for_a_leader_that_was_replaced() {
         ..managed.cluster.spec().raft.clone()
     };
     let mut members = BTreeMap::new();
-    for (node, manager) in &managed.managers {
-        let member = start_group(manager, "hasty/0", 2, &hasty).await;
-        members.insert(*node, member.expect("the group starts"));
+    for node in managed.cluster.nodes() {
+        let member = start_group(&node.manager, "hasty/0", 2, &hasty).await;
+        members.insert(node.id, member.expect("the group starts"));
     }
-    let voters = [1, 2, 3].map(|node| managed.record(node));
+    let voters = [1, 2, 3].map(|node| managed.cluster.record(node));
     let founded = members[&1].group.bootstrap(voters.into()).await;
     founded.expect("bootstrapped");
     let first = members[&1].group.propose(Command::new("a"), until(LIMIT));
@@ -259,7 +259,7 @@ async fn gracefully_stopping_leader_responds_to_forwarded_commands() {
             1,
             "it is not committed"
         );
-        managed.managers[&leader].shutdown().await;
+        managed.manager(leader).shutdown().await;
     };
     let (proposed, ()) = tokio::join!(group.propose(Command::new("b"), until(LIMIT)), stopping);
     let proposed = proposed.expect("the outcome is known");
@@ -389,7 +389,7 @@ async fn oversized_command_is_refused() {
     let managed = Managed::start_of(4, &[1, 2, 3], RaftManagerConfig::default()).await;
     let (follower, leader) = managed.follower_and_leader().await;
     let (led, following) = (managed.group(leader), managed.group(follower));
-    let elsewhere = &managed.managers[&4];
+    let elsewhere = managed.manager(4);
     let remote =
         elsewhere.remote_group::<TypeConfig>(name("orders/0"), GroupId::new(1), || vec![1, 2, 3]);
     let large = || Command::new(vec![7_u8; ENTRY_BYTES_MAX]);
@@ -421,9 +421,14 @@ async fn oversized_forwarded_command_is_refused() {
     let large = Command::new(vec![7_u8; ENTRY_BYTES_MAX]);
     RaftCodec::encode(&large, &mut body).expect("the command encodes");
     let (group, propose) = (GroupId::new(1), 0x100);
-    let node = managed.cluster.node(follower);
-    let answer = node
-        .call(leader, CallLane::Call, group, propose, body, LIMIT)
+    let peer = managed
+        .cluster
+        .node(follower)
+        .transport
+        .peer(node_id(leader));
+    let request = Request::new(group, propose, body.freeze());
+    let answer = peer
+        .call(CallLane::Call, request, Instant::now() + LIMIT)
         .await;
     match answer {
         Err(CallError::Refused { refusal, .. }) => assert_eq!(refusal.code, RefusalCode::TooLarge),

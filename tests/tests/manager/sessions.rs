@@ -9,12 +9,12 @@ use std::sync::Arc;
 use openraft::BasicNode;
 use openraft::async_runtime::WatchReceiver as _;
 use quicraft_manager::{
-    ClientSession, CommandId, Group, GroupSpec, RaftManager, RaftManagerConfig, RequestError,
-    SessionLimits, SessionTable,
+    ClientSession, CommandId, Group, GroupSpec, RequestError, SessionLimits, SessionTable,
 };
 use quicraft_storage::{Checkpoint, State};
+use quicraft_tests::managed::{ManagedCluster, ManagedSpec};
 use quicraft_tests::raft::{Command, InMemory, Machine, MemLog, Recorded, TypeConfig};
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
+use quicraft_tests::sim::{LIMIT, MS};
 use quicraft_tests::switch::host;
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::{Codec as _, MemorySnapshots, RaftCodec};
@@ -70,25 +70,16 @@ impl State for Once {
 
 /// Three nodes that host the group, their state machines, and a fourth node that does not host it.
 struct Cluster {
-    sim: SimCluster,
-    managers: BTreeMap<u64, RaftManager>,
+    sim: ManagedCluster,
     groups: BTreeMap<u64, Group<TypeConfig, OnceMachine>>,
     machines: BTreeMap<u64, OnceMachine>,
 }
 
 impl Cluster {
     async fn start() -> Self {
-        let sim = SimCluster::start_unlinked(SimSpec::new(4, 0, ROUND_TRIP)).await;
+        let sim = ManagedCluster::started(ManagedSpec::without_groups(4, ROUND_TRIP));
         let (mut groups, mut machines) = (BTreeMap::new(), BTreeMap::new());
-        let mut managers = BTreeMap::new();
-        for node in sim.nodes() {
-            let handle = node.transport.handle();
-            let manager =
-                RaftManager::new(handle, RaftManagerConfig::default()).expect("a valid config");
-            managers.insert(node.id, manager.clone());
-            if node.id > 3 {
-                continue;
-            }
+        for node in sim.nodes().take(3) {
             let machine = OnceMachine::default();
             let spec = GroupSpec::new(
                 name("orders/0"),
@@ -98,7 +89,11 @@ impl Cluster {
                 machine.clone(),
                 MemorySnapshots::new(),
             );
-            let group = manager.start_group(spec).await.expect("the group starts");
+            let group = node
+                .manager
+                .start_group(spec)
+                .await
+                .expect("the group starts");
             groups.insert(node.id, group);
             machines.insert(node.id, machine);
         }
@@ -110,7 +105,6 @@ impl Cluster {
             .expect("bootstrapped");
         Self {
             sim,
-            managers,
             groups,
             machines,
         }
@@ -204,9 +198,11 @@ async fn commands_in_flight_are_limited_by_the_window() {
 #[tokio::test(start_paused = true)]
 async fn remote_session_reports_an_unknown_outcome() {
     let cluster = Cluster::start().await;
-    let far =
-        cluster.managers[&4]
-            .remote_group::<TypeConfig>(name("orders/0"), GroupId::new(1), || vec![1, 2, 3]);
+    let far = cluster.sim.node(4).manager.remote_group::<TypeConfig>(
+        name("orders/0"),
+        GroupId::new(1),
+        || vec![1, 2, 3],
+    );
     let deadline = Instant::now() + LIMIT;
     let session = ClientSession::open_remote(&far, SessionLimits::default(), deadline);
     let session = session.await.expect("opened");

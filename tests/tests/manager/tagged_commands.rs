@@ -1,6 +1,6 @@
 //! The manager's own types work inside an application's `#[serde(tag)]` enum.
 
-use quicraft_manager::{ClusterSpec, CommandId, group_factory};
+use quicraft_manager::{CommandId, group_factory};
 use quicraft_tests::sim::LIMIT;
 
 use super::typed_cluster::{Command, Tagged, TypedCluster, Types, group_spec, once};
@@ -25,19 +25,17 @@ async fn session_id_in_a_tagged_command_is_replicated() {
 #[tokio::test(start_paused = true)]
 async fn cluster_forms_if_its_commands_are_tagged() {
     let nodes = TypedCluster::start(TypedCluster::spec(3)).await;
-    for (node, manager) in (1..).zip(&nodes.managers) {
-        let cluster = ClusterSpec::new(node as u64, [1, 2, 3].map(|node| nodes.record(node)));
+    for (node, machine) in nodes.cluster.nodes().zip(nodes.machines) {
+        let cluster = nodes.cluster.cluster_spec(node.id);
         let factory = group_factory(|_, _, _| async { Ok(()) }, |_, _| async { Ok(()) });
-        let machine = nodes.machines[node - 1].clone();
         let meta = machine.read(|recorder| recorder.meta.clone());
         let group = group_spec("meta", machine);
-        let started = manager.initialize_cluster::<Types, _, _, _>(cluster, meta, group, factory);
+        let started = node
+            .manager
+            .initialize_cluster::<Types, _, _, _>(cluster, meta, group, factory);
         started.await.expect("the node starts");
     }
-    for manager in &nodes.managers {
-        let formed = manager.wait_for_cluster_formation(4 * LIMIT).await;
-        formed.expect("the cluster forms");
-    }
+    nodes.cluster.all_formed(4 * LIMIT).await;
 }
 
 /// Applications store these IDs as JSON in their snapshots. Inside a tag, serde_json rounds a large

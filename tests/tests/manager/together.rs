@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quicraft_manager::{GroupOperations as _, RaftManagerConfig, RequestError, RequestOptions};
+use quicraft_tests::managed::ManagedSpec;
 use quicraft_tests::raft::Command;
-use quicraft_tests::sim::{LIMIT, MS, SimSpec};
+use quicraft_tests::sim::{LIMIT, MS};
 use quicraft_tests::switch::Conditions;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -79,7 +80,7 @@ async fn concurrent_proposals_share_appends() {
 /// Starts three voters with the given round-trip time and flush delay. Returns the cluster and its
 /// leader.
 async fn with_disks(round_trip: Duration, flush: Duration) -> (Managed, u64) {
-    let spec = SimSpec::new(3, 0, round_trip);
+    let spec = ManagedSpec::without_groups(3, round_trip);
     let managed = Managed::start_in(spec, &[1, 2, 3], RaftManagerConfig::default()).await;
     let leader = managed.led().await;
     // After this write, replication to both followers is running.

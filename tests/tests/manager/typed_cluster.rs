@@ -10,11 +10,12 @@ use bytes::Bytes;
 use openraft::RaftTypeConfig;
 use quicraft_manager::{
     CommandId, Group, GroupName, GroupOperations as _, GroupSpec, Meta, MetaCommand, MetaReply,
-    NodeRecord, RaftManager, RaftManagerConfig, RequestOptions, raft_config,
+    RequestOptions, raft_config,
 };
 use quicraft_storage::{Checkpoint, State};
+use quicraft_tests::managed::{ManagedCluster, ManagedSpec};
 use quicraft_tests::raft::{InMemory, Machine, MemLog};
-use quicraft_tests::sim::{LIMIT, MS, SimCluster, SimSpec};
+use quicraft_tests::sim::{LIMIT, MS};
 use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::MemorySnapshots;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -158,29 +159,24 @@ pub(crate) type TypedGroup = Group<Types, TypedMachine<Types>>;
 
 /// Nodes that each have a manager, and a state machine for one group.
 pub(crate) struct TypedCluster {
-    pub(crate) cluster: SimCluster,
-    pub(crate) managers: Vec<RaftManager>,
+    pub(crate) cluster: ManagedCluster,
     pub(crate) machines: Vec<TypedMachine<Types>>,
 }
 
 impl TypedCluster {
-    pub(crate) fn spec(nodes: u64) -> SimSpec {
-        SimSpec::new(nodes, 0, 2 * MS)
+    pub(crate) fn spec(nodes: u64) -> ManagedSpec {
+        ManagedSpec::without_groups(nodes, 2 * MS)
     }
 
-    pub(crate) async fn start(spec: SimSpec) -> Self {
-        let cluster = SimCluster::start(spec).await;
-        let handles = cluster.nodes().map(|node| node.transport.handle());
-        let managers = handles.map(|it| RaftManager::new(it, RaftManagerConfig::default()));
-        Self {
-            managers: managers.map(|it| it.expect("a valid config")).collect(),
-            machines: cluster.nodes().map(|_| Machine::default()).collect(),
-            cluster,
-        }
+    pub(crate) async fn start(spec: ManagedSpec) -> Self {
+        let cluster = ManagedCluster::started(spec);
+        cluster.linked().await;
+        let machines = cluster.nodes().map(|_| Machine::default()).collect();
+        Self { cluster, machines }
     }
 
     /// Starts the group on the first three nodes of `spec`, with node 1 as its leader.
-    pub(crate) async fn with_group(spec: SimSpec) -> (Self, [TypedGroup; 3]) {
+    pub(crate) async fn with_group(spec: ManagedSpec) -> (Self, [TypedGroup; 3]) {
         let nodes = Self::start(spec).await;
         let groups = [
             nodes.open(1).await,
@@ -191,10 +187,6 @@ impl TypedCluster {
         (nodes, groups)
     }
 
-    pub(crate) fn record(&self, node: u64) -> NodeRecord {
-        NodeRecord::new(node, [self.cluster.address(node).to_string()])
-    }
-
     /// Returns the commands that `node` has applied.
     pub(crate) fn applied(&self, node: usize) -> Vec<String> {
         self.machines[node - 1].read(|recorder| recorder.applied.clone())
@@ -202,20 +194,20 @@ impl TypedCluster {
 
     pub(crate) async fn open(&self, node: usize) -> TypedGroup {
         let spec = group_spec("orders", self.machines[node - 1].clone());
-        let started = self.managers[node - 1].start_group(spec);
+        let started = self.cluster.node(node as u64).manager.start_group(spec);
         started.await.expect("the group starts")
     }
 
     /// Starts the group with the types of the previous release.
     pub(crate) async fn open_old(&self, node: usize) -> Group<OldTypes, TypedMachine<OldTypes>> {
         let spec = group_spec("orders", Machine::default());
-        let started = self.managers[node - 1].start_group(spec);
+        let started = self.cluster.node(node as u64).manager.start_group(spec);
         started.await.expect("the group starts")
     }
 
     /// Bootstraps the group on node 1 with the voters 1, 2 and 3, and writes one command.
     pub(crate) async fn bootstrap(&self, first: &TypedGroup) {
-        let voters = [1, 2, 3].map(|node| self.record(node));
+        let voters = [1, 2, 3].map(|node| self.cluster.record(node));
         first.bootstrap(voters.into()).await.expect("bootstrapped");
         let written = first.propose(put("first", None), once()).await;
         assert_eq!(written.expect("written").leader, 1);

@@ -72,7 +72,7 @@ async fn w23_partitioned_follower_is_reported_dead_in_an_idle_cluster() {
     let interval = config.watch_interval;
     let managed = Managed::start(&[1, 2, 3], config).await;
     let (cut, leader) = managed.follower_and_leader().await;
-    let manager = &managed.managers[&leader];
+    let manager = managed.manager(leader);
     sleep(interval).await;
     assert_eq!(follower(manager, cut).liveness, Liveness::Alive);
     let mut events = manager.events();
@@ -124,7 +124,7 @@ async fn leader_change_is_reported_immediately() {
     config.watch_interval = Duration::from_secs(3_600);
     let managed = Managed::start(&[1, 2, 3], config).await;
     let (witness, former) = managed.follower_and_leader().await;
-    let mut events = managed.managers[&witness].events();
+    let mut events = managed.manager(witness).events();
     let others: Vec<_> = [1, 2, 3].into_iter().filter(|&n| n != former).collect();
     let others: Vec<_> = others.into_iter().map(side).collect();
     managed.cluster.switch.partition(&[side(former)], &others);
@@ -139,7 +139,7 @@ async fn leader_change_is_reported_immediately() {
     });
     let (group, to, term) = changed.await;
     assert_eq!(group, name("orders/0"));
-    let status = orders(&managed.managers[&to]).status;
+    let status = orders(managed.manager(to)).status;
     assert_eq!((status.leader, status.term), (Some(to), term));
 }
 
@@ -150,7 +150,7 @@ async fn group_first_seen_by_a_report_is_watched() {
     let mut config = RaftManagerConfig::default();
     config.watch_interval = Duration::from_secs(3_600);
     let managed = Managed::start(&[1, 2, 3], config).await;
-    let manager = &managed.managers[&1];
+    let manager = managed.manager(1);
     let raft = &managed.cluster.spec().raft;
     let late = start_group(manager, "late", 9, raft).await.expect("opened");
     let mut events = manager.events();
@@ -172,7 +172,7 @@ async fn group_first_seen_by_a_report_is_watched() {
 #[tokio::test(start_paused = true)]
 async fn opening_and_closing_groups_emits_events() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let manager = &managed.managers[&1];
+    let manager = managed.manager(1);
     let mut events = manager.events();
     let raft = &managed.cluster.spec().raft;
     start_group(manager, "late", 9, raft).await.expect("opened");
@@ -191,15 +191,11 @@ async fn opening_and_closing_groups_emits_events() {
 /// Dropping the last handle stops the watcher task and releases its resources.
 #[tokio::test(start_paused = true)]
 async fn watcher_stops_when_the_last_handle_is_dropped() {
-    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
-    let manager = managed.managers[&1].clone();
+    let mut managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
+    let node = managed.cluster.take(1);
+    let manager = node.manager.clone();
     let mut events = manager.events();
-    let Managed {
-        cluster: _cluster,
-        managers,
-        members: _members,
-    } = managed;
-    drop(managers);
+    drop(node.manager);
     sleep(DEAD_AFTER).await;
     assert!(!matches!(events.try_recv(), Err(TryRecvError::Closed)));
     drop(manager);
@@ -215,7 +211,7 @@ async fn watcher_stops_when_the_last_handle_is_dropped() {
 async fn a_slow_path_makes_the_timing_unsafe() {
     let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
     let (slow, leader) = managed.follower_and_leader().await;
-    let manager = &managed.managers[&leader];
+    let manager = managed.manager(leader);
     let mut events = manager.events();
     // The round-trip time of 120 ms is more than half of the 200 ms heartbeat interval.
     let far = Conditions::delayed(60 * MS);
@@ -336,7 +332,7 @@ async fn metrics_report_commands_lag_and_links() {
     alone.await.expect_err("alone");
     assert_eq!(commands("unknown"), 1.0);
     assert_eq!(recorded.last("quicraft_events_total{event=peer_dead}"), 1.0);
-    drop(managed.managers[&leader].shutdown().await);
+    drop(managed.manager(leader).shutdown().await);
     assert!(
         recorded.last(&silent).is_nan(),
         "the value is unknown without a leader"

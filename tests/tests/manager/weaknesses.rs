@@ -25,8 +25,8 @@ fn until(limit: Duration) -> RequestOptions {
 }
 
 fn isolate(managed: &Managed, node: u64) {
-    for other in managed.managers.keys().filter(|&&other| other != node) {
-        managed.cluster.cut(node, *other);
+    for other in managed.cluster.nodes().filter(|other| other.id != node) {
+        managed.cluster.cut(node, other.id);
     }
 }
 
@@ -39,13 +39,13 @@ async fn w01_a_node_is_added_to_groups_that_others_lead() {
     for leader in 1..=3 {
         let text = format!("users/{leader}");
         for node in 1..=4 {
-            let manager = &managed.managers[&node];
+            let manager = managed.manager(node);
             let started = start_group(manager, &text, 1 + leader, &raft).await;
             started.expect("started");
         }
-        let of = |node| managed.managers[&node].operations(&name(&text));
+        let of = |node| managed.manager(node).operations(&name(&text));
         let group = of(1).expect("the group is open");
-        let voters = (1..=3).map(|node| managed.record(node)).collect();
+        let voters = (1..=3).map(|node| managed.cluster.record(node)).collect();
         group.bootstrap(voters).await.expect("bootstrapped");
         let deadline = Instant::now() + LIMIT;
         group
