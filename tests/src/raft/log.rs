@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::entry::RaftEntry;
@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::types::TypeConfig;
+use crate::lock;
 
 /// The log, vote and committed log ID of one group on one node.
 ///
@@ -82,24 +83,24 @@ impl<C: RaftTypeConfig> MemLog<C> {
     /// Saving a vote has no delay of its own. It waits for earlier flushes, because openraft treats
     /// a saved vote as proof that they have completed.
     pub fn set_flush_delay(&self, delay: Duration) {
-        self.disk().flush_delay = delay;
+        lock(&self.disk).flush_delay = delay;
     }
 
     /// Sets how long the Raft core stalls after each immediately flushed append and after saving
     /// the committed log ID. During a stall, its metrics lag behind its actual state.
     pub fn set_stall(&self, stall: Duration) {
-        self.disk().stall = stall;
+        lock(&self.disk).stall = stall;
     }
 
     /// Makes the disk fail. The next append stops the Raft, but the process keeps running.
     pub fn fail(&self) {
-        self.disk().failed = true;
+        lock(&self.disk).failed = true;
     }
 
     /// Appends entries and returns whether they were flushed immediately.
     fn take(&self, entries: impl IntoIterator<Item = EntryOf<C>>, callback: IOFlushed<C>) -> bool {
         let now = Instant::now();
-        let mut disk = self.disk();
+        let mut disk = lock(&self.disk);
         let last = disk.append(entries);
         let due = disk.flushed_at.unwrap_or(now).max(now + disk.flush_delay);
         if due <= now {
@@ -119,9 +120,7 @@ impl<C: RaftTypeConfig> MemLog<C> {
                 return;
             };
             if let Some(last) = last {
-                disk.lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .flushed_to(last);
+                lock(&disk).flushed_to(last);
             }
             callback.io_completed(Ok(()));
         });
@@ -129,7 +128,7 @@ impl<C: RaftTypeConfig> MemLog<C> {
     }
 
     async fn stall(&self) {
-        let stall = self.disk().stall;
+        let stall = lock(&self.disk).stall;
         if !stall.is_zero() {
             sleep(stall).await;
         }
@@ -140,7 +139,7 @@ impl<C: RaftTypeConfig> MemLog<C> {
     /// A committed log ID beyond the remaining entries is discarded too, because it was written
     /// after them. Stop the node first, or it will assume that the entries still exist.
     pub fn lose_power(&self) {
-        let mut disk = self.disk();
+        let mut disk = lock(&self.disk);
         disk.flushes.abort_all();
         disk.flushed_at = None;
         let unflushed_from = disk.unflushed_from;
@@ -153,7 +152,7 @@ impl<C: RaftTypeConfig> MemLog<C> {
     where
         C::Entry: Clone,
     {
-        let disk = self.disk();
+        let disk = lock(&self.disk);
         let copy = Disk {
             vote: disk.vote.clone(),
             committed: disk.committed.clone(),
@@ -171,23 +170,19 @@ impl<C: RaftTypeConfig> MemLog<C> {
 
     /// Returns the index of the last entry, whether or not it has been flushed.
     pub fn last_index(&self) -> Option<u64> {
-        let disk = self.disk();
+        let disk = lock(&self.disk);
         let last = disk.entries.keys().next_back().copied();
         last.or_else(|| disk.purged.as_ref().map(|id| id.index))
     }
 
     /// Returns the number of entries that have been neither purged nor truncated.
     pub fn len(&self) -> usize {
-        self.disk().entries.len()
+        lock(&self.disk).entries.len()
     }
 
     /// Returns whether the log has no entries.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-    }
-
-    fn disk(&self) -> MutexGuard<'_, Disk<C>> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -214,7 +209,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogReader<C> for MemLog<C> {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let disk = self.disk();
+        let disk = lock(&self.disk);
         Ok(disk
             .entries
             .range(range)
@@ -223,7 +218,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogReader<C> for MemLog<C> {
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<C>>, io::Error> {
-        Ok(self.disk().vote.clone())
+        Ok(lock(&self.disk).vote.clone())
     }
 }
 
@@ -231,7 +226,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for MemLog<C> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<C>, io::Error> {
-        let disk = self.disk();
+        let disk = lock(&self.disk);
         let last = disk.entries.values().next_back().map(RaftEntry::log_id);
         Ok(LogState {
             last_purged_log_id: disk.purged.clone(),
@@ -244,22 +239,22 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for MemLog<C> {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> Result<(), io::Error> {
-        let before = self.disk().flushed_at;
+        let before = lock(&self.disk).flushed_at;
         if let Some(before) = before.filter(|&before| before > Instant::now()) {
             sleep_until(before).await;
         }
-        self.disk().vote = Some(vote.clone());
+        lock(&self.disk).vote = Some(vote.clone());
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> Result<(), io::Error> {
-        self.disk().committed = committed;
+        lock(&self.disk).committed = committed;
         self.stall().await;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogIdOf<C>>, io::Error> {
-        Ok(self.disk().committed.clone())
+        Ok(lock(&self.disk).committed.clone())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> Result<(), io::Error>
@@ -267,7 +262,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for MemLog<C> {
         I: IntoIterator<Item = EntryOf<C>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        if self.disk().failed {
+        if lock(&self.disk).failed {
             return Err(io::Error::other("the disk has failed"));
         }
         if self.take(entries, callback) {
@@ -278,14 +273,14 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for MemLog<C> {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogIdOf<C>>) -> Result<(), io::Error> {
         let first_gone = last_log_id.map_or(0, |id| id.index + 1);
-        let mut disk = self.disk();
+        let mut disk = lock(&self.disk);
         disk.entries.split_off(&first_gone);
         disk.unflushed_from = disk.unflushed_from.min(first_gone);
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogIdOf<C>) -> Result<(), io::Error> {
-        let mut disk = self.disk();
+        let mut disk = lock(&self.disk);
         let left = log_id.index + 1;
         disk.purged = Some(log_id);
         disk.entries = disk.entries.split_off(&left);

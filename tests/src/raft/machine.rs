@@ -7,7 +7,7 @@
 //! restores from the snapshot and the log.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use tokio::time::sleep;
 use super::history::{Applied, History};
 use super::snapshots::SnapshotStore;
 use super::types::TypeConfig;
+use crate::lock;
 
 /// The state machine of one group on one node. Clones share the same state.
 #[derive(Debug)]
@@ -96,17 +97,17 @@ impl<S, T, C: RaftTypeConfig> Machine<S, T, C> {
         S: Clone,
         T: Clone,
     {
-        Self::from_parts(self.inner().clone(), self.snapshots.clone())
+        Self::from_parts(lock(&self.inner).clone(), self.snapshots.clone())
     }
 
     /// Calls `read` with the current state.
     pub fn read<R>(&self, read: impl FnOnce(&T) -> R) -> R {
-        read(&self.inner().state)
+        read(&lock(&self.inner).state)
     }
 
     /// Returns the log ID of the last applied entry.
     pub fn applied_id(&self) -> Option<LogIdOf<C>> {
-        self.inner().position.last_log_id.clone()
+        lock(&self.inner).position.last_log_id.clone()
     }
 
     /// Returns the current state, encoded as in a snapshot.
@@ -125,16 +126,12 @@ impl<S, T, C: RaftTypeConfig> Machine<S, T, C> {
 
     /// Sets how long the state machine stalls after applying each entry.
     pub fn set_stall(&self, stall: Duration) {
-        self.inner().stall = stall;
+        lock(&self.inner).stall = stall;
     }
 
     /// Returns the number of snapshots installed from other nodes.
     pub fn snapshots_installed(&self) -> u64 {
-        self.inner().snapshots_installed
-    }
-
-    fn inner(&self) -> MutexGuard<'_, Inner<T, C>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner).snapshots_installed
     }
 }
 
@@ -147,7 +144,7 @@ where
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<C>>, StoredMembershipOf<C>)> {
-        let position = self.inner().position.clone();
+        let position = lock(&self.inner).position.clone();
         Ok((position.last_log_id, position.last_membership))
     }
 
@@ -157,7 +154,7 @@ where
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let (response, stall) = {
-                let (mut inner, id) = (self.inner(), entry.log_id);
+                let (mut inner, id) = (lock(&self.inner), entry.log_id);
                 let response = match entry.payload {
                     EntryPayload::Blank => C::R::default(),
                     EntryPayload::Normal(command) => inner.state.apply(id.index, command)?,
@@ -192,7 +189,7 @@ where
     ) -> io::Result<()> {
         let bytes = self.snapshots.read(snapshot).await?;
         {
-            let mut inner = self.inner();
+            let mut inner = lock(&self.inner);
             inner.state.restore(&mut &*bytes)?;
             inner.position = meta.clone();
             inner.snapshot = Some((meta.clone(), bytes));
@@ -203,7 +200,7 @@ where
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, S::Data>>> {
-        let Some((meta, bytes)) = self.inner().snapshot.clone() else {
+        let Some((meta, bytes)) = lock(&self.inner).snapshot.clone() else {
             return Ok(None);
         };
         let snapshot = self.snapshots.open(&bytes).await?;
@@ -216,7 +213,7 @@ impl<S: SnapshotStore, T: State, C: RaftTypeConfig> RaftSnapshotBuilder<C> for M
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, S::Data>> {
         let (meta, bytes) = {
-            let (mut inner, mut bytes) = (self.inner(), Vec::new());
+            let (mut inner, mut bytes) = (lock(&self.inner), Vec::new());
             inner.state.checkpoint()?(&mut bytes)?;
             let snapshot = (inner.position.clone(), Bytes::from(bytes));
             inner.snapshot.insert(snapshot).clone()

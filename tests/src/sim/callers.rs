@@ -1,7 +1,7 @@
 //! Continuous calls between all nodes of a cluster, with the outcome of each.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use tokio::time::{Instant, interval};
 use super::cluster::SimCluster;
 use super::sink::{ECHO, Sink};
 use super::spec::MS;
+use crate::lock;
 
 /// One call and its outcome.
 #[derive(Debug, Clone)]
@@ -209,8 +210,4 @@ impl Calls {
             Some(format!("{called:?} {wrong}"))
         })
     }
-}
-
-fn lock(running: &Running) -> MutexGuard<'_, BTreeMap<u64, TransportHandle>> {
-    running.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,7 @@
 //! An application service that shares its links with Raft.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,8 @@ use quicraft_transport::service::{
 use quicraft_transport::{GroupId, Refusal, RefusalCode};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::lock;
 
 /// The group ID under which tests register the sink. No Raft group uses it.
 pub const ECHO: GroupId = GroupId::new(9_000);
@@ -59,22 +61,14 @@ impl Sink {
 
     /// Returns the number of calls received with this body.
     pub fn given(&self, body: &Bytes) -> u32 {
-        let given = self
-            .shared
-            .given
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let given = lock(&self.shared.given);
         given.get(body).copied().unwrap_or(0)
     }
 
     /// Returns when the next chunk of `bytes` may be read.
     fn turn(&self, bytes: usize) -> Instant {
         let now = Instant::now();
-        let mut next = self
-            .shared
-            .next
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut next = lock(&self.shared.next);
         // Compensate for late wake-ups, or the rate would depend on the test machine.
         let start = next.unwrap_or(now).max(now - LATE_MAX);
         *next = Some(
@@ -90,11 +84,7 @@ impl Service for Sink {
         context: CallContext,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let mut given = self
-            .shared
-            .given
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut given = lock(&self.shared.given);
         *given.entry(body.clone()).or_default() += 1;
         drop(given);
         async move {

@@ -5,12 +5,13 @@ mod client;
 mod proposals;
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quicraft_checker::history::History;
 use quicraft_tests::cluster::ServingNodes;
+use quicraft_tests::lock;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -129,8 +130,4 @@ impl Clients {
         let proposals = std::mem::take(&mut *lock(&self.shared.proposals));
         (history, proposals)
     }
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,9 +3,10 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quicraft_tests::lock;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -72,13 +73,13 @@ impl Power {
 
     /// Returns whether the power is still on.
     pub fn is_on(&self) -> bool {
-        self.state().on
+        lock(&self.state).on
     }
 
     /// Cuts the power now, unless it is already off.
     pub fn fail(&self) {
         let cut = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             state.on = false;
             state.cut.take()
         };
@@ -89,29 +90,29 @@ impl Power {
 
     /// Schedules a failure after `points` more crash points. With 0, it fails at the next one.
     pub fn fail_after(&self, points: u32) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         (state.fails_after, state.fails_in_snapshot) = (Some(points), false);
     }
 
     /// Schedules a failure after `changes` more changes to snapshot files.
     pub fn fail_in_snapshot(&self, changes: u32) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         (state.fails_after, state.fails_in_snapshot) = (Some(changes), true);
     }
 
     /// Cancels a scheduled failure.
     pub fn never_fail(&self) {
-        self.state().fails_after = None;
+        lock(&self.state).fails_after = None;
     }
 
     /// Sets the duration of future syncs.
     pub fn set_sync(&self, sync: SyncTime) {
-        self.state().sync = sync;
+        lock(&self.state).sync = sync;
     }
 
     /// Blocks all reads and writes until `until`.
     pub fn stall_until(&self, until: Instant) {
-        self.state().stalled_until = Some(until);
+        lock(&self.state).stalled_until = Some(until);
     }
 
     /// Passes a crash point between two steps of a write. The power may fail here.
@@ -122,7 +123,7 @@ impl Power {
     /// Passes a crash point, which precedes a change to a snapshot file if `is_snapshot` is set.
     pub(super) fn pass(&self, is_snapshot: bool) -> io::Result<()> {
         let fails = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             if !state.on {
                 return Err(off());
             }
@@ -146,7 +147,7 @@ impl Power {
     /// Passes a crash point between two operations, and waits if the disk is stalled.
     pub(super) async fn point(&self) -> io::Result<()> {
         self.tick()?;
-        let stalled_until = self.state().stalled_until;
+        let stalled_until = lock(&self.state).stalled_until;
         if let Some(until) = stalled_until.filter(|&until| until > Instant::now()) {
             sleep_until(until).await;
             self.tick()?;
@@ -157,7 +158,7 @@ impl Power {
     /// Waits for as long as a sync takes, and then passes a crash point.
     pub(super) async fn sync(&self) -> io::Result<()> {
         let took = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             let SyncTime { min, max } = state.sync;
             state.rng.random_range(min..=max)
         };
@@ -166,10 +167,6 @@ impl Power {
             sleep(took).await;
         }
         self.point().await
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,11 @@ use std::fmt::Write as _;
 use std::fs;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Instant;
+
+use quicraft_tests::lock;
 
 use super::one::{Settings, play};
 use super::options::Options;
@@ -210,8 +212,4 @@ fn command(seed: u64, settings: Settings, faults: Option<&BTreeSet<usize>>) -> S
         command.push_str(&numbers.join(","));
     }
     command
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
