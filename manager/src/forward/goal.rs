@@ -59,8 +59,8 @@ pub enum GroupStep {
     Promote,
     /// Demotes the voter to a learner.
     Demote,
-    /// Transfers leadership to another voter, because the node that must be demoted or removed is
-    /// the leader.
+    /// Transfers leadership to another voter, because the leader must be demoted or removed, or has
+    /// already lost its vote.
     MoveLeader {
         /// The new leader's node ID.
         to: u64,

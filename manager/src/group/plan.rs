@@ -92,6 +92,14 @@ pub(crate) fn next_step(view: &View, aim: Aim) -> Result<GroupStep, MemberError>
     if view.configs.len() > 1 {
         return Ok(GroupStep::Settle);
     }
+    // A removed leader is about to step down, and openraft asserts that it changes no membership.
+    if !view.members.contains(&view.me) {
+        return Err(not_now("its leader has been removed and is stepping down"));
+    }
+    // A leader loses its vote if it completes a joint configuration that drops it.
+    if !view.votes(view.me) {
+        return move_leader(view);
+    }
     let (here, votes) = (view.members.contains(&aim.node), view.votes(aim.node));
     let Some(role) = aim.role else {
         return match (here, votes) {
@@ -139,6 +147,10 @@ fn without(view: &View, node: u64, step: GroupStep) -> Result<GroupStep, MemberE
     if node != view.me {
         return Ok(step);
     }
+    move_leader(view)
+}
+
+fn move_leader(view: &View) -> Result<GroupStep, MemberError> {
     let to = view.successor();
     to.map(|to| GroupStep::MoveLeader { to })
         .map_err(|_| not_now("no other voter is caught up enough to lead"))
@@ -239,6 +251,24 @@ mod tests {
         view.lag.remove(&3);
         view.lag.insert(2, LAG_MAX + 1);
         let held = next_step(&view, aim(1, None));
+        assert!(matches!(held, Err(MemberError::NotNow(_))), "{held:?}");
+    }
+
+    #[test]
+    fn leader_without_a_vote_transfers_before_any_change() {
+        let mut view = view(&[1, 2, 3], &[4]);
+        view.me = 4;
+        view.lag.insert(1, 7);
+        for aim in [aim(4, None), aim(4, VOTER), aim(5, VOTER), aim(3, None)] {
+            assert_eq!(next_step(&view, aim), Ok(GroupStep::MoveLeader { to: 2 }));
+        }
+    }
+
+    #[test]
+    fn removed_leader_changes_nothing() {
+        let mut view = view(&[1, 2, 3], &[]);
+        view.me = 4;
+        let held = next_step(&view, aim(4, VOTER));
         assert!(matches!(held, Err(MemberError::NotNow(_))), "{held:?}");
     }
 

@@ -1,6 +1,7 @@
 //! Membership changes within one group. They run on the leader, whichever node is asked and
 //! whichever node fails.
 
+use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver as _;
 use quicraft_manager::{
     GroupGoal, GroupOperations as _, GroupRefusal, GroupRole, GroupStep, NodeRecord,
@@ -141,6 +142,31 @@ async fn the_leader_is_removed_under_load() {
     }
     // No write had to wait for an election timeout.
     assert!(acked.longest < 500 * MS, "{:?}", acked.longest);
+}
+
+/// openraft lets a removed leader lead for a moment, but asserts that it changes no membership.
+#[tokio::test(start_paused = true)]
+async fn a_removed_leader_is_added_back_before_it_steps_down() {
+    let managed = Managed::start(&[1, 2, 3], RaftManagerConfig::default()).await;
+    let leader = managed.led().await;
+    let removal = ChangeMembers::RemoveVoters([leader].into());
+    let raft = managed.group(leader).raft();
+    raft.change_membership(removal, false).await.unwrap();
+    let wait = raft.wait(Some(LIMIT));
+    let removed = wait.metrics(
+        |metrics| {
+            metrics
+                .committed_membership_config
+                .get_node(&leader)
+                .is_none()
+        },
+        "the removal",
+    );
+    assert!(removed.await.unwrap().state.is_leader());
+    let started = Instant::now();
+    managed.drive(leader, &managed.goal(leader, VOTER)).await;
+    assert!(started.elapsed() < 2_000 * MS, "{:?}", started.elapsed());
+    managed.settled(&[1, 2, 3], &[]).await;
 }
 
 #[tokio::test(start_paused = true)]
