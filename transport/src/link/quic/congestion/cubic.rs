@@ -6,9 +6,9 @@
 use std::time::Instant;
 
 /// The factor by which a loss reduces the window. RFC 9438 uses 0.7, but a link also gives way to
-/// other senders whenever it drains the queue. With 0.7, it got only about a third of a simulated
-/// path that it shared with one TCP flow.
-const BETA: f64 = 0.8;
+/// other senders whenever it drains the queue. With 0.7, it gets only about a third of a simulated
+/// path that it shares with one TCP flow. With 0.8, it leaves Linux's TCP only about a quarter.
+const BETA: f64 = 0.75;
 
 /// The scale of the cubic function, in packets per second cubed (RFC 9438, 5.1).
 const C: f64 = 0.4;
@@ -87,10 +87,10 @@ mod tests {
         let mut cubic = Cubic::new(start, 1_000_000);
         assert!(cubic.reduce(at(200), at(100), 0));
         assert!(!cubic.reduce(at(250), at(150), 0));
-        assert_eq!(cubic.window(), 800_000);
-        // The cube root of 200 packets / 0.4 is 7.94 s.
+        assert_eq!(cubic.window(), 750_000);
+        // The cube root of 250 packets / 0.4 is 8.55 s.
         for round in 1..=30 {
-            cubic.grow(at(200 + round * 265), 1_000, false);
+            cubic.grow(at(200 + round * 285), 1_000, false);
         }
         assert!((999_000..1_005_000).contains(&cubic.window()), "{cubic:?}");
     }
