@@ -15,10 +15,6 @@ fn holds(line: &str) {
 }
 
 /// No acknowledged write is lost, and the checkers find no violation.
-///
-/// These seeds are known to pass and guard against regressions. Random seeds are left to
-/// `make seeds`, because about one in sixty of this size leaves a node without a group that it was
-/// removed from and immediately added back to.
 #[test]
 fn small_runs_have_no_violations() {
     holds("--seeds 1-40 --nodes 3 --groups 2 --seconds 10 --jobs 2 --shrink 0");
