@@ -6,14 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::ReadPolicy;
 use quicraft_manager::{ClientSession, RemoteGroup, RequestError};
 use tokio::time::{Instant, timeout_at};
 
-use super::entry::{Command, Response, Types};
+use super::entry::{Command, Encoded, Response, Types};
 use super::family::Family;
 use super::slot::{Local, Replica, Slot};
 use crate::error::Problem;
@@ -36,7 +35,7 @@ pub(super) struct Client {
 
 impl Client {
     /// Proposes an encoded command, and returns the encoded response.
-    pub(super) fn propose(&self, value: Bytes) -> BoxFuture<'_, Result<Bytes, Error>> {
+    pub(super) fn propose<'a>(&'a self, value: &'a [u8]) -> BoxFuture<'a, Result<Encoded, Error>> {
         let (deadline, shard) = (Instant::now() + self.timeout, &self.slot.name);
         async move {
             self.node.manager().check_space(shard)?;
@@ -50,7 +49,7 @@ impl Client {
                     opened.map_err(|_| self.not_open())??
                 }
             };
-            let command = |id, oldest| Command::new(id, oldest, &value);
+            let command = |id, oldest| Command::new(id, oldest, value);
             let proposed = session.propose_acknowledging(deadline, command).await;
             let (shard, response) = (|| shard.clone(), proposed.map(|it| it.response));
             let error = match response {

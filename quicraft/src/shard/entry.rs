@@ -3,17 +3,30 @@
 //! The application's values are carried as bytes. openraft is therefore compiled once, in this
 //! crate, and an older node replicates fields that it does not know without dropping them.
 
+use std::cell::Cell;
 use std::fmt;
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut as _, BytesMut};
 use quicraft_manager::CommandId;
 use quicraft_transport::openraft_010::{CodecError, ValueForm, decode_value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::payload::Payload;
+
 /// The version of the layout of a [`Command`].
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 41;
+/// The size up to which an encoded command or response needs no allocation.
+const INLINE_BYTES: usize = 53;
+
+/// An encoded command or response of the application.
+pub(crate) type Encoded = Payload<INLINE_BYTES>;
+
+thread_local! {
+    /// A reusable buffer for encoding short values.
+    static BUFFER: Cell<BytesMut> = Cell::default();
+}
 
 openraft::declare_raft_types!(
     /// The openraft type config of all shards.
@@ -27,19 +40,19 @@ openraft::declare_raft_types!(
 /// ```
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Command(Bytes);
+pub(crate) struct Command(Payload<{ HEADER_BYTES + INLINE_BYTES }>);
 
 impl Command {
     /// Creates a command. `oldest` is the sequence number of the session's oldest command in flight.
     pub(crate) fn new(id: CommandId, oldest: u64, value: &[u8]) -> Self {
-        let mut bytes = BytesMut::with_capacity(HEADER_BYTES + value.len());
+        let mut header = [0; HEADER_BYTES];
+        let mut bytes = &mut header[..];
         bytes.put_u8(VERSION);
         bytes.put_u128_le(id.client);
         bytes.put_u64_le(id.opened);
         bytes.put_u64_le(id.sequence);
         bytes.put_u64_le(oldest);
-        bytes.put_slice(value);
-        Self(bytes.freeze())
+        Self(Payload::concat(&[&header, value]))
     }
 
     /// Returns the arguments of [`Command::new`], or `None` if the command has an unknown layout.
@@ -54,7 +67,7 @@ impl Command {
         Some((id, header.get_u64_le(), value))
     }
 
-    pub(crate) const fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 }
@@ -76,7 +89,7 @@ impl fmt::Debug for Command {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum Response {
     /// The command was applied, and this is its encoded response.
-    Value(Bytes),
+    Value(Encoded),
     /// The command was applied, but its response cannot be encoded for the given reason.
     Unencodable(String),
     /// The entry was skipped, because it has no command or its session has expired.
@@ -85,11 +98,17 @@ pub(crate) enum Response {
 }
 
 /// Encodes an application's value, and checks that it decodes to the same value.
-pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, CodecError> {
-    let (encoder, mut bytes) = (ValueForm::Named.encoder(), BytesMut::with_capacity(64));
+pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Encoded, CodecError> {
+    let (encoder, mut bytes) = (ValueForm::Named.encoder(), BUFFER.take());
+    bytes.reserve(2 * INLINE_BYTES);
     // With a size limit, the encoder could choose an encoding without field names.
     encoder.encode(value, usize::MAX, &mut bytes)?;
-    Ok(bytes.freeze())
+    let Some(inline) = Payload::inline(&[&bytes]) else {
+        return Ok(Payload::Shared(bytes.freeze()));
+    };
+    bytes.clear();
+    BUFFER.set(bytes);
+    Ok(inline)
 }
 
 /// Decodes the result of [`encode`].
@@ -120,8 +139,9 @@ mod tests {
 
     #[test]
     fn short_command_and_unknown_version_are_refused() {
-        let short = Command::new(ID, 4, &[]).0.slice(..HEADER_BYTES - 1);
-        assert_eq!(Command(short).parts(), None);
-        assert_eq!(Command(vec![VERSION + 1; 50].into()).parts(), None);
+        let is_refused = |bytes: &[u8]| Command(Payload::concat(&[bytes])).parts().is_none();
+        assert!(!is_refused(&[VERSION; HEADER_BYTES]));
+        assert!(is_refused(&[VERSION; HEADER_BYTES - 1]));
+        assert!(is_refused(&[VERSION + 1; HEADER_BYTES]));
     }
 }

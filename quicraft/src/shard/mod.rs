@@ -4,6 +4,7 @@ mod client;
 mod entry;
 mod family;
 mod host;
+mod payload;
 mod slot;
 mod state;
 
@@ -135,7 +136,7 @@ impl<S: StreamingStateMachine> Shard<S> {
             source,
         })?;
         drop(command);
-        let response = self.client.propose(encoded).await?;
+        let response = self.client.propose(&encoded).await?;
         let response = entry::decode(&response).map_err(|error| Problem::NoResponse {
             shard: shard(),
             reason: error.in_full(),
