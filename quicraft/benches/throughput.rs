@@ -3,6 +3,9 @@
 //! Run it with `cargo bench -p quicraft --bench throughput`. Both sides run three nodes in this
 //! process, on loopback sockets and with the same durable storage. The direct side has no sessions,
 //! so it does not apply retried commands exactly once.
+//!
+//! The speed of a disk varies from second to second. Both clusters therefore run at the same time,
+//! and take many short turns under load.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
@@ -16,12 +19,12 @@ use futures_util::future::{join_all, try_join_all};
 use quicraft::manager::log_store::LogStoreOptions;
 use quicraft::manager::storage::{Checkpoint, Machine, State, Storage};
 use quicraft::manager::{
-    ClusterSpec, FactoryError, Meta, NewGroup, NodeRecord, RaftManager, RaftManagerConfig,
+    ClusterSpec, FactoryError, Group, Meta, NewGroup, NodeRecord, RaftManager, RaftManagerConfig,
     RequestOptions, ShardFamily, StoredGroup, group_factory, raft_config,
 };
 use quicraft::transport::openraft_010::{LargeValue, RaftTiming};
 use quicraft::transport::{Incarnation, Transport, TransportConfig};
-use quicraft::{Node, StateMachine};
+use quicraft::{Node, Shards, StateMachine};
 use quicraft_certs::{Authority, ClusterName, CredentialStore, NodeId};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -29,9 +32,11 @@ use tokio::time::Instant;
 
 type Outcome<T = ()> = Result<T, FactoryError>;
 
-const PAIRS: usize = 9;
-const WARM_UP: Duration = Duration::from_millis(500);
-const MEASURED: Duration = Duration::from_millis(1_500);
+/// The number of pairs of clusters, and the number of turns that each cluster gets.
+const ROUNDS: usize = 3;
+const TURNS: u32 = 20;
+const WARM_UP: Duration = Duration::from_millis(50);
+const MEASURED: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -104,21 +109,22 @@ impl Site {
     }
 }
 
+/// A running cluster of three nodes.
+trait Cluster: Send + Sync + 'static {
+    /// Increments the counter `name` through the node with the index `node`.
+    fn write(&self, node: usize, name: String) -> impl Future<Output = Outcome> + Send;
+}
+
 /// Returns the writes per second of `clients` clients, which are spread over the three nodes.
-async fn measure<F>(
-    clients: usize,
-    write: impl Fn(usize, String) -> F + Clone + Send + 'static,
-) -> Outcome<f64>
-where
-    F: Future<Output = Outcome> + Send,
-{
+async fn measure(cluster: &Arc<impl Cluster>, clients: usize) -> Outcome<f64> {
     let begin = Instant::now() + WARM_UP;
     let client = |client: usize| {
-        let write = write.clone();
+        let cluster = Arc::clone(cluster);
         tokio::spawn(async move {
             let mut counted = 0_u32;
             for number in client.. {
-                write(client % 3, format!("page {}", number * 7 % 1_000)).await?;
+                let name = format!("page {}", number * 7 % 1_000);
+                cluster.write(client % 3, name).await?;
                 match Instant::now().checked_duration_since(begin) {
                     Some(elapsed) if elapsed > MEASURED => break,
                     Some(_) => counted += 1,
@@ -133,28 +139,35 @@ where
     Ok(f64::from(total) / MEASURED.as_secs_f64())
 }
 
-async fn through_node(shards: u32, clients: usize) -> Outcome<f64> {
-    let (site, mut nodes, mut handles) = (Site::new()?, Vec::new(), Vec::new());
-    for id in 1..=3 {
-        let node = Node::builder(site.directory.path().join(id.to_string()))
-            .credential_store(site.credentials(id)?)
-            .members(site.members.clone())
-            .shards::<Counters>("counters", shards)
-            .configure_manager(stop_quickly);
-        nodes.push(node.start().await?);
+struct Nodes {
+    nodes: Vec<Node>,
+    counters: Vec<Shards<Counters>>,
+}
+
+impl Nodes {
+    async fn start(site: &Site, shards: u32) -> Outcome<Self> {
+        let (mut nodes, mut counters) = (Vec::new(), Vec::new());
+        for id in 1..=3 {
+            let node = Node::builder(site.directory.path().join(id.to_string()))
+                .credential_store(site.credentials(id)?)
+                .members(site.members.clone())
+                .shards::<Counters>("counters", shards)
+                .configure_manager(stop_quickly);
+            nodes.push(node.start().await?);
+        }
+        for node in &nodes {
+            node.wait_until_ready(TIMEOUT).await?;
+            counters.push(node.shards("counters")?);
+        }
+        Ok(Self { nodes, counters })
     }
-    for node in &nodes {
-        node.wait_until_ready(TIMEOUT).await?;
-        handles.push(node.shards::<Counters>("counters")?);
+}
+
+impl Cluster for Nodes {
+    async fn write(&self, node: usize, name: String) -> Outcome {
+        self.counters[node].for_key(&name).propose(name).await?;
+        Ok(())
     }
-    let handles = Arc::new(handles);
-    let rate = measure(clients, move |node, name| {
-        let shard = handles[node].for_key(&name);
-        async move { Ok(shard.propose(name).await.map(drop)?) }
-    });
-    let rate = rate.await?;
-    try_join_all(nodes.iter().map(Node::shutdown)).await?;
-    Ok(rate)
 }
 
 async fn start_manager(
@@ -200,47 +213,74 @@ async fn start_manager(
     Ok((manager, transport))
 }
 
-async fn through_manager(shards: u32, clients: usize) -> Outcome<f64> {
-    let (site, family) = (Site::new()?, ShardFamily::new("counters", shards)?);
-    let nodes = try_join_all((1..=3).map(|id| start_manager(&site, id, &family))).await?;
-    let mut groups = Vec::new();
-    for (manager, _) in &nodes {
-        manager.wait_for_cluster_formation(TIMEOUT).await?;
-        let group = |name| manager.group::<Direct, Machine<Direct, Counters>>(&name);
-        groups.push(family.groups().map(group).collect::<Result<Vec<_>, _>>()?);
-    }
-    let groups = Arc::new(groups);
-    let rate = measure(clients, move |node, name| {
-        let group = groups[node][family.shard_of(name.as_bytes()) as usize].clone();
-        let options = RequestOptions::until(Instant::now() + TIMEOUT);
-        async move { Ok(group.propose(name, options).await.map(drop)?) }
-    });
-    let rate = rate.await?;
-    join_all(nodes.iter().map(|(manager, _)| manager.shutdown())).await;
-    join_all(nodes.into_iter().map(|(_, it)| it.shutdown(TIMEOUT))).await;
-    Ok(rate)
+struct Managers {
+    nodes: Vec<(RaftManager, Transport)>,
+    family: ShardFamily,
+    /// The groups of each node.
+    groups: Vec<Vec<Group<Direct, Machine<Direct, Counters>>>>,
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+impl Managers {
+    async fn start(site: &Site, shards: u32) -> Outcome<Self> {
+        let (family, mut groups) = (ShardFamily::new("counters", shards)?, Vec::new());
+        let nodes = try_join_all((1..=3).map(|id| start_manager(site, id, &family))).await?;
+        for (manager, _) in &nodes {
+            manager.wait_for_cluster_formation(TIMEOUT).await?;
+            let local = family.groups().map(|name| manager.group(&name));
+            groups.push(local.collect::<Result<_, _>>()?);
+        }
+        Ok(Self {
+            nodes,
+            family,
+            groups,
+        })
+    }
+}
+
+impl Cluster for Managers {
+    async fn write(&self, node: usize, name: String) -> Outcome {
+        let group = &self.groups[node][self.family.shard_of(name.as_bytes()) as usize];
+        let options = RequestOptions::until(Instant::now() + TIMEOUT);
+        group.propose(name, options).await?;
+        Ok(())
+    }
+}
+
+/// Starts a cluster of each kind, and returns the mean writes per second of the `Node` and of the
+/// manager.
+async fn round(shards: u32, clients: usize) -> Outcome<(f64, f64)> {
+    let sites = [Site::new()?, Site::new()?];
+    let nodes = Arc::new(Nodes::start(&sites[0], shards).await?);
+    let managers = Arc::new(Managers::start(&sites[1], shards).await?);
+    let (mut of_nodes, mut of_managers) = (0.0, 0.0);
+    for _ in 0..TURNS {
+        of_nodes += measure(&nodes, clients).await?;
+        of_managers += measure(&managers, clients).await?;
+    }
+    try_join_all(nodes.nodes.iter().map(Node::shutdown)).await?;
+    let managers = Arc::into_inner(managers).ok_or("a client is still running")?;
+    join_all(managers.nodes.iter().map(|(it, _)| it.shutdown())).await;
+    let transports = managers.nodes.into_iter().map(|(_, it)| it);
+    join_all(transports.map(|it| it.shutdown(TIMEOUT))).await;
+    Ok((of_nodes / f64::from(TURNS), of_managers / f64::from(TURNS)))
 }
 
 #[tokio::main]
 async fn main() -> Outcome {
-    println!("shards  clients  node writes/s  manager writes/s  ratio (median of {PAIRS} pairs)");
+    println!("shards  clients  node writes/s  manager writes/s  ratio (median, lowest..highest)");
     for (shards, clients) in [(1, 64), (16, 64), (16, 256)] {
-        let (mut node, mut manager) = (Vec::new(), Vec::new());
-        // The order alternates, so that a machine that drifts favours neither side.
-        for run in 0..2 * PAIRS {
-            match run % 4 {
-                0 | 3 => node.push(through_node(shards, clients).await?),
-                _ => manager.push(through_manager(shards, clients).await?),
-            }
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            let (node, manager) = round(shards, clients).await?;
+            rounds.push((node / manager, node, manager));
         }
-        let ratio = median(node.iter().zip(&manager).map(|(a, b)| a / b).collect());
-        let (node, manager) = (median(node), median(manager));
-        println!("{shards:>6}  {clients:>7}  {node:>13.0}  {manager:>16.0}  {ratio:.2}");
+        rounds.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let (ratio, node, manager) = rounds[ROUNDS / 2];
+        let (lowest, highest) = (rounds[0].0, rounds[ROUNDS - 1].0);
+        println!(
+            "{shards:>6}  {clients:>7}  {node:>13.0}  {manager:>16.0}  \
+             {ratio:.2} ({lowest:.2}..{highest:.2})"
+        );
     }
     Ok(())
 }
