@@ -41,7 +41,14 @@ impl Generator {
 
     /// Backs a node up, lets it run for a while, and restores it.
     pub(super) fn restore(&mut self) {
-        let (node, lasts) = (self.node(), self.milliseconds(0, 200));
+        let (mut node, lasts) = (self.node(), self.milliseconds(0, 200));
+        if self.nodes > 3 && self.rng.random() {
+            // The backup lacks groups that the node has rejoined by the time of the restore.
+            node = self.nodes;
+            let away = self.milliseconds(1_000, 3_000);
+            self.spare_voter_leaves_for(away + lasts + Duration::from_millis(500));
+            self.now += away;
+        }
         self.both(lasts, Step::BackUp(node), Step::Start(node));
         let runs = self.milliseconds(1_000, 4_000);
         self.now += runs;

@@ -95,11 +95,16 @@ impl Generator {
     /// Removes the last node from some groups and later adds it back, if three other voters remain.
     pub(super) fn spare_voter_leaves(&mut self) {
         if self.nodes > 3 {
-            let groups = self.rng.random_range(1..1 << self.groups);
             let lasts = self.milliseconds(300, 5_000);
-            self.place(Duration::ZERO, self.nodes, groups, None);
-            self.place(lasts, self.nodes, groups, Some(GroupRole::Voter));
+            self.spare_voter_leaves_for(lasts);
         }
+    }
+
+    /// Removes the last node from some groups, and adds it back after `lasts`.
+    pub(super) fn spare_voter_leaves_for(&mut self, lasts: Duration) {
+        let groups = self.rng.random_range(1..1 << self.groups);
+        self.place(Duration::ZERO, self.nodes, groups, None);
+        self.place(lasts, self.nodes, groups, Some(GroupRole::Voter));
     }
 
     /// Changes the preferred zone at the start, and once more within `lasts`.
