@@ -6,7 +6,8 @@
 use std::cell::Cell;
 use std::fmt;
 
-use bytes::{Buf as _, BufMut as _, BytesMut};
+use bincode::config::standard;
+use bytes::BytesMut;
 use quicraft_manager::CommandId;
 use quicraft_transport::openraft_010::{CodecError, ValueForm, decode_value};
 use serde::de::DeserializeOwned;
@@ -15,12 +16,13 @@ use serde::{Deserialize, Serialize};
 use super::payload::Payload;
 
 /// The version of the layout of a [`Command`].
-const VERSION: u8 = 1;
-const HEADER_BYTES: usize = 41;
+const VERSION: u8 = 2;
+/// The size of the longest header. A typical header has 14 bytes.
+const HEADER_BYTES_MAX: usize = 1 + 8 + 3 * 9;
 /// The size up to which an encoded command or response needs no allocation.
-const INLINE_BYTES: usize = 53;
+const INLINE_BYTES: usize = 62;
 
-/// An encoded command or response of the application.
+/// An encoded command or response.
 pub(crate) type Encoded = Payload<INLINE_BYTES>;
 
 thread_local! {
@@ -33,38 +35,49 @@ openraft::declare_raft_types!(
     pub(crate) Types: D = Command, R = Response
 );
 
-/// A command in a shard's log. Integers are little-endian.
+/// The version, the client ID, the log index at which the session was opened, the sequence number,
+/// and how far that number is ahead of the session's oldest command in flight.
 ///
-/// ```text
-/// version u8 | client u128 | opened u64 | sequence u64 | oldest in flight u64 | the value
-/// ```
+/// The header is kept short, because it would otherwise double the size of a small command's entry.
+/// The integers have a variable length, and the random client ID is cut to 64 bits. That is ample
+/// to distinguish the few hundred sessions that a shard remembers.
+type Header = (u8, [u8; 8], u64, u64, u64);
+
+/// A command in a shard's log, which consists of a [`Header`] and the application's value.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Command(Payload<{ HEADER_BYTES + INLINE_BYTES }>);
+pub(crate) struct Command(Encoded);
 
 impl Command {
     /// Creates a command. `oldest` is the sequence number of the session's oldest command in flight.
     pub(crate) fn new(id: CommandId, oldest: u64, value: &[u8]) -> Self {
-        let mut header = [0; HEADER_BYTES];
-        let mut bytes = &mut header[..];
-        bytes.put_u8(VERSION);
-        bytes.put_u128_le(id.client);
-        bytes.put_u64_le(id.opened);
-        bytes.put_u64_le(id.sequence);
-        bytes.put_u64_le(oldest);
-        Self(Payload::concat(&[&header, value]))
+        let [_, _, _, _, _, _, _, _, client @ ..] = id.client.to_be_bytes();
+        let header: Header = (
+            VERSION,
+            client,
+            id.opened,
+            id.sequence,
+            id.sequence - oldest,
+        );
+        let mut bytes = [0; HEADER_BYTES_MAX];
+        let length = bincode::encode_into_slice(header, &mut bytes, standard());
+        #[expect(clippy::expect_used, reason = "the buffer fits the longest header")]
+        let length = length.expect("the header fits");
+        Self(Payload::concat(&[&bytes[..length], value]))
     }
 
     /// Returns the arguments of [`Command::new`], or `None` if the command has an unknown layout.
     pub(crate) fn parts(&self) -> Option<(CommandId, u64, &[u8])> {
-        let (header, value) = self.0.split_at_checked(HEADER_BYTES)?;
-        let mut header = header.strip_prefix(&[VERSION])?;
-        let id = CommandId {
-            client: header.get_u128_le(),
-            opened: header.get_u64_le(),
-            sequence: header.get_u64_le(),
+        let (header, length) = bincode::decode_from_slice(&self.0, standard()).ok()?;
+        let (VERSION, client, opened, sequence, ahead): Header = header else {
+            return None;
         };
-        Some((id, header.get_u64_le(), value))
+        let id = CommandId {
+            client: u64::from_be_bytes(client).into(),
+            opened,
+            sequence,
+        };
+        Some((id, sequence.checked_sub(ahead)?, &self.0[length..]))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -128,20 +141,29 @@ mod tests {
 
     #[test]
     fn command_layout_is_stable() {
-        let mut expected = [0; HEADER_BYTES + 1];
-        for (offset, byte) in [(0, 1), (1, 2), (17, 3), (25, 5), (33, 4), (41, 9)] {
-            expected[offset] = byte;
-        }
         let command = Command::new(ID, 4, &[9]);
-        assert_eq!(command.0[..], expected);
+        assert_eq!(*command.0, [2, 0, 0, 0, 0, 0, 0, 0, 2, 3, 5, 1, 9]);
         assert_eq!(command.parts(), Some((ID, 4, &[9][..])));
     }
 
     #[test]
-    fn short_command_and_unknown_version_are_refused() {
-        let is_refused = |bytes: &[u8]| Command(Payload::concat(&[bytes])).parts().is_none();
-        assert!(!is_refused(&[VERSION; HEADER_BYTES]));
-        assert!(is_refused(&[VERSION; HEADER_BYTES - 1]));
-        assert!(is_refused(&[VERSION + 1; HEADER_BYTES]));
+    fn largest_numbers_fit_in_the_header() {
+        let id = CommandId {
+            client: u64::MAX.into(),
+            opened: u64::MAX,
+            sequence: u64::MAX,
+        };
+        let command = Command::new(id, 0, &[]);
+        assert_eq!(command.len(), HEADER_BYTES_MAX);
+        assert_eq!(command.parts(), Some((id, 0, &[][..])));
+    }
+
+    #[test]
+    fn malformed_header_is_refused() {
+        let is_refused = |parts: &[&[u8]]| Command(Payload::concat(parts)).parts().is_none();
+        assert!(!is_refused(&[&[VERSION], &[0; 8], &[3, 5, 5]]));
+        assert!(is_refused(&[&[VERSION], &[0; 8], &[3, 5]]));
+        assert!(is_refused(&[&[VERSION], &[0; 8], &[3, 5, 6]]));
+        assert!(is_refused(&[&[VERSION + 1], &[0; 8], &[3, 5, 5]]));
     }
 }

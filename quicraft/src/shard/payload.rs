@@ -1,7 +1,7 @@
 //! A byte string that stores short contents without allocating.
 //!
 //! Every replica decodes and clones each command several times, and keeps each response for a
-//! while. Most of those values are short, and allocating them would cost a tenth of the throughput.
+//! while. Most of those values are short.
 
 use std::fmt;
 use std::ops::Deref;

@@ -153,7 +153,7 @@ impl State for ShardState {
     type Response = Response;
 
     fn apply(&mut self, index: u64, command: Command) -> io::Result<Response> {
-        let unknown = || io::Error::other("the command was written by a newer release of Quicraft");
+        let unknown = || io::Error::other("the command was written by another release of Quicraft");
         let (id, oldest, value) = command.parts().ok_or_else(unknown)?;
         self.count(&command);
         let response = match self.sessions.judge(id, index) {
