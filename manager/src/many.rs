@@ -32,17 +32,26 @@ pub(crate) enum Scan {
     Status,
 }
 
-/// Sleeps after a scan of `groups` groups, for about twenty times the CPU time of the scan.
+impl Scan {
+    /// Returns how long to wait after a scan of `groups` groups, so that scans take only a small
+    /// share of the CPU time.
+    pub(crate) fn pause(self, groups: usize) -> Duration {
+        match self {
+            _ if groups < PACED_GROUPS_MIN => Duration::ZERO,
+            Self::Records => times(Duration::from_micros(50), groups),
+            Self::Status => times(Duration::from_micros(250), groups),
+        }
+    }
+}
+
+/// Sleeps for the [pause](Scan::pause) after a scan of `groups` groups.
 ///
 /// Every group changes the cluster state when it starts. A task that scanned all groups after each
 /// such change would need quadratic time. With this pause, one scan covers many changes.
 pub(crate) async fn pause_after_scan(scan: Scan, groups: usize) {
-    let per_group = Duration::from_micros(match scan {
-        Scan::Records => 50,
-        Scan::Status => 250,
-    });
-    if groups >= PACED_GROUPS_MIN {
-        tokio::time::sleep(times(per_group, groups)).await;
+    let pause = scan.pause(groups);
+    if !pause.is_zero() {
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -86,8 +86,7 @@ impl Placement {
         let deleting = self.replicas.watch_deleting().borrow().clone();
         let closed = state.groups.iter().filter(|(name, group)| {
             let here = group.role(cluster.me()).is_some() || stored.contains_key(&group.id);
-            let closed =
-                cluster.local.operations(name).is_err() && !deleting.contains_key(&group.id);
+            let closed = !cluster.local.table.is_running(name) && !deleting.contains_key(&group.id);
             here && closed && **name != cluster.meta_name
         });
         let closed = closed.map(|(name, group)| (group.id, name.clone()));

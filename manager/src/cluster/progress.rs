@@ -181,15 +181,13 @@ impl Progress {
         let state = self.meta.state();
         let admitted = state.admitted().map(|entry| entry.record.node);
         let nodes = self.configured.iter().copied().chain(admitted);
-        let groups = state.groups.iter();
+        let groups = self.group_states(&state);
         FormationReport {
             uid: (state.uid != 0).then_some(state.uid),
             nodes: nodes
                 .map(|node| (node, self.node_state(&state, node)))
                 .collect(),
-            groups: groups
-                .map(|(name, group)| (name.clone(), self.group_state(name, group)))
-                .collect(),
+            groups: groups.map(|(name, state)| (name.clone(), state)).collect(),
         }
     }
 
@@ -215,6 +213,15 @@ impl Progress {
             Some(NodeStanding::Leaving) => FormationState::Pending("it is leaving".to_owned()),
             None => FormationState::Pending("it is not in the cluster".to_owned()),
         }
+    }
+
+    /// Returns the state of each group in `state`, in the order of their names.
+    pub(crate) fn group_states<'a>(
+        &'a self,
+        state: &'a MetaState,
+    ) -> impl Iterator<Item = (&'a GroupName, FormationState)> {
+        let groups = state.groups.iter();
+        groups.map(|(name, group)| (name, self.group_state(name, group)))
     }
 
     fn group_state(&self, name: &GroupName, group: &GroupRecord) -> FormationState {

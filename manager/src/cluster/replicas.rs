@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quicraft_transport::GroupId;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::inventory::Inventory;
@@ -40,7 +40,7 @@ pub(crate) struct Replicas {
     /// The groups that the application's factory is currently opening.
     opening: watch::Sender<BTreeSet<GroupName>>,
     /// Limits how many groups the factory opens concurrently.
-    open_permits: Semaphore,
+    open_permits: Arc<Semaphore>,
     /// The groups that are being deleted on this node, by ID. A group stays in the map until the
     /// application has deleted its data.
     deleting: watch::Sender<BTreeMap<u64, GroupName>>,
@@ -55,7 +55,7 @@ impl Replicas {
     ) -> Self {
         Self {
             opening: watch::Sender::default(),
-            open_permits: Semaphore::new(cluster.config().parallelism),
+            open_permits: Arc::new(Semaphore::new(cluster.config().parallelism)),
             deleting: watch::Sender::default(),
             cluster,
             inventory,
@@ -74,8 +74,11 @@ impl Replicas {
         self.deleting.subscribe()
     }
 
-    /// Records that the groups are stored on this node, and starts opening them.
-    pub(super) async fn open(self: &Arc<Self>, closed: Vec<(u64, GroupName)>) {
+    /// Records that the groups are stored on this node, and starts opening them in the given order.
+    ///
+    /// All nodes use the same order. Otherwise, after a restart, groups would wait for members that
+    /// open them much later.
+    pub(super) async fn open(self: &Arc<Self>, mut closed: Vec<(u64, GroupName)>) {
         let stored = closed.clone();
         if let Err(error) = self.inventory.update(|it| it.stored.extend(stored)).await {
             // The change is in effect in memory, and the next write stores it.
@@ -84,28 +87,39 @@ impl Replicas {
                 node = self.cluster.me(), error, "cannot record the groups opened on this node"
             );
         }
-        for (id, name) in closed {
-            self.spawn_open(name, id);
-        }
-    }
-
-    /// Spawns a task that opens a group. There is no timeout, because the group may have to replay
-    /// a long log.
-    ///
-    /// A group with a reused name waits until the application has destroyed the previous group's
-    /// data, so that it does not start with the old log.
-    fn spawn_open(self: &Arc<Self>, name: GroupName, id: u64) {
-        // Check and insert atomically, so that any later deletion waits for the group to open.
-        let begun = |opening: &mut BTreeSet<GroupName>| {
-            let is_deleting = self.deleting.borrow().values().any(|it| *it == name);
-            !is_deleting && opening.insert(name.clone())
-        };
-        if !self.opening.send_if_modified(begun) {
+        closed.retain(|(_, name)| self.mark_opening(name));
+        if closed.is_empty() {
             return;
         }
         let this = Arc::clone(self);
         self.cluster.spawn(async move {
-            if let Err(why) = this.open_with_factory(&name, id).await {
+            for (id, name) in closed {
+                // The semaphore is never closed.
+                if let Ok(permit) = Arc::clone(&this.open_permits).acquire_owned().await {
+                    this.spawn_open(name, id, permit);
+                }
+            }
+        });
+    }
+
+    /// Marks a group as opening. Returns `false` if it is already opening, or is being deleted.
+    ///
+    /// A group with a reused name waits until the application has destroyed the previous group's
+    /// data, so that it does not start with the old log.
+    fn mark_opening(&self, name: &GroupName) -> bool {
+        // Check and insert atomically, so that any later deletion waits for the group to open.
+        self.opening.send_if_modified(|opening| {
+            let is_deleting = self.deleting.borrow().values().any(|it| it == name);
+            !is_deleting && opening.insert(name.clone())
+        })
+    }
+
+    /// Spawns a task that opens a group. There is no timeout, because the group may have to replay
+    /// a long log.
+    fn spawn_open(self: &Arc<Self>, name: GroupName, id: u64, permit: OwnedSemaphorePermit) {
+        let this = Arc::clone(self);
+        self.cluster.spawn(async move {
+            if let Err(why) = this.open_with_factory(&name, id, permit).await {
                 this.cluster.set_problem(&name, Some(why));
                 this.cluster.pause().await;
             }
@@ -114,11 +128,14 @@ impl Replicas {
         });
     }
 
-    /// Asks the application's factory to open a group, subject to the limit on concurrent opens.
-    /// Returns an error message on failure.
-    async fn open_with_factory(&self, name: &GroupName, id: u64) -> Result<(), String> {
+    /// Asks the application's factory to open a group. Returns an error message on failure.
+    async fn open_with_factory(
+        &self,
+        name: &GroupName,
+        id: u64,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<(), String> {
         let cluster = &self.cluster;
-        let permit = self.open_permits.acquire().await;
         let manager = self.manager.clone();
         let mut opened = self.factory.open(manager, name.clone(), GroupId::new(id));
         let limit = cluster.config().change_timeout;

@@ -152,11 +152,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         membership: &<C as MembershipTypes>::Stored,
     ) -> (Vec<u64>, Vec<u64>) {
         let membership = self.standard.get(membership);
-        let voters = membership.voter_ids().map(|id| self.ids.number(&id));
+        let voters = membership.get_joint_config().iter().flatten();
+        let mut voters: Vec<_> = voters.map(|id| self.ids.number(id)).collect();
         let members = membership.nodes().map(|(id, _)| self.ids.number(id));
-        let (voters, members): (BTreeSet<_>, BTreeSet<_>) = (voters.collect(), members.collect());
-        let learners = members.difference(&voters).copied().collect();
-        (Vec::from_iter(voters), learners)
+        let mut learners: Vec<_> = members.filter(|node| !voters.contains(node)).collect();
+        voters.sort_unstable();
+        voters.dedup();
+        learners.sort_unstable();
+        (voters, learners)
     }
 
     /// Returns the replication state of every voter and learner, including this node. The result is

@@ -10,13 +10,13 @@ use tokio::time::Instant;
 use super::DiskWatch;
 use super::assess::{Assessment, Assessor};
 use super::gauges::HealthGauges;
-use super::limits::FORMATION_INTERVAL;
+use super::limits::{FORMATION_INTERVAL, PROBE_INTERVAL};
 use super::probe::{self, PeerReport, Response};
 use super::report::{Health, LowDiskSpace, Reason};
 use crate::cluster::Directory;
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
-use crate::many::scan_interval;
+use crate::many::{Scan, scan_interval};
 use crate::{Event, FormationState, GroupName, NodeAt, NodeStanding};
 
 /// The health state of one node.
@@ -37,6 +37,8 @@ struct State {
     groups: Assessment,
     health: Health,
     was_ready: bool,
+    /// The time until which callers get `health` instead of a new report.
+    current_until: Instant,
     /// When this node and all its groups were last found to be formed, unless a later check failed.
     formed_at: Option<Instant>,
 }
@@ -55,6 +57,7 @@ impl Monitor {
                 groups: Assessment::default(),
                 health: Health::default(),
                 was_ready: false,
+                current_until: Instant::now(),
                 formed_at: None,
             }),
         }
@@ -140,8 +143,20 @@ impl Monitor {
         }
     }
 
+    /// Returns a current report. A report that had to sample many groups is reused for a moment,
+    /// so that frequent callers cannot slow down a node that is already busy.
+    pub(crate) fn health(&self) -> Health {
+        let is_stopping = self.local().table.is_stopping();
+        let state = lock(&self.state);
+        if Instant::now() < state.current_until && !is_stopping {
+            return state.health.clone();
+        }
+        drop(state);
+        self.assess()
+    }
+
     /// Builds a new report, and updates the gauges and the log from it.
-    pub(crate) fn assess(&self) -> Health {
+    pub(super) fn assess(&self) -> Health {
         let (local, table) = (self.local(), &self.local().table);
         // A follower whose Raft is stuck seems to be at rest. Only its leader knows better.
         let awake = lock(&self.state).assessor.awake_elsewhere();
@@ -154,16 +169,23 @@ impl Monitor {
             false => membership(&self.directory, samples.len() + counts.resting),
         };
         let interval = scan_interval(FORMATION_INTERVAL, counts.all);
-        let formed_at = lock(&self.state).formed_at;
+        let (formed_at, was_ready) = {
+            let state = lock(&self.state);
+            (state.formed_at, state.was_ready)
+        };
         let formed_at = formed_at.filter(|at| at.elapsed() < interval);
         let pending = match (&of_node, formed_at) {
-            (None, None) => pending_groups(&self.directory),
+            (None, None) if was_ready => pending_groups(&self.directory, usize::MAX),
+            // One pending group is enough to keep the node from becoming ready.
+            (None, None) => pending_groups(&self.directory, 1),
             _ => BTreeMap::new(),
         };
         let mut state = lock(&self.state);
         let is_formed = of_node.is_none() && pending.is_empty();
         state.formed_at = is_formed.then(|| formed_at.unwrap_or_else(Instant::now));
-        let (was_ready, has_rested) = (state.was_ready, |name: &GroupName| table.has_rested(name));
+        state.current_until =
+            Instant::now() + Scan::Status.pause(samples.len()).min(PROBE_INTERVAL);
+        let has_rested = |name: &GroupName| table.has_rested(name);
         let assessor = &mut state.assessor;
         assessor.group_count = counts.all;
         let mut groups = assessor.assess(&samples, pending, was_ready, has_rested, Instant::now());
@@ -280,17 +302,20 @@ fn membership(directory: &Directory, running: usize) -> Option<Reason> {
     }
 }
 
-/// Returns the groups whose formation is incomplete, each with the cause.
-fn pending_groups(directory: &Directory) -> BTreeMap<GroupName, String> {
-    let groups = directory
-        .cluster()
-        .into_iter()
-        .flat_map(|it| it.report().groups);
+/// Returns the first `count` groups whose formation is incomplete, each with the cause.
+fn pending_groups(directory: &Directory, count: usize) -> BTreeMap<GroupName, String> {
+    let Some(cluster) = directory.cluster() else {
+        return BTreeMap::new();
+    };
+    let state = cluster.meta.state();
+    let groups = cluster.group_states(&state);
     let pending = groups.filter_map(|(name, state)| match state {
         FormationState::Done => None,
-        FormationState::Pending(cause) | FormationState::Failed(cause) => Some((name, cause)),
+        FormationState::Pending(cause) | FormationState::Failed(cause) => {
+            Some((name.clone(), cause))
+        }
     });
-    pending.collect()
+    pending.take(count).collect()
 }
 
 /// Describes why `node` does not respond, including any refusal of this node.

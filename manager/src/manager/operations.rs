@@ -157,8 +157,10 @@ impl RaftManager {
     }
 
     /// Returns the current health of this node. This does not block or contact a peer.
+    ///
+    /// While 64 or more groups are awake, the report may be up to 500 ms old.
     pub fn health(&self) -> Health {
-        self.monitor().assess()
+        self.monitor().health()
     }
 
     /// Asks `node`, which may be this node, for the reasons in its health report that need an

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::group_table::GroupCounts;
+use crate::health::Reason;
 use crate::{ChangeOptions, GroupAction, GroupSelection, NewGroup, NodeRecord, raft_config};
 
 fn transport() -> Transport {
@@ -108,6 +109,33 @@ async fn sleeping_group_is_not_polled_until_it_is_used() {
     sleep(Duration::from_secs(5)).await;
     manager.stop_group(&name).await.unwrap();
     assert_eq!(manager.local().table.counts(), counts(0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn health_report_is_reused_briefly_and_only_with_many_groups() {
+    let transport = transport();
+    let manager = RaftManager::new(transport.handle(), RaftManagerConfig::default()).unwrap();
+    // These groups are never initialized, so they have no leader.
+    let start = async |id: u64| {
+        let (log, machine) = new_mem_store();
+        let name = GroupName::parse(&format!("orders/{id}")).unwrap();
+        let (id, settings) = (GroupId::new(id), Arc::new(raft_config::lan()));
+        let spec = GroupSpec::new(name, id, settings, log, machine, MemorySnapshots::new());
+        manager.start_group(spec).await.unwrap();
+    };
+    let without_leader = || manager.health().groups_without_leader.len() as u64;
+    for id in 1..=64 {
+        start(id).await;
+        assert_eq!(without_leader(), id);
+    }
+    start(65).await;
+    assert_eq!(without_leader(), 64);
+    sleep(Duration::from_millis(20)).await;
+    assert_eq!(without_leader(), 65);
+
+    // A node that stops must say so at once.
+    assert_eq!(manager.shutdown().await.len(), 65);
+    assert!(manager.health().reasons.contains(&Reason::Stopping));
 }
 
 /// Checks that an application can run each of these futures in a spawned task.
