@@ -7,6 +7,10 @@ use clap::Parser;
 use quicraft_examples::kv::backup::Task;
 use quicraft_examples::kv::process::{NodeArgs, run};
 
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// A key-value store sharded over many Raft groups, with one QUIC link to each other node. Without
 /// a command, runs a node
 #[derive(Debug, Parser)]

@@ -28,6 +28,11 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use quicraft_examples::kv::process::{self, NodeArgs};
 
+/// The `kv` nodes are child processes of this executable, and must use the same allocator as `kv`.
+#[cfg(target_os = "linux")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Benchmarks for Quicraft.
 #[derive(Debug, Parser)]
 #[command(name = "quicraft-bench", version, about)]
