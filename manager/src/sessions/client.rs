@@ -15,7 +15,24 @@ use super::{CommandId, SessionLimits};
 use crate::group::Group;
 use crate::{GroupName, Proposed, RemoteGroup, RequestError, RequestOptions};
 
-type Proposing<C> = BoxFuture<'static, Result<Proposed<C>, RequestError>>;
+type Proposing<'a, C> = BoxFuture<'a, Result<Proposed<C>, RequestError>>;
+
+/// A local or remote group that accepts proposals.
+trait Target<C: RaftTypeConfig>: Send + Sync {
+    fn propose(&self, command: C::D, options: RequestOptions) -> Proposing<'_, C>;
+}
+
+impl<C: RaftTypeConfig<D: Clone>, SM: RaftStateMachine<C>> Target<C> for Group<C, SM> {
+    fn propose(&self, command: C::D, options: RequestOptions) -> Proposing<'_, C> {
+        self.propose(command, options).boxed()
+    }
+}
+
+impl<C: RaftTypeConfig<D: Clone>> Target<C> for RemoteGroup<C> {
+    fn propose(&self, command: C::D, options: RequestOptions) -> Proposing<'_, C> {
+        self.propose(command, options).boxed()
+    }
+}
 
 /// A client of one group that ensures each command is applied only once, even if the command is
 /// proposed several times.
@@ -32,8 +49,7 @@ pub struct ClientSession<C: RaftTypeConfig> {
     opened: u64,
     window: u32,
     numbers: Numbers,
-    /// The function that proposes a command to the group, which may be local or remote.
-    propose: Box<dyn Fn(C::D, RequestOptions) -> Proposing<C> + Send + Sync>,
+    target: Box<dyn Target<C>>,
 }
 
 impl<C: RaftTypeConfig> fmt::Debug for ClientSession<C> {
@@ -69,11 +85,8 @@ where
         deadline: Instant,
     ) -> Result<Self, RequestError> {
         let opened = group.read(ReadPolicy::ReadIndex, deadline).await?;
-        let (name, group) = (group.name().clone(), group.clone());
-        Ok(Self::new(name, opened, limits, move |command, options| {
-            let group = group.clone();
-            async move { group.propose(command, options).await }.boxed()
-        }))
+        let name = group.name().clone();
+        Ok(Self::new(name, opened, limits, group.clone()))
     }
 
     /// Opens a session with a group that this node does not host. In all other respects, this is
@@ -92,18 +105,15 @@ where
         deadline: Instant,
     ) -> Result<Self, RequestError> {
         let opened = group.read_point(deadline).await?.index();
-        let (name, group) = (group.far().name().clone(), group.clone());
-        Ok(Self::new(name, opened, limits, move |command, options| {
-            let group = group.clone();
-            async move { group.propose(command, options).await }.boxed()
-        }))
+        let name = group.far().name().clone();
+        Ok(Self::new(name, opened, limits, group.clone()))
     }
 
     fn new(
         group: GroupName,
         opened: u64,
         limits: SessionLimits,
-        propose: impl Fn(C::D, RequestOptions) -> Proposing<C> + Send + Sync + 'static,
+        target: impl Target<C> + 'static,
     ) -> Self {
         let window = limits.window.max(1);
         Self {
@@ -112,7 +122,7 @@ where
             opened,
             window,
             numbers: Numbers::new(window),
-            propose: Box::new(propose),
+            target: Box::new(target),
         }
     }
 
@@ -176,6 +186,7 @@ where
             sequence: number.sequence(),
         };
         let options = RequestOptions::until(deadline).idempotent();
-        (self.propose)(command(id, number.oldest()), options).await
+        let proposing = self.target.propose(command(id, number.oldest()), options);
+        proposing.await
     }
 }

@@ -45,6 +45,7 @@
 
 mod client;
 mod numbers;
+mod responses;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Allocates the sequence numbers of a client's in-flight commands.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 
 use crate::lock::lock;
@@ -17,8 +17,10 @@ pub(super) struct Numbers {
 
 #[derive(Debug)]
 struct State {
-    next: u64,
-    in_flight: BTreeSet<u64>,
+    /// The oldest number in flight, or the next number if none is in flight.
+    oldest: u64,
+    /// Whether each allocated number from `oldest` on is still in flight.
+    in_flight: VecDeque<bool>,
 }
 
 /// The sequence number of one command. The command counts as in flight until this value is dropped.
@@ -35,8 +37,8 @@ impl Numbers {
         Self {
             window: window as u64,
             state: Mutex::new(State {
-                next: 1,
-                in_flight: BTreeSet::new(),
+                oldest: 1,
+                in_flight: VecDeque::new(),
             }),
         }
     }
@@ -45,16 +47,14 @@ impl Numbers {
     /// the oldest command that is still in flight.
     pub(super) fn take(&self) -> Option<Number<'_>> {
         let mut state = self.state();
-        let sequence = state.next;
-        let oldest = state.in_flight.first().copied().unwrap_or(sequence);
-        if sequence - oldest >= self.window {
+        let (oldest, ahead) = (state.oldest, state.in_flight.len() as u64);
+        if ahead >= self.window {
             return None;
         }
-        state.next += 1;
-        state.in_flight.insert(sequence);
+        state.in_flight.push_back(true);
         Some(Number {
             numbers: self,
-            sequence,
+            sequence: oldest + ahead,
             oldest,
         })
     }
@@ -77,6 +77,13 @@ impl Number<'_> {
 
 impl Drop for Number<'_> {
     fn drop(&mut self) {
-        self.numbers.state().in_flight.remove(&self.sequence);
+        let mut state = self.numbers.state();
+        #[expect(clippy::cast_possible_truncation, reason = "the window is a `u32`")]
+        let position = (self.sequence - state.oldest) as usize;
+        state.in_flight[position] = false;
+        while state.in_flight.front() == Some(&false) {
+            state.in_flight.pop_front();
+            state.oldest += 1;
+        }
     }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::responses::Responses;
 use super::{CommandId, SessionLimits};
 
 /// The action that a state machine must take for a command.
@@ -49,24 +50,35 @@ pub struct StaleCommand {
 /// An evicted client is never mistaken for a new client. Every command ID carries a log index from
 /// before the client's first command ([`CommandId::opened`]), and the table records the log index
 /// up to which it has evicted clients.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "Stored<R>")]
 pub struct SessionTable<R> {
     limits: SessionLimits,
     /// The log index at which the most recently evicted client was last used.
     forgotten: u64,
     clients: BTreeMap<u128, Client<R>>,
-    /// The clients, ordered by last use.
+    /// Each client, with a log index that is at or before its last use. The indexes are updated
+    /// only when a client has to be evicted, so that commands do not pay for keeping the order.
     #[serde(skip)]
     uses: BTreeSet<(u64, u128)>,
 }
+
+impl<R: PartialEq> PartialEq for SessionTable<R> {
+    fn eq(&self, other: &Self) -> bool {
+        self.limits == other.limits
+            && self.forgotten == other.forgotten
+            && self.clients == other.clients
+    }
+}
+
+impl<R: Eq> Eq for SessionTable<R> {}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Client<R> {
     last_use: u64,
     /// The end of the window of sequence numbers that are not stale.
     highest: u64,
-    answers: BTreeMap<u64, R>,
+    answers: Responses<R>,
 }
 
 impl<R> Client<R> {
@@ -74,9 +86,7 @@ impl<R> Client<R> {
     fn advance(&mut self, highest: u64, limits: SessionLimits) {
         self.highest = self.highest.max(highest);
         let stale = self.highest.saturating_sub(u64::from(limits.window));
-        while let Some(first) = self.answers.first_entry().filter(|it| *it.key() <= stale) {
-            first.remove();
-        }
+        self.answers.remove_up_to(stale);
     }
 }
 
@@ -170,11 +180,9 @@ impl<R> SessionTable<R> {
         if id.sequence.saturating_add(window) <= client.highest || id.sequence == 0 {
             return Delivery::Stale;
         }
-        let Some(answer) = client.answers.get(&id.sequence) else {
+        let Some(answer) = client.answers.get(id.sequence) else {
             return Delivery::Fresh;
         };
-        self.uses.remove(&(client.last_use, id.client));
-        self.uses.insert((log_index, id.client));
         client.last_use = log_index;
         Delivery::Repeated(answer)
     }
@@ -183,14 +191,13 @@ impl<R> SessionTable<R> {
     pub fn record(&mut self, id: CommandId, log_index: u64, answer: R) {
         if !self.clients.contains_key(&id.client) {
             self.make_room();
+            self.uses.insert((log_index, id.client));
         }
         let client = self.clients.entry(id.client).or_insert_with(|| Client {
             last_use: log_index,
             highest: 0,
-            answers: BTreeMap::new(),
+            answers: Responses::default(),
         });
-        self.uses.remove(&(client.last_use, id.client));
-        self.uses.insert((log_index, id.client));
         client.last_use = log_index;
         client.answers.insert(id.sequence, answer);
         client.advance(id.sequence, self.limits);
@@ -211,11 +218,18 @@ impl<R> SessionTable<R> {
     /// Evicts the least recently used clients until there is room for a new one.
     fn make_room(&mut self) {
         while self.clients.len() >= self.limits.clients as usize {
-            let Some((last_use, client)) = self.uses.pop_first() else {
+            let Some((listed, id)) = self.uses.pop_first() else {
                 return;
             };
-            self.clients.remove(&client);
-            self.forgotten = self.forgotten.max(last_use);
+            match self.clients.get(&id) {
+                Some(client) if client.last_use > listed => {
+                    self.uses.insert((client.last_use, id));
+                }
+                _ => {
+                    self.clients.remove(&id);
+                    self.forgotten = self.forgotten.max(listed);
+                }
+            }
         }
     }
 }
