@@ -12,8 +12,9 @@ use openraft::ReadPolicy;
 use quicraft_manager::{ClientSession, RemoteGroup, RequestError};
 use tokio::time::{Instant, timeout_at};
 
-use super::entry::{Command, Encoded, Response, Types};
+use super::entry::{Command, Response, Types};
 use super::family::Family;
+use super::payload::Payload;
 use super::slot::{Local, Replica, Slot};
 use crate::error::Problem;
 use crate::{Error, ErrorKind, Node};
@@ -24,28 +25,41 @@ enum Route {
     Remote(RemoteGroup<Types>),
 }
 
+/// The values that all clients of a set of shards share. Applications create a client for every
+/// request, so a client holds only one reference count.
+#[derive(Debug)]
+pub(super) struct Scope {
+    pub(super) node: Node,
+    pub(super) family: Arc<Family>,
+}
+
 /// A client of one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Client {
-    pub(super) node: Node,
-    pub(super) family: Arc<Family>,
-    pub(super) slot: Arc<Slot>,
+    pub(super) scope: Arc<Scope>,
+    /// The shard's number, which is less than the number of shards.
+    pub(super) number: u32,
     pub(super) timeout: Duration,
 }
 
 impl Client {
+    pub(super) fn slot(&self) -> &Slot {
+        &self.scope.family.slots[self.number as usize]
+    }
+
     /// Proposes an encoded command, and returns the encoded response.
-    pub(super) fn propose<'a>(&'a self, value: &'a [u8]) -> BoxFuture<'a, Result<Encoded, Error>> {
-        let (deadline, shard) = (Instant::now() + self.timeout, &self.slot.name);
+    pub(super) fn propose<'a>(&'a self, value: &'a [u8]) -> BoxFuture<'a, Result<Payload, Error>> {
+        let (deadline, shard) = (Instant::now() + self.timeout, &self.slot().name);
         async move {
-            self.node.manager().check_space(shard)?;
-            let cell = self.slot.session();
+            self.scope.node.manager().check_space(shard)?;
+            let cell = self.slot().session();
             let session = match cell.get() {
                 Some(session) => session,
                 None => {
-                    let open = || self.open_session(deadline).boxed();
                     // Wait no longer than the deadline for a session that another caller opens.
-                    let opened = timeout_at(deadline, cell.get_or_try_init(open)).await;
+                    let opened = cell.get_or_try_init(|| self.open_session(deadline));
+                    // Boxed to keep the future of every later proposal small.
+                    let opened = timeout_at(deadline, opened).boxed().await;
                     opened.map_err(|_| self.not_open())??
                 }
             };
@@ -62,7 +76,7 @@ impl Client {
                 Err(error @ RequestError::Stopped { .. }) => self.without_effect(error),
                 Err(error) => return Err(error.into()),
             };
-            self.slot.discard_session(&cell);
+            self.slot().discard_session(&cell);
             Err(error)
         }
         .boxed()
@@ -80,7 +94,7 @@ impl Client {
     }
 
     async fn open_session(&self, deadline: Instant) -> Result<ClientSession<Types>, Error> {
-        let limits = self.node.host().settings.sessions;
+        let limits = self.scope.node.host().settings.sessions;
         let opened = match self.wait_for(deadline, || self.route()).await? {
             Route::Local(replica) => ClientSession::open(&replica.group, limits, deadline).await,
             Route::Remote(group) => ClientSession::open_remote(&group, limits, deadline).await,
@@ -90,19 +104,19 @@ impl Client {
 
     /// Returns the local replica if it is running.
     fn replica(&self) -> Result<Option<Arc<Replica>>, Error> {
-        match self.slot.local() {
+        match self.slot().local() {
             Local::Running(replica) => Ok(Some(replica)),
             Local::Ended(error) => Err(error),
             Local::Absent => {
-                let cluster = self.node.host().meta.state();
-                self.family.check_count(&cluster).map(|()| None)
+                let cluster = self.scope.node.host().meta.state();
+                self.scope.family.check_count(&cluster).map(|()| None)
             }
         }
     }
 
     /// Returns the local replica if it is running, and otherwise the replicas on other nodes.
     fn route(&self) -> Result<Option<Route>, Error> {
-        let remote = || self.node.manager().placed(&self.slot.name).ok();
+        let remote = || self.scope.node.manager().placed(&self.slot().name).ok();
         let local = self.replica()?.map(Route::Local);
         Ok(local.or_else(|| remote().map(Route::Remote)))
     }
@@ -113,7 +127,8 @@ impl Client {
         deadline: Instant,
         find: impl Fn() -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
-        let (mut local, mut cluster) = (self.slot.changes(), self.node.host().meta.changes());
+        let (mut local, mut cluster) =
+            (self.slot().changes(), self.scope.node.host().meta.changes());
         loop {
             if let Some(found) = find()? {
                 return Ok(found);
@@ -129,9 +144,9 @@ impl Client {
 
     /// Returns the error for a request that timed out before it could be sent.
     pub(super) fn not_open(&self) -> Error {
-        let cluster = self.node.host().meta.state();
-        let group = cluster.groups.get(&self.slot.name);
-        let reason = match (self.slot.local(), group) {
+        let cluster = self.scope.node.host().meta.state();
+        let group = cluster.groups.get(&self.slot().name);
+        let reason = match (self.slot().local(), group) {
             (Local::Ended(error), _) => return error,
             (Local::Running(_), _) => "it has no leader or is busy; check that most nodes are up",
             _ if cluster.uid == 0 => {
@@ -139,13 +154,13 @@ impl Client {
                  call add_node on a member of an existing one"
             }
             (_, None) => "the cluster does not have it; call create_shards",
-            (_, Some(group)) if group.role(self.node.id()).is_none() => {
+            (_, Some(group)) if group.role(self.scope.node.id()).is_none() => {
                 "this node has no replica of it, and no other node has served the request"
             }
             (_, Some(_)) => "this node is still opening it",
         };
         Error::from(Problem::NotOpen {
-            shard: self.slot.name.clone(),
+            shard: self.slot().name.clone(),
             waited: self.timeout,
             reason,
         })
@@ -153,7 +168,7 @@ impl Client {
 
     /// Converts the error of a request that cannot have changed the state.
     fn without_effect(&self, error: RequestError) -> Error {
-        match self.slot.local() {
+        match self.slot().local() {
             Local::Ended(error) => error,
             Local::Running(_) | Local::Absent => Error::new(ErrorKind::Unavailable, error),
         }

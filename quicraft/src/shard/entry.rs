@@ -13,17 +13,12 @@ use quicraft_transport::openraft_010::{CodecError, ValueForm, decode_value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::payload::Payload;
+use super::payload::{INLINE_BYTES, Payload};
 
 /// The version of the layout of a [`Command`].
 const VERSION: u8 = 2;
 /// The size of the longest header. A typical header has 14 bytes.
 const HEADER_BYTES_MAX: usize = 1 + 8 + 3 * 9;
-/// The size up to which an encoded command or response needs no allocation.
-const INLINE_BYTES: usize = 62;
-
-/// An encoded command or response.
-pub(crate) type Encoded = Payload<INLINE_BYTES>;
 
 thread_local! {
     /// A reusable buffer for encoding short values.
@@ -46,7 +41,7 @@ type Header = (u8, [u8; 8], u64, u64, u64);
 /// A command in a shard's log, which consists of a [`Header`] and the application's value.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Command(Encoded);
+pub(crate) struct Command(Payload);
 
 impl Command {
     /// Creates a command. `oldest` is the sequence number of the session's oldest command in flight.
@@ -102,7 +97,7 @@ impl fmt::Debug for Command {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum Response {
     /// The command was applied, and this is its encoded response.
-    Value(Encoded),
+    Value(Payload),
     /// The command was applied, but its response cannot be encoded for the given reason.
     Unencodable(String),
     /// The entry was skipped, because it has no command or its session has expired.
@@ -111,7 +106,7 @@ pub(crate) enum Response {
 }
 
 /// Encodes an application's value, and checks that it decodes to the same value.
-pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Encoded, CodecError> {
+pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Payload, CodecError> {
     let (encoder, mut bytes) = (ValueForm::Named.encoder(), BUFFER.take());
     bytes.reserve(2 * INLINE_BYTES);
     // With a size limit, the encoder could choose an encoding without field names.

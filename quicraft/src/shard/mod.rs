@@ -17,12 +17,11 @@ use quicraft_manager::GroupName;
 use quicraft_transport::limits::WAIT_MAX;
 use tokio::time::{Instant, timeout_at};
 
-use self::client::Client;
+use self::client::{Client, Scope};
 pub(crate) use self::entry::Types;
 pub(crate) use self::family::{Declaration, Family};
 pub(crate) use self::host::{Factory, Families, Host};
 pub(crate) use self::slot::Local;
-use self::slot::Slot;
 pub(crate) use self::state::Settings;
 use crate::error::Problem;
 use crate::{Error, Node, StreamingStateMachine};
@@ -33,16 +32,14 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A named set of shards that hold states of the type `S`, from [`Node::shards`]. May be cloned
 /// cheaply.
 pub struct Shards<S> {
-    node: Node,
-    family: Arc<Family>,
+    scope: Arc<Scope>,
     state: PhantomData<fn() -> S>,
 }
 
 impl<S> Shards<S> {
-    pub(crate) const fn new(node: Node, family: Arc<Family>) -> Self {
+    pub(crate) fn new(node: Node, family: Arc<Family>) -> Self {
         Self {
-            node,
-            family,
+            scope: Arc::new(Scope { node, family }),
             state: PhantomData,
         }
     }
@@ -50,25 +47,23 @@ impl<S> Shards<S> {
     /// Returns the shard that is responsible for `key`. A key maps to the same shard on every node
     /// and in every release.
     pub fn for_key(&self, key: impl AsRef<[u8]>) -> Shard<S> {
-        let number = self.family.keys.shard_of(key.as_ref());
-        self.shard(&self.family.slots[number as usize])
+        self.shard(self.scope.family.keys.shard_of(key.as_ref()))
     }
 
     /// Returns the shard with the given number, starting at 0, or `None` if there is no such shard.
     pub fn get(&self, number: u32) -> Option<Shard<S>> {
-        Some(self.shard(self.family.slots.get(number as usize)?))
+        (number < self.scope.family.keys.shards()).then(|| self.shard(number))
     }
 
     /// Returns all shards, in the order of their numbers.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Shard<S>> {
-        self.family.slots.iter().map(|slot| self.shard(slot))
+        (0..self.scope.family.keys.shards()).map(|number| self.shard(number))
     }
 
-    fn shard(&self, slot: &Arc<Slot>) -> Shard<S> {
+    fn shard(&self, number: u32) -> Shard<S> {
         let client = Client {
-            node: self.node.clone(),
-            family: Arc::clone(&self.family),
-            slot: Arc::clone(slot),
+            scope: Arc::clone(&self.scope),
+            number,
             timeout: TIMEOUT,
         };
         let state = PhantomData;
@@ -78,13 +73,16 @@ impl<S> Shards<S> {
 
 impl<S> Clone for Shards<S> {
     fn clone(&self) -> Self {
-        Self::new(self.node.clone(), Arc::clone(&self.family))
+        let (scope, state) = (Arc::clone(&self.scope), PhantomData);
+        Self { scope, state }
     }
 }
 
 impl<S> fmt::Debug for Shards<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Shards").field(&self.family.keys).finish()
+        f.debug_tuple("Shards")
+            .field(&self.scope.family.keys)
+            .finish()
     }
 }
 
@@ -100,7 +98,7 @@ impl<S> Shard<S> {
     /// Returns the name of the shard's Raft group, such as `counters/7`. The
     /// [manager](Node::manager), logs and metrics use this name.
     pub fn name(&self) -> &GroupName {
-        &self.client.slot.name
+        &self.client.slot().name
     }
 
     /// Sets the timeout of the proposals and reads that are made through this handle. Defaults to
@@ -170,7 +168,7 @@ impl<S: StreamingStateMachine> Shard<S> {
             shard: self.name().clone(),
             source: Box::new(source),
         })?;
-        value.ok_or_else(|| self.client.family.other_type::<S>())
+        value.ok_or_else(|| self.client.scope.family.other_type::<S>())
     }
 }
 

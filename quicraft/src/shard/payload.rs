@@ -10,15 +10,21 @@ use bytes::Bytes;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// An immutable byte string that is cheap to clone. Up to `INLINE` bytes are stored in the value
-/// itself. It is serialized in the same way as [`Bytes`].
+/// The size up to which a [`Payload`] needs no allocation.
+pub(crate) const INLINE_BYTES: usize = 62;
+
+/// An immutable byte string that is cheap to clone. Up to [`INLINE_BYTES`] bytes are stored in the
+/// value itself. It is serialized in the same way as [`Bytes`].
 #[derive(Clone)]
-pub(crate) enum Payload<const INLINE: usize> {
-    Inline { length: u8, bytes: [u8; INLINE] },
+pub(crate) enum Payload {
+    Inline {
+        length: u8,
+        bytes: [u8; INLINE_BYTES],
+    },
     Shared(Bytes),
 }
 
-impl<const INLINE: usize> Payload<INLINE> {
+impl Payload {
     /// Copies `parts` into one byte string.
     pub(crate) fn concat(parts: &[&[u8]]) -> Self {
         Self::inline(parts).unwrap_or_else(|| Self::Shared(parts.concat().into()))
@@ -26,7 +32,7 @@ impl<const INLINE: usize> Payload<INLINE> {
 
     /// Copies `parts` into one byte string, unless that needs an allocation.
     pub(crate) fn inline(parts: &[&[u8]]) -> Option<Self> {
-        let (mut bytes, mut end) = ([0; INLINE], 0);
+        let (mut bytes, mut end) = ([0; INLINE_BYTES], 0);
         for part in parts {
             bytes.get_mut(end..end + part.len())?.copy_from_slice(part);
             end += part.len();
@@ -36,7 +42,7 @@ impl<const INLINE: usize> Payload<INLINE> {
     }
 }
 
-impl<const INLINE: usize> Deref for Payload<INLINE> {
+impl Deref for Payload {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -48,28 +54,28 @@ impl<const INLINE: usize> Deref for Payload<INLINE> {
 }
 
 /// Shows only the size, so that the application's data never appears in logs.
-impl<const INLINE: usize> fmt::Debug for Payload<INLINE> {
+impl fmt::Debug for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.len())
     }
 }
 
-impl<const INLINE: usize> Serialize for Payload<INLINE> {
+impl Serialize for Payload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self)
     }
 }
 
-impl<'de, const INLINE: usize> Deserialize<'de> for Payload<INLINE> {
+impl<'de> Deserialize<'de> for Payload {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_bytes(PayloadVisitor)
     }
 }
 
-struct PayloadVisitor<const INLINE: usize>;
+struct PayloadVisitor;
 
-impl<const INLINE: usize> Visitor<'_> for PayloadVisitor<INLINE> {
-    type Value = Payload<INLINE>;
+impl Visitor<'_> for PayloadVisitor {
+    type Value = Payload;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a byte string")
@@ -96,15 +102,18 @@ mod tests {
 
     #[test]
     fn payload_is_encoded_like_bytes_on_both_sides_of_the_inline_limit() {
-        for length in 0..=6 {
+        for length in [0, 1, 61, 62, 63, 200] {
             let bytes: Bytes = (0..length).collect();
             let (front, back) = bytes.split_at(bytes.len() / 2);
-            let payload = Payload::<4>::concat(&[front, back]);
-            assert_eq!(matches!(payload, Payload::Inline { .. }), length <= 4);
+            let payload = Payload::concat(&[front, back]);
+            assert_eq!(
+                matches!(payload, Payload::Inline { .. }),
+                bytes.len() <= INLINE_BYTES
+            );
             for form in [ValueForm::Named, ValueForm::Positional] {
                 let stored = encoded(&bytes, form);
                 assert_eq!(encoded(&payload, form), stored);
-                let decoded: Payload<4> = decode_value(form, &stored).unwrap();
+                let decoded: Payload = decode_value(form, &stored).unwrap();
                 assert_eq!(*decoded, *bytes);
             }
         }
