@@ -133,7 +133,7 @@ async fn health_report_is_reused_briefly_and_only_with_many_groups() {
     sleep(Duration::from_millis(20)).await;
     assert_eq!(without_leader(), 65);
 
-    // A node that stops must say so at once.
+    // A shutdown must be reported immediately.
     assert_eq!(manager.shutdown().await.len(), 65);
     assert!(manager.health().reasons.contains(&Reason::Stopping));
 }
