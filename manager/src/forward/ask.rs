@@ -154,9 +154,6 @@ impl GroupClient {
         // to. The local Raft responds anyway as soon as it learns of a new leader.
         let may_leave = matches!(question.method, method::PROPOSE | method::READ_POINT)
             && (peer.is_some() || question.repeatable);
-        // A call to a peer and a direct proposal enforce the deadline themselves.
-        let is_direct_proposal = question.method == method::PROPOSE && question.here.is_some();
-        let needs_timer = peer.is_none() && !is_direct_proposal;
         let before = peer.and_then(links_without_one);
         // Pinned here, because `select!` would otherwise copy the future twice.
         let answered = pin!(async {
@@ -176,7 +173,8 @@ impl GroupClient {
         tokio::select! {
             biased;
             answer = answered => answer,
-            () = sleep_until(question.deadline), if needs_timer => {
+            // A call to a peer enforces the deadline itself.
+            () = sleep_until(question.deadline), if peer.is_none() => {
                 Err(MemberError::late())
             }
             now = replaced, if may_leave => {
