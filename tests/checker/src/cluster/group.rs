@@ -41,11 +41,9 @@ impl Group {
         limits: &Limits,
         found: &mut Vec<Violation>,
     ) {
+        self.forget_lost_bootstrap(views);
         for (node, view) in views {
             self.leads(node, view, limits, found);
-        }
-        for (node, _) in views {
-            self.forget_lost_bootstrap(node);
         }
         for (node, view) in views {
             let replica = self
@@ -67,19 +65,27 @@ impl Group {
         }
     }
 
-    /// Forgets the group's initial entry if `node` wrote it, and has restarted before it stored a
-    /// vote and before the group had a leader.
+    /// Forgets the group's initial entry if the incarnation that wrote it has ended, and neither
+    /// its vote nor a leader had been observed until then.
     ///
     /// The initial entry is the only one that is written without a stored vote. If a crash loses
     /// it, the node bootstraps the group again with the same log ID, and the members or their
     /// addresses may have changed by then. No other node can have received the lost entry.
-    fn forget_lost_bootstrap(&mut self, node: &NodeView) {
-        let replica = self.replicas.get(&node.node);
-        let never_voted = replica.is_some_and(|it| it.restarted_without_vote(node));
-        if never_voted && self.granted.term == 0 {
-            self.shown
-                .retain(|id, shown| id.term > 0 || shown.by != node.node);
+    ///
+    /// Only earlier observations count, because `views` may already show the leader that was
+    /// elected after the second bootstrap.
+    fn forget_lost_bootstrap(&mut self, views: &[(&NodeView, &GroupView)]) {
+        if self.granted.term > 0 {
+            return;
         }
+        let may_be_lost = |writer: u64| {
+            let now = views.iter().find(|(node, _)| node.node == writer);
+            let boot = now.map(|(node, _)| node.boot);
+            let replica = self.replicas.get(&writer);
+            replica.is_some_and(|replica| replica.ended_without_vote(boot))
+        };
+        self.shown
+            .retain(|id, shown| id.term > 0 || !may_be_lost(shown.by));
     }
 
     /// Checks election safety.

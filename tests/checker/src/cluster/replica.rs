@@ -37,9 +37,10 @@ impl Replica {
         }
     }
 
-    /// Returns whether `node` is a new incarnation, and no earlier one was seen to store a vote.
-    pub(super) fn restarted_without_vote(&self, node: &NodeView) -> bool {
-        self.boot != node.boot && self.saved_vote.is_none_or(|vote| vote.term == 0)
+    /// Returns whether the last observed incarnation has ended, and no incarnation was seen to store
+    /// a vote. `boot` identifies the incarnation that runs the group now, if any does.
+    pub(super) fn ended_without_vote(&self, boot: Option<u128>) -> bool {
+        boot != Some(self.boot) && self.saved_vote.is_none_or(|vote| vote.term == 0)
     }
 
     /// Compares `view` with the previous observation and records it, except for the log.

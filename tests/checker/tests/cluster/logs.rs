@@ -1,6 +1,6 @@
 //! Tests the checks for log matching and log order.
 
-use quicraft_checker::cluster::{EntryView, GroupView, LogView, Violation};
+use quicraft_checker::cluster::{EntryView, GroupView, LogView, Observation, Violation, Vote};
 
 use crate::build::{GROUP, entry, follower, granted, id, last, observation};
 
@@ -30,35 +30,73 @@ fn two_payloads_for_one_log_id_are_reported() {
     );
 }
 
+/// Returns the view of a node whose log has only the group's initial entry. `vote` is the vote that
+/// the node has stored.
+fn bootstrapped(payload: u64, vote: Option<Vote>) -> GroupView {
+    let id = id(0, 1, 0);
+    let entries = vec![EntryView { id, payload }];
+    GroupView {
+        group: GROUP,
+        term: vote.map_or(0, |vote| vote.term),
+        vote,
+        saved_vote: vote,
+        last_log: Some(id),
+        log: Some(LogView { from: 0, entries }),
+        ..GroupView::default()
+    }
+}
+
+/// Returns an observation in which every node has restarted.
+fn restarted(views: impl IntoIterator<Item = (u64, GroupView)>) -> Observation {
+    let mut observation = observation(views);
+    for node in &mut observation.nodes {
+        node.boot += 100;
+    }
+    observation
+}
+
+/// Returns the violation for an initial entry that differs between two nodes.
+fn initial_entry_differs(first: u64, second: u64) -> [Violation; 1] {
+    [Violation::EntryDiffers {
+        group: GROUP,
+        id: id(0, 1, 0),
+        first,
+        second,
+    }]
+}
+
 #[test]
 fn initial_entry_may_change_only_in_a_crash_before_the_first_vote() {
-    let initial = id(0, 1, 0);
-    let shows = |boot, payload, saved_vote| {
-        let entries = vec![EntryView {
-            id: initial,
-            payload,
-        }];
-        let view = GroupView {
-            group: GROUP,
-            saved_vote,
-            last_log: Some(initial),
-            log: Some(LogView { from: 0, entries }),
-            ..GroupView::default()
-        };
-        let mut observation = observation([(1, view)]);
-        observation.nodes[0].boot = boot;
-        observation
-    };
-    let differs = [Violation::EntryDiffers {
-        group: GROUP,
-        id: initial,
-        first: 1,
-        second: 1,
-    }];
-    assert_eq!(last(&[shows(1, 5, None), shows(2, 6, None)]), []);
-    assert_eq!(last(&[shows(1, 5, None), shows(1, 6, None)]), differs);
-    let vote = granted(1, 1);
-    assert_eq!(last(&[shows(1, 5, vote), shows(2, 6, vote)]), differs);
+    let before = |vote| observation([(1, bootstrapped(5, vote))]);
+    let changed = |vote| [(1, bootstrapped(6, vote))];
+    assert_eq!(last(&[before(None), restarted(changed(None))]), []);
+
+    let differs = initial_entry_differs(1, 1);
+    assert_eq!(last(&[before(None), observation(changed(None))]), differs);
+    let vote = Some(Vote {
+        term: 1,
+        node: 1,
+        committed: false,
+    });
+    assert_eq!(last(&[before(vote), restarted(changed(vote))]), differs);
+}
+
+#[test]
+fn second_bootstrap_may_elect_a_leader_before_it_is_observed() {
+    let before = || observation([(1, bootstrapped(5, None))]);
+    let elected = |node| (node, bootstrapped(6, granted(1, 1)));
+    assert_eq!(last(&[before(), restarted([elected(2), elected(1)])]), []);
+    // The bootstrap node has crashed again.
+    assert_eq!(last(&[before(), restarted([elected(2)])]), []);
+}
+
+#[test]
+fn replicated_initial_entry_must_survive_a_crash() {
+    // The node stored its vote and replicated the entry between two observations.
+    let before = observation([(1, bootstrapped(5, None))]);
+    let follower = (2, bootstrapped(5, granted(1, 1)));
+    let after = restarted([follower, (1, bootstrapped(6, None))]);
+    assert_eq!(last(&[before, after]), initial_entry_differs(2, 1));
 }
 
 #[test]
