@@ -133,16 +133,16 @@ impl Hosted {
     /// Returns the error with which the Raft has failed, unless it was simply stopped.
     pub fn failure(&self) -> Option<String> {
         in_either!(
-                    self,
-                    it => match &it.group.raft().metrics().borrow_watched().running_state {
-                        Ok(()) | Err(Fatal::Stopped) => None,
-                        Err(error) => Some(error.to_string()),
-                    },
-                    it => {
-         let stopped = Fatal::<KvTypes>::Stopped.to_string();
-         it.group.status().failure.filter(|error| *error != stopped)
-        }
-                )
+            self,
+            it => match &it.group.raft().metrics().borrow_watched().running_state {
+                Ok(()) | Err(Fatal::Stopped) => None,
+                Err(error) => Some(error.to_string()),
+            },
+            it => {
+                let stopped = Fatal::<KvTypes>::Stopped.to_string();
+                it.group.status().failure.filter(|error| *error != stopped)
+            }
+        )
     }
 
     /// Returns whether the node `me`, which hosts the group, considers itself the leader.
