@@ -73,12 +73,14 @@ fn initial_entry_may_change_only_in_a_crash_before_the_first_vote() {
 
     let differs = initial_entry_differs(1, 1);
     assert_eq!(last(&[before(None), observation(changed(None))]), differs);
-    let vote = Some(Vote {
+    let requested = Some(Vote {
         term: 1,
         node: 1,
         committed: false,
     });
-    assert_eq!(last(&[before(vote), restarted(changed(vote))]), differs);
+    for vote in [requested, granted(1, 1)] {
+        assert_eq!(last(&[before(vote), restarted(changed(vote))]), differs);
+    }
 }
 
 #[test]
