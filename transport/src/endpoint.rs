@@ -245,6 +245,8 @@ impl TransportBuilder {
                 local,
                 #[cfg(feature = "openraft-010")]
                 heartbeats,
+                #[cfg(feature = "openraft-010")]
+                own_logs: Arc::default(),
             },
         })
     }

@@ -69,6 +69,9 @@ pub struct TransportHandle {
     /// Batches the heartbeats of all groups.
     #[cfg(feature = "openraft-010")]
     pub(crate) heartbeats: Arc<crate::openraft_010::heartbeat::Heartbeats>,
+    /// The logs of the groups that this transport serves.
+    #[cfg(feature = "openraft-010")]
+    pub(crate) own_logs: Arc<crate::openraft_010::append::OwnLogs>,
 }
 
 impl TransportHandle {

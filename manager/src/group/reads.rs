@@ -48,8 +48,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Reader<C, SM> {
 /// Returns the openraft options for a linearizable read with the given `policy`. A read-index read
 /// waits up to `wait` for a quorum.
 ///
-/// openraft may timestamp the latest quorum acknowledgement up to one heartbeat interval too late
-/// (see [`quicraft_transport::openraft_010`]), so the leader lease is shortened by that interval.
+/// The leader lease is shortened by one heartbeat interval, as a margin for clocks that run at
+/// slightly different rates.
 fn linearizer_option(config: &Config, policy: ReadPolicy, wait: Duration) -> LinearizerOption {
     match policy {
         ReadPolicy::ReadIndex => LinearizerOption::from(policy).with_wait_timeout(wait),

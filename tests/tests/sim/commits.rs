@@ -34,6 +34,21 @@ async fn a_commit_costs_one_round_trip() {
     assert!(took.p50() < 130 * MS, "{took:?}");
 }
 
+/// The leader commits the first write while the second is in flight. Announcing that commit must not
+/// delay the second write.
+#[tokio::test(start_paused = true)]
+async fn overlapping_commits_cost_one_round_trip_each() {
+    let cluster = SimCluster::start(SimSpec::new(3, 1, ROUND_TRIP).wide()).await;
+    let leader = cluster.leader(1).await;
+    commit(leader, 200).await;
+    let second = async {
+        sleep(ROUND_TRIP / 4).await;
+        commit(leader, 200).await
+    };
+    let (first, second) = tokio::join!(commit(leader, 200), second);
+    assert!(first.max(second) < 130 * MS, "{first:?} and {second:?}");
+}
+
 /// Each client writes again as soon as its write commits. The clients start at different times, so
 /// that their writes are not batched into a few appends.
 #[tokio::test(start_paused = true)]

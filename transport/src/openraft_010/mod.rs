@@ -38,14 +38,14 @@
 //! # fn main() {}
 //! ```
 //!
-//! # Lease reads
+//! # Linearizable reads
+//!
+//! `ReadPolicy::ReadIndex` is linearizable however late packets arrive. Only a response to a request
+//! that was sent after the read began can confirm the read.
 //!
 //! `ReadPolicy::LeaseRead` is linearizable as long as all nodes' clocks run at the same rate. This
 //! holds even if a voter restarts, because the voter grants no votes until any lease from before
 //! the restart has expired.
-//!
-//! openraft may timestamp a follower's acknowledgement up to one heartbeat interval too late, so
-//! shorten the lease by that much: `LinearizerOption::new(Some(lease - heartbeat), false)`.
 //!
 //! # Features
 //!
@@ -56,7 +56,7 @@ pub mod limits;
 mod timing;
 
 #[cfg(feature = "openraft-010")]
-mod append;
+pub(crate) mod append;
 #[cfg(feature = "openraft-010")]
 mod beside;
 #[cfg(feature = "openraft-010")]

@@ -11,7 +11,6 @@ use std::fmt;
 use std::future::ready;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
@@ -134,10 +133,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
         if !request.entries.is_empty() {
             // openraft never sends entries here. If it did, they would go out as a regular append.
             let (peer, once) = (heartbeats.peer.clone(), stream::once(ready(request)));
-            let reply = self
-                .replicate(&peer, Box::pin(once), waits.expected)
-                .next()
-                .await;
+            let reply = self.replicate(&peer, Box::pin(once)).next().await;
             let ended = || self.failed(Purpose::Append, RaftCallError::SessionEnded(route));
             return reply.unwrap_or_else(|| Err(ended()));
         }
@@ -189,12 +185,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
 
     /// Opens an append stream to `peer` and sends the requests from `input` over it. Returns the
     /// stream of responses.
-    fn replicate<In>(
-        &self,
-        peer: &Peer,
-        input: In,
-        postdated_max: Duration,
-    ) -> BoxStream<'static, AppendResult<C>>
+    fn replicate<In>(&self, peer: &Peer, input: In) -> BoxStream<'static, AppendResult<C>>
     where
         In: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
@@ -218,9 +209,9 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetwork<C, S> {
                 raise_unsendable(&handle, &refusing, group, entry);
             }),
             outage: self.outage.clone(),
-            postdated_max,
         };
-        pipeline(input, sender, receiver, context)
+        let log = self.client.handle.own_logs.get(group);
+        pipeline(input, sender, receiver, log, context)
     }
 
     /// Sends a snapshot to the peer. If the peer kept part of the snapshot from an interrupted
@@ -301,7 +292,7 @@ impl<C: RaftTypeConfig, S: SnapshotIo> RaftNetworkV2<C> for RaftNetwork<C, S> {
         // Never fail here. openraft waits out its backoff inside `input`, so a request must be
         // taken before an error is reported. If there is no peer, each request fails individually.
         let replies = match &self.client.peer {
-            Some(peer) if !self.is_for_heartbeats => self.replicate(peer, input, option.hard_ttl()),
+            Some(peer) if !self.is_for_heartbeats => self.replicate(peer, input),
             _ => self.heartbeats(input, option),
         };
         Box::pin(ready(Ok(replies)))

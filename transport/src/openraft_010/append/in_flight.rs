@@ -6,14 +6,12 @@
 //! log ID, so openraft attributes the first response to the commit update and uses the later send
 //! time.
 //!
-//! In that case, only the response to the commit update is passed to openraft. There is one
-//! exception. The first response is also passed on if its entries are still uncommitted and the
-//! commit update followed within one heartbeat interval. That is safe, because no other node can
-//! become leader in so short a time.
+//! In that case, only the response to the commit update is passed to openraft. This holds however
+//! soon the update followed, so the safety of a read depends on no timeout. [`super::own_log`]
+//! avoids the commit updates that would delay a commit.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
 
 use openraft::RaftTypeConfig;
 use openraft::raft::AppendEntriesRequest;
@@ -33,40 +31,16 @@ pub(super) struct SentFrame<C: RaftTypeConfig> {
     /// acknowledgement of the last frame is passed to openraft.
     pub(super) closes: bool,
     sent_at: Instant,
-    /// The latest commit update (a request without entries) to which openraft could wrongly
-    /// attribute this frame's response. Such an update was created after this frame was sent, and
-    /// ends at the same log ID.
-    announced: Option<Announced>,
-}
-
-/// A commit update, which is a request from openraft that has no entries.
-#[derive(Clone, Copy)]
-struct Announced {
-    at: Instant,
-    /// Whether this update shows that all entries of the frame in flight are already committed.
-    commits_frame: bool,
+    /// Whether openraft has created a commit update (a request without entries) that ends at the
+    /// same log ID since this frame was sent. openraft would attribute this frame's response to that
+    /// update, and wrongly confirm every read that began before the update. The response must
+    /// therefore be withheld.
+    pub(super) is_superseded: bool,
 }
 
 impl<C: RaftTypeConfig> SentFrame<C> {
     pub(super) fn has_entries(&self) -> bool {
         self.prev != self.last
-    }
-
-    /// Returns whether the response to this frame must be withheld from openraft, which then waits
-    /// for the response to a later request.
-    ///
-    /// openraft matches responses to requests by log ID alone. Suppose that it has created a commit
-    /// update (a request without entries) since this frame was sent, and that both end at the same
-    /// log ID. openraft would treat this response as the response to that update. It would then
-    /// wrongly confirm every linearizable read that began before the update.
-    ///
-    /// There is one exception, so that commits are not delayed. The response is passed on if the
-    /// frame's entries are not yet committed and the update was created at most `postdated_max`
-    /// after the frame was sent.
-    pub(super) fn is_superseded(&self, postdated_max: Duration) -> bool {
-        self.announced.is_some_and(|announced| {
-            announced.commits_frame || announced.at > self.sent_at + postdated_max
-        })
     }
 }
 
@@ -90,19 +64,18 @@ impl<C: RaftTypeConfig> InFlight<C> {
         }))
     }
 
-    /// Records a commit update (a request without entries) on each frame in flight that ends at the
-    /// same log ID, for use by `is_superseded`. Does nothing if `request` has entries.
+    /// Marks the frames in flight that end at the same log ID as `request` as superseded. Does
+    /// nothing if `request` has entries.
     ///
     /// Call this as soon as openraft has created the request.
     pub(super) fn note_made(&self, request: &AppendEntriesRequest<C>) {
         if !request.entries.is_empty() {
             return;
         }
-        let (at, mut this) = (Instant::now(), self.lock());
+        let mut this = self.lock();
         let same_end = |frame: &&mut SentFrame<C>| frame.last == request.prev_log_id;
         for frame in this.frames.iter_mut().rev().take_while(same_end) {
-            let commits_frame = request.leader_commit >= frame.last;
-            frame.announced = Some(Announced { at, commits_frame });
+            frame.is_superseded = true;
         }
     }
 
@@ -112,7 +85,7 @@ impl<C: RaftTypeConfig> InFlight<C> {
             last: frame.last.clone(),
             closes: frame.closes,
             sent_at: Instant::now(),
-            announced: None,
+            is_superseded: false,
         };
         self.lock().frames.push_back(sent);
     }
@@ -136,6 +109,14 @@ impl<C: RaftTypeConfig> InFlight<C> {
         let this = self.lock();
         let sent = this.frames.front().filter(|sent| sent.has_entries())?;
         Some(sent.prev.as_ref().map_or(0, |prev| prev.index() + 1))
+    }
+
+    /// Returns the log index of the last entry in the newest frame that is waiting for a response.
+    /// Returns `None` if there is no such frame or the frame has no entries.
+    pub(super) fn last_entry(&self) -> Option<u64> {
+        let this = self.lock();
+        let sent = this.frames.back().filter(|sent| sent.has_entries())?;
+        sent.last.as_ref().map(|last| last.index())
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -16,11 +16,11 @@
 mod gathering;
 mod in_flight;
 mod outage;
+mod own_log;
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
@@ -34,6 +34,7 @@ use openraft::type_config::alias::LogIdOf;
 use self::gathering::{Gathering, Next};
 use self::in_flight::InFlight;
 pub(crate) use self::outage::Outage;
+pub(crate) use self::own_log::{Listing, OwnLog, OwnLogs};
 use super::compat::AppendOutcome;
 use super::errors::{is_outage, rpc_error};
 use super::limits::APPEND_HOLD_LIMIT;
@@ -97,17 +98,6 @@ pub(crate) struct AppendContext<I> {
     /// Records whether the peer is unreachable or has stalled. This state persists from one append
     /// stream to the next.
     pub(crate) outage: Outage,
-    /// The maximum time by which openraft may overestimate when an acknowledged frame was sent.
-    ///
-    /// openraft attributes a response to the latest request that ends at the same log ID, which may
-    /// have been created after the frame was sent. Such a response is passed to openraft only if it
-    /// is needed to commit entries and the time difference is within this limit.
-    ///
-    /// The limit is set to the heartbeat interval. The follower votes for no other node during the
-    /// leader's lease, which is longer than that interval, so reads that the response confirms are
-    /// still correct. If the limit were zero, a commit would take up to two round trips whenever
-    /// the leader announces an earlier commit in the meantime.
-    pub(crate) postdated_max: Duration,
 }
 
 /// Sends the requests from `input` over an append stream, and returns a stream of the
@@ -125,6 +115,8 @@ pub(crate) struct AppendContext<I> {
 /// After the peer has been reported as unreachable, the next request waits until the peer is
 /// reachable again (see [`Outage`]). No further requests are read during that wait.
 ///
+/// `log` is the leader's log. Without it, a commit can take two round trips (see [`OwnLog`]).
+///
 /// # Cancel safety
 ///
 /// Dropping the returned stream drops `input`, `sender` and `receiver`.
@@ -132,6 +124,7 @@ pub(crate) fn pipeline<C, In, Tx, Rx>(
     input: In,
     sender: Tx,
     receiver: Rx,
+    log: Option<OwnLog<C>>,
     context: AppendContext<C::NodeId>,
 ) -> BoxStream<'static, AppendResult<C>>
 where
@@ -141,7 +134,13 @@ where
     Rx: ReplyReceiver,
 {
     let (context, in_flight) = (Arc::new(context), Arc::new(InFlight::new()));
-    let writer = write(input, sender, Arc::clone(&in_flight), Arc::clone(&context));
+    let writer = write(
+        input,
+        sender,
+        log,
+        Arc::clone(&in_flight),
+        Arc::clone(&context),
+    );
     let pipeline = Pipeline::<C, Rx> {
         context,
         receiver: Some(receiver),
@@ -161,6 +160,7 @@ where
 async fn write<C, In, Tx>(
     input: In,
     mut sender: Tx,
+    mut log: Option<OwnLog<C>>,
     in_flight: Arc<InFlight<C>>,
     context: Arc<AppendContext<C::NodeId>>,
 ) -> Result<(), CallFailure>
@@ -206,6 +206,14 @@ where
         if let Some(entry) = frames.unsendable() {
             (context.on_unsendable)(entry);
             return Err(route.unsendable(entry.clone()).into());
+        }
+        if let (Some(log), Some(index)) = (&mut log, in_flight.last_entry()) {
+            // A commit update would now supersede the frame that was just sent.
+            tokio::select! {
+                biased;
+                () = until(|| in_flight.is_empty()) => {}
+                () = log.moved_past(index) => {}
+            }
         }
     }
 }
@@ -368,7 +376,7 @@ impl<C: RaftTypeConfig, Rx: ReplyReceiver> Pipeline<C, Rx> {
             .and_then(|reply| reply.judge(frame.prev.as_ref(), frame.last.as_ref()));
         match judged {
             Ok(Ok(log_id)) if log_id != frame.last => self.last(Ok(log_id)),
-            Ok(Ok(_)) if frame.closes && frame.is_superseded(self.context.postdated_max) => None,
+            Ok(Ok(_)) if frame.closes && frame.is_superseded => None,
             Ok(Ok(log_id)) if frame.closes => {
                 self.unreported = None;
                 Some(Ok(Ok(log_id)))

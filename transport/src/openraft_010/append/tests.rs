@@ -25,8 +25,6 @@ const WIDE: FrameLimits = FrameLimits {
     encoder: ValueForm::Positional.encoder(),
 };
 
-const POSTDATED_MAX: Duration = Duration::from_millis(100);
-
 type Request = AppendEntriesRequest<TestConfig>;
 type Reply = AppendReply<TestConfig>;
 
@@ -103,13 +101,12 @@ impl Played {
             on_unsendable: Arc::new(on_unsendable),
             // The peer is always reachable.
             outage: Outage::new(|_| Box::pin(std::future::ready(true))),
-            postdated_max: POSTDATED_MAX,
         };
         let outage = context.outage.clone();
         let dropped = Dropped::default();
         let sender = Half(sender, "sender", Arc::clone(&dropped));
         let receiver = Half(receiver, "receiver", Arc::clone(&dropped));
-        let output = pipeline(input, sender, receiver, context);
+        let output = pipeline(input, sender, receiver, None, context);
         Self {
             requests,
             frames,
@@ -233,21 +230,13 @@ async fn only_the_last_of_simultaneous_acknowledgements_is_reported() {
 
 /// The response to an earlier request must not confirm a read that began after that request was
 /// sent. openraft would allow this, because it attributes a response to the latest request that
-/// ends at the same log ID.
+/// ends at the same log ID. No interval between the two requests is short enough to be safe.
 #[tokio::test(start_paused = true)]
 async fn response_does_not_acknowledge_a_later_request() {
-    const US: Duration = Duration::from_micros(1);
-    let cases = [
-        (POSTDATED_MAX, None, false),
-        (POSTDATED_MAX + US, None, true),
-        // No commit depends on a response for entries that are already committed.
-        (Duration::ZERO, Some(log_id(3, 1, 0)), true),
-    ];
-    for (later, committed, superseded) in cases {
+    for committed in [None, Some(log_id(3, 1, 0))] {
         let mut played = Played::wide();
         played.ask(request(0, 1, 1)).await;
         assert!(played.poll().await.is_none());
-        tokio::time::advance(later).await;
         // A commit update, entries and another commit update are all sent before the first
         // response.
         for (from, to) in [(1, 1), (1, 2), (2, 2)] {
@@ -258,13 +247,9 @@ async fn response_does_not_acknowledge_a_later_request() {
         }
         assert_eq!(played.sent(), 4);
 
-        played.reply(matched(0)).await;
-        if superseded {
+        for index in [0, 1] {
+            played.reply(matched(index)).await;
             assert!(played.poll().await.is_none());
-        } else {
-            assert_eq!(acknowledged(played.next().await), 0);
-        }
-        for index in [0, 1, 1] {
             played.reply(matched(index)).await;
             assert_eq!(acknowledged(played.next().await), index);
         }
@@ -629,9 +614,8 @@ impl Away {
             form: ValueForm::Positional,
             on_unsendable: Arc::new(|_| {}),
             outage: outage.clone(),
-            postdated_max: POSTDATED_MAX,
         };
-        let output = pipeline(input, self.clone(), self.clone(), context);
+        let output = pipeline(input, self.clone(), self.clone(), None, context);
         (requests, output)
     }
 

@@ -27,6 +27,7 @@ use openraft::{Raft, RaftTypeConfig};
 use tokio::io::AsyncRead;
 
 use self::lease::GrantedLease;
+use super::append::Listing;
 use super::compat::{outcome_of, split_hint};
 use super::wire::{
     HeartbeatReply, SnapshotHead, SnapshotOfferRequest, TransferReply, TransferRequest, VoteReply,
@@ -108,6 +109,8 @@ where
     lease: GrantedLease,
     dispatcher: Arc<Dispatcher<C, S>>,
     guard: Option<Arc<dyn RaftGuard<C>>>,
+    /// Lets the group's outgoing append streams follow the log of `raft`.
+    listing: Option<Arc<Listing>>,
 }
 
 impl<C, SM, S> RaftService<C, SM, S>
@@ -141,7 +144,10 @@ where
         ids: NodeIds<C::NodeId>,
     ) -> Self {
         let dispatcher = Dispatcher::new(handle, group, raft.node_id(), snapshots, ids);
-        Self::with_parts(raft, dispatcher, &spawn_on(handle))
+        Self {
+            listing: Some(handle.own_logs.list::<C>(group, raft.data_metrics())),
+            ..Self::with_parts(raft, dispatcher, &spawn_on(handle))
+        }
     }
 
     pub(super) fn with_parts(
@@ -154,6 +160,7 @@ where
             raft,
             dispatcher: Arc::new(dispatcher),
             guard: None,
+            listing: None,
         }
     }
 
@@ -336,6 +343,7 @@ where
             lease: self.lease.clone(),
             dispatcher: Arc::clone(&self.dispatcher),
             guard: self.guard.clone(),
+            listing: self.listing.clone(),
         }
     }
 }

@@ -253,7 +253,7 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
     fn stream_append<'s, In>(
         &'s mut self,
         input: In,
-        option: RPCOption,
+        _: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult<TestConfig>>, RPCError<TestConfig>>>
     where
         In: Stream<Item = AppendEntriesRequest<TestConfig>> + OptionalSend + Unpin + 'static,
@@ -278,10 +278,9 @@ impl RaftNetworkV2<TestConfig> for WiredNetwork {
             form: ValueForm::Positional,
             on_unsendable: Arc::new(|_| {}),
             outage,
-            postdated_max: option.hard_ttl(),
         };
         let (sender, receiver) = late_session(self.route, self.wiring.clone());
-        let replies = pipeline(input, sender, receiver, context);
+        let replies = pipeline(input, sender, receiver, None, context);
         Box::pin(std::future::ready(Ok(replies)))
     }
 
