@@ -94,7 +94,7 @@ JOBS := 2
 
 # Seeds that have passed are recorded in target/seeds and skipped on the next run.
 seeds: ## Run N randomized fault simulations (default 2000), skipping seeds that passed.
-	cargo run --quiet --release --locked -p quicraft-nemesis -- --seeds 1-$(N) --jobs $(JOBS) --state target/seeds
+	cargo --quiet nemesis --seeds 1-$(N) --jobs $(JOBS) --state target/seeds
 
 sabotage: ## Break one guarantee at a time, and check that a test catches each.
 	tests/sabotage/run

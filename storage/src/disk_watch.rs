@@ -206,7 +206,7 @@ impl DiskWatch {
                 space.total,
             ))
         };
-        tokio::task::spawn_blocking(measure).await?
+        quicraft_transport::task::spawn_blocking(measure).await?
     }
 
     /// Measures the free space, and returns how long the next measurement can wait. `reserve` is

@@ -31,7 +31,9 @@ impl Runner {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         match self {
-            Self::BlockingPool => tokio::task::spawn_blocking(|| catch_panic(work)).await?,
+            Self::BlockingPool => {
+                quicraft_transport::task::spawn_blocking(|| catch_panic(work)).await?
+            }
             Self::Simulated(delay) => {
                 delay().await;
                 catch_panic(work)

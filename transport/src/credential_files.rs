@@ -39,7 +39,7 @@ pub(crate) async fn read(
     settings: &CredentialSettings,
 ) -> Result<(), ReloadError> {
     let (store, files, settings) = (Arc::clone(store), files.clone(), settings.clone());
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = crate::task::spawn_blocking(move || {
         store.replace(Credentials::load(&files, &settings)?)?;
         Ok(())
     });
@@ -88,7 +88,7 @@ fn without_numbers(problem: &str) -> String {
 
 async fn stamp(files: &CredentialFiles) -> Option<FileStamp> {
     let files = files.clone();
-    let stamp = tokio::task::spawn_blocking(move || files.stamp());
+    let stamp = crate::task::spawn_blocking(move || files.stamp());
     stamp.await.ok()
 }
 

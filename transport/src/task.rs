@@ -1,8 +1,46 @@
-//! A helper for yielding to other tasks, so that outgoing messages can be batched. This module is
-//! public only so that `quicraft-manager` can use it.
+//! Helpers for yielding to other tasks and for running blocking work. This module is public only so
+//! that Quicraft's other crates can use it.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::task::Poll;
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+thread_local! {
+    static IS_INLINE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `work` on the blocking thread pool of the current runtime. All of Quicraft's blocking work
+/// goes through this function or [`spawn_blocking_on`], so that a simulation can keep it on one
+/// thread.
+///
+/// # Panics
+///
+/// If called outside a tokio runtime.
+pub fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    spawn_blocking_on(&Handle::current(), work)
+}
+
+/// Runs `work` on the blocking thread pool of `runtime`.
+pub fn spawn_blocking_on<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    if IS_INLINE.get() {
+        return runtime.spawn(async move { work() });
+    }
+    runtime.spawn_blocking(work)
+}
+
+/// Makes the blocking work that this thread starts from now on run as an ordinary task. A second
+/// thread would make a simulation nondeterministic.
+pub fn run_blocking_work_inline() {
+    IS_INLINE.set(true);
+}
 
 /// Yields so that every task that is currently ready runs once.
 ///

@@ -1,6 +1,7 @@
 //! The files that the cluster keeps in the transport's incarnation directory.
 
 use quicraft_transport::TransportHandle;
+use quicraft_transport::task::spawn_blocking_on;
 
 use super::error::ClusterError;
 use crate::recovery::Journal;
@@ -30,7 +31,7 @@ pub(super) async fn keep(
         let handle = handle.clone();
         move || handle.keep(file, &text)
     };
-    let kept = handle.runtime().spawn_blocking(keeping).await;
+    let kept = spawn_blocking_on(handle.runtime(), keeping).await;
     let kept = kept.map_err(|error| error.to_string())?;
     kept.map_err(|error| error.to_string())
 }

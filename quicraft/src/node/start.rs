@@ -177,7 +177,7 @@ impl NodeBuilder {
         &self,
         work: impl FnOnce() -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let done = tokio::task::spawn_blocking(work).await;
+        let done = quicraft_transport::task::spawn_blocking(work).await;
         done.map_err(|error| Error::io("open", &self.directory.0)(error.into()))?
     }
 }

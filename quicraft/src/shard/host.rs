@@ -14,8 +14,8 @@ use openraft::{Config, Raft, SnapshotPolicy};
 use quicraft_manager::{FactoryError, GroupFactory, GroupName, Meta, RaftManager, StoredGroup};
 use quicraft_storage::Storage;
 use quicraft_transport::GroupId;
+use quicraft_transport::task::spawn_blocking;
 use tokio::sync::{SetOnce, watch};
-use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::Types;

@@ -18,11 +18,17 @@ use std::sync::Arc;
 
 pub(crate) use folder::create_directory;
 
+use crate::DiskWatch;
+
 /// A directory of files.
 #[doc(hidden)]
 pub trait Disk: Debug + Send + Sync {
     /// Returns the path of a file, for use in messages.
     fn path(&self, name: &str) -> PathBuf;
+    /// Creates a watch for the free space of this disk.
+    fn watch(&self) -> DiskWatch {
+        DiskWatch::new(self.path(""))
+    }
     /// Returns the names of all files.
     fn names(&self) -> io::Result<Vec<String>>;
     /// Creates an empty file, replacing any existing file of that name.

@@ -68,7 +68,7 @@ impl Ledger {
         let mut ledger = Self {
             shared: Arc::new(Shared::new(recovered.groups, recovered.segments)),
             watermark: Watermark::open(&**disk, journal.synced())?,
-            watch: DiskWatch::new(disk.path("")),
+            watch: disk.watch(),
             journal,
             usage: recovered.usage,
             options,

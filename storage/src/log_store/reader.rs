@@ -90,7 +90,7 @@ impl<C: RaftTypeConfig> GroupLogReader<C> {
             return self.load(found);
         }
         let reader = self.clone();
-        let read = tokio::task::spawn_blocking(move || reader.load(found)).await;
+        let read = quicraft_transport::task::spawn_blocking(move || reader.load(found)).await;
         // The task does not panic, so a join error means that the runtime is shutting down.
         read.unwrap_or(Err(LogStoreError::Closed))
     }

@@ -198,7 +198,7 @@ impl LogStore {
         let writer = lock(&self.inner.writer).take();
         if let Some(writer) = writer {
             // The writer does not panic, and stores its error in `failure`.
-            drop(tokio::task::spawn_blocking(|| writer.join()).await);
+            drop(quicraft_transport::task::spawn_blocking(|| writer.join()).await);
         }
         match self.inner.shared.failure.get() {
             Some(error) => Err(error.clone()),

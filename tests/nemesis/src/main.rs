@@ -1,8 +1,9 @@
 //! Runs randomized fault simulations, one for each seed.
 
+use std::error::Error;
 use std::process::ExitCode;
 
-use quicraft_nemesis::runner::{Options, run, twice};
+use quicraft_nemesis::runner::{CHILD_ARGUMENT, Launcher, Options, play_as_child, run};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -21,35 +22,27 @@ fn main() -> ExitCode {
             .with(filter)
             .init();
     }
-    let options = match Options::parse(std::env::args().skip(1)) {
-        Ok(options) => options,
-        Err(usage) => {
-            eprintln!("{usage}");
-            return ExitCode::from(CANNOT_RUN);
-        }
-    };
-    let line = |line: String| println!("{line}");
-    if options.twice {
-        let same = twice(&options, line);
-        println!(
-            "{same} of {} seeds produced the same trace twice",
-            options.seeds.len()
-        );
-        return ExitCode::SUCCESS;
+    run_command().unwrap_or_else(|error| {
+        eprintln!("{error}");
+        ExitCode::from(CANNOT_RUN)
+    })
+}
+
+fn run_command() -> Result<ExitCode, Box<dyn Error>> {
+    let mut arguments = std::env::args().skip(1).peekable();
+    if arguments.next_if_eq(CHILD_ARGUMENT).is_some() {
+        play_as_child()?;
+        return Ok(ExitCode::SUCCESS);
     }
-    match run(&options, line) {
-        Ok(failed) if failed.is_empty() => ExitCode::SUCCESS,
-        Ok(failed) => {
-            println!(
-                "{} of {} seeds failed: {failed:?}",
-                failed.len(),
-                options.seeds.len()
-            );
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::from(CANNOT_RUN)
-        }
+    let options = Options::parse(arguments)?;
+    let mut launcher = Launcher::new(std::env::current_exe()?);
+    launcher.timeout = options.timeout.unwrap_or(launcher.timeout);
+    let failed = run(&launcher, &options, |line| println!("{line}"))?;
+    let (count, all) = (failed.len(), options.seeds.len());
+    if failed.is_empty() {
+        println!("all {all} seeds passed");
+        return Ok(ExitCode::SUCCESS);
     }
+    println!("{count} of {all} seeds failed: {failed:?}");
+    Ok(ExitCode::FAILURE)
 }

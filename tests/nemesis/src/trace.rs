@@ -1,54 +1,73 @@
-//! An ordered trace of events and its hash. Two runs with the same hash behaved identically.
+//! An ordered trace of events and datagrams, and its hash. Two runs with the same hash behaved
+//! identically.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 
+use quicraft_tests::lock;
 use tokio::time::Instant;
 
 /// The events of a run. Clones share the same trace.
 #[derive(Debug, Clone)]
 pub(crate) struct Trace {
     begin: Instant,
-    lines: Arc<Mutex<Vec<String>>>,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Debug)]
+struct State {
+    hasher: DefaultHasher,
+    lines: Option<Vec<String>>,
+}
+
+/// A datagram that a node has sent. Its contents are left out, because some hold the wall clock.
+#[derive(Hash)]
+pub(crate) struct Datagram {
+    pub(crate) from: SocketAddr,
+    pub(crate) to: SocketAddr,
+    pub(crate) bytes: usize,
+}
+
+impl fmt::Display for Datagram {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "datagram {} > {}: {}", self.from, self.to, self.bytes)
+    }
 }
 
 impl Trace {
-    /// Creates a trace that starts now.
-    pub(crate) fn new() -> Self {
+    /// Creates a trace that starts now. Unless `keeps_lines` is set, it keeps only the hash.
+    pub(crate) fn new(keeps_lines: bool) -> Self {
+        let state = State {
+            hasher: DefaultHasher::new(),
+            lines: keeps_lines.then(Vec::new),
+        };
         Self {
             begin: Instant::now(),
-            lines: Arc::default(),
+            state: Arc::new(Mutex::new(state)),
         }
     }
 
     /// Records an event at the current time.
-    pub(crate) fn record(&self, what: impl std::fmt::Display) {
-        let at = self.begin.elapsed().as_micros();
-        self.lines().push(format!("{at:>10} {what}"));
+    pub(crate) fn record(&self, what: impl fmt::Display) {
+        self.add(&what.to_string());
     }
 
-    /// Returns the events in order, each prefixed with its time in microseconds.
-    pub(crate) fn events(&self) -> Vec<String> {
-        self.lines().clone()
+    /// Records an event at the current time, and formats it only if the lines are kept.
+    pub(crate) fn add(&self, what: &(impl Hash + fmt::Display)) {
+        let (at, mut state) = (self.begin.elapsed().as_micros(), lock(&self.state));
+        (at, what).hash(&mut state.hasher);
+        if let Some(lines) = &mut state.lines {
+            lines.push(format!("{at:>10} {what}"));
+        }
     }
 
-    /// Hashes all events. The order of events within one microsecond is ignored, because tokio
-    /// polls tasks that are ready at the same time in an unspecified order.
-    pub(crate) fn hash(&self) -> u64 {
-        let mut lines = self.events();
-        lines.sort_unstable();
-        let mut hasher = DefaultHasher::new();
-        lines.hash(&mut hasher);
-        hasher.finish()
-    }
-
-    fn lines(&self) -> MutexGuard<'_, Vec<String>> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Default for Trace {
-    fn default() -> Self {
-        Self::new()
+    /// Returns the hash of all events in order, and the lines, each prefixed with its time in
+    /// microseconds.
+    pub(crate) fn finish(&self) -> (u64, Vec<String>) {
+        let mut state = lock(&self.state);
+        let lines = state.lines.take().unwrap_or_default();
+        (state.hasher.finish(), lines)
     }
 }

@@ -1,81 +1,138 @@
 //! Simulation runs with explicit fault schedules.
+//!
+//! A seed generates the same faults only on one commit. When a seed finds a bug, write the faults
+//! that matter down here.
 
 use std::time::Duration;
 
-use quicraft_nemesis::cluster::{Damage, Plan};
+use quicraft_nemesis::cluster::{Damage, Preset};
 use quicraft_nemesis::disk::FileDamage;
-use quicraft_nemesis::simulation::{Fault, Kind, Schedule, Simulation, SimulationSpec, Step};
+use quicraft_nemesis::runner::{Case, Launcher};
+use quicraft_nemesis::simulation::{
+    Disaster, Fault, Kind, Remedy, Report, Schedule, SimulationSpec, Step,
+};
 
-/// Two of three nodes are down for most of the run, so clients spend it waiting. They must continue
-/// afterwards until they reach the minimum number of requests for a run of this size.
-#[tokio::test(start_paused = true)]
-async fn run_without_leaders_still_reaches_the_request_minimum() {
-    let second = Duration::from_secs;
-    let away = [1, 2].into_iter().flat_map(|node| {
-        [
-            (second(1), Step::Stop(node)),
-            (second(49), Step::Start(node)),
-        ]
-    });
-    let outage = Fault {
-        number: 1,
-        steps: away.collect(),
-    };
-    let simulation = Simulation {
-        plan: Plan::new(1, 3, 2),
-        schedule: Schedule {
-            faults: vec![outage],
-        },
-        spec: SimulationSpec {
-            seconds: 50,
-            ..SimulationSpec::of(Kind::Moves)
-        },
-    };
-    let report = simulation.play().await;
-    assert!(report.violations.is_empty(), "{:?}", report.violations);
-    let least = 2 * 50 * 1_000 / (8 * 60);
-    assert!(report.requests >= least, "{} requests", report.requests);
+fn launcher() -> Launcher {
+    Launcher::new(env!("CARGO_BIN_EXE_quicraft-nemesis"))
 }
 
-/// Plays `steps`, each at its second, and returns the repairs that the operator made.
-async fn repairs(steps: &[(u64, Step)]) -> Vec<(&'static str, usize)> {
-    let steps = steps
-        .iter()
-        .map(|&(at, step)| (Duration::from_secs(at), step));
+/// Describes a run of three nodes with one group. Each step happens at its second, and the faults end
+/// one second after the last step.
+fn case(kind: Kind, preset: Preset, steps: &[(u64, Step)]) -> Case {
+    let last = steps.iter().map(|&(at, _)| at).max().unwrap_or(0);
+    let steps = steps.iter();
+    let steps = steps.map(|&(at, step)| (Duration::from_secs(at), step));
     let steps = steps.collect();
-    let simulation = Simulation {
-        plan: Plan {
-            grows: false,
-            ..Plan::new(1, 3, 1)
+    Case {
+        seed: 1,
+        spec: SimulationSpec {
+            kind,
+            nodes: 3,
+            groups: 1,
+            seconds: last + 1,
         },
+        preset,
         schedule: Schedule {
             faults: vec![Fault { number: 1, steps }],
         },
-        spec: SimulationSpec {
-            seconds: 4,
-            ..SimulationSpec::of(Kind::Losses)
-        },
-    };
-    let report = simulation.play().await;
-    assert!(report.violations.is_empty(), "{:?}", report.violations);
-    report.repairs.into_iter().collect()
+        is_traced: false,
+    }
+}
+
+/// Plays a run, and asserts that it has no violations.
+fn play(kind: Kind, preset: Preset, steps: &[(u64, Step)]) -> Report {
+    let report = launcher().play(&case(kind, preset, steps)).unwrap();
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
+    report
+}
+
+#[track_caller]
+fn assert_repairs(report: &Report, expected: &[(&str, usize)]) {
+    let repairs = report.repairs.iter();
+    let repairs: Vec<_> = repairs.map(|(what, &count)| (&**what, count)).collect();
+    assert_eq!(repairs, expected);
+}
+
+#[test]
+fn run_that_exceeds_its_timeout_is_killed_and_fails() {
+    let mut launcher = launcher();
+    launcher.timeout = Duration::from_millis(100);
+    let endless = case(Kind::Moves, Preset::Slow, &[(1_000_000, Step::Stop(1))]);
+    let report = launcher.play(&endless).unwrap();
+    assert_eq!(report.violations, ["the run did not end within 100ms"]);
+}
+
+/// Two of three nodes are down for most of the run, so clients spend it waiting. They must continue
+/// afterwards until they reach the minimum number of requests for a run of this size.
+#[test]
+fn run_without_leaders_still_reaches_the_request_minimum() {
+    let away = [1, 2].map(|node| [(1, Step::Stop(node)), (49, Step::Start(node))]);
+    let report = play(Kind::Moves, Preset::Slow, away.as_flattened());
+    let least = 50 * 1_000 / (8 * 60);
+    assert!(report.requests >= least, "{} requests", report.requests);
 }
 
 /// The second node keeps its data, because the first one has not been repaired yet.
-#[tokio::test(start_paused = true)]
-async fn node_without_its_newest_segment_is_replaced() {
+#[test]
+fn node_without_its_newest_segment_is_replaced() {
     let damage = |node| Step::Damage(node, Damage::Files(FileDamage::NewestDeleted));
     let steps = [(3, damage(1)), (3, Step::Start(1)), (3, damage(2))];
-    assert_eq!(repairs(&steps).await, [("replaced", 1), ("skipped", 1)]);
+    let report = play(Kind::Losses, Preset::Slow, &steps);
+    assert_repairs(&report, &[("replaced", 1), ("skipped", 1)]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn restored_node_is_readmitted() {
+#[test]
+fn restored_node_is_readmitted() {
     let steps = [
         (1, Step::BackUp(2)),
         (1, Step::Start(2)),
         (3, Step::Damage(2, Damage::Restored)),
         (3, Step::Start(2)),
     ];
-    assert_eq!(repairs(&steps).await, [("restored", 1)]);
+    let report = play(Kind::Losses, Preset::Slow, &steps);
+    assert_repairs(&report, &[("restored", 1)]);
+}
+
+/// The list of a node's groups is in the directory that it loses.
+#[test]
+fn node_without_its_group_list_deletes_a_group_that_was_deleted_meanwhile() {
+    let steps = [
+        (1, Step::CreateGroup(1)),
+        (3, Step::Damage(2, Damage::IncarnationLost)),
+        (4, Step::DeleteGroup(1)),
+        (8, Step::Start(2)),
+    ];
+    let report = play(Kind::Losses, Preset::Adaptive, &steps);
+    assert_repairs(&report, &[("restored", 1)]);
+}
+
+/// Each of the two nodes first reaches itself at the other's name.
+#[test]
+fn nodes_that_swap_addresses_connect_once_their_names_follow() {
+    let steps = [
+        (1, Step::FreezeDns),
+        (1, Step::Swap(1, 2)),
+        (2, Step::Start(1)),
+        (2, Step::Start(2)),
+        (5, Step::RestoreDns),
+    ];
+    play(Kind::Upgrades, Preset::Adaptive, &steps);
+}
+
+#[test]
+fn interrupted_restore_and_recovery_keep_the_promised_writes() {
+    for (remedy, outcome) in [
+        (Remedy::Restore, "cluster restored"),
+        (Remedy::Recover(Some(3)), "cluster recovered"),
+    ] {
+        let disaster = Disaster {
+            node: 1,
+            remedy,
+            crash_after: Some(5),
+        };
+        let steps = [(2, Step::BackUpOnline(1)), (4, Step::Disaster(disaster))];
+        let report = play(Kind::Disasters, Preset::Adaptive, &steps);
+        let expected = [("backups", 1), (outcome, 1), ("rebuilds interrupted", 1)];
+        assert_repairs(&report, &expected);
+    }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use quicraft_manager::{GroupName, RaftManager};
-use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 use tokio::sync::watch;
@@ -48,20 +47,18 @@ impl<A: Application> ServingNodes<A> {
         lock(&self.0).values().choose(rng).cloned()
     }
 
+    /// Returns the nodes that host `group`, ordered by ID.
+    pub fn hosting(&self, group: &GroupName) -> Vec<(A::Replica, ClientAccess<A>)> {
+        let replica = |it: &ClientAccess<A>| Some((it.app.replica(group)?, it.clone()));
+        lock(&self.0).values().filter_map(replica).collect()
+    }
+
     /// Picks a random node that hosts `group`.
     pub fn choose(
         &self,
         group: &GroupName,
         rng: &mut SmallRng,
     ) -> Option<(A::Replica, ClientAccess<A>)> {
-        let serving = lock(&self.0);
-        let hosting = serving.values();
-        let hosting = hosting.filter_map(|access| Some((access.app.replica(group)?, access)));
-        let mut hosting: Vec<_> = hosting.collect();
-        if hosting.is_empty() {
-            return None;
-        }
-        let (replica, access) = hosting.swap_remove(rng.random_range(0..hosting.len()));
-        Some((replica, access.clone()))
+        self.hosting(group).into_iter().choose(rng)
     }
 }

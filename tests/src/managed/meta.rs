@@ -12,7 +12,7 @@ use quicraft_storage::{Checkpoint, State};
 use quicraft_transport::openraft_010::{Codec as _, RaftCodec};
 use serde::{Deserialize, Serialize};
 
-use crate::raft::{InMemory, Machine, SeededRuntime};
+use crate::raft::{InMemory, Machine};
 
 openraft::declare_raft_types!(
     /// Raft types for a meta group that stores application notes alongside the cluster state.
@@ -21,7 +21,6 @@ openraft::declare_raft_types!(
         R = MetaResponse,
         NodeId = u64,
         Node = openraft::BasicNode,
-        AsyncRuntime = SeededRuntime,
 );
 
 /// A command of the meta group.

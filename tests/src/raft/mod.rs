@@ -4,7 +4,6 @@
 //! network. A node uses whichever `RaftNetworkFactory` the test passes to [`RaftNode::build`].
 //!
 //! - [`TypeConfig`]: the Raft types of the test groups, which replicate opaque bytes.
-//! - [`SeededRuntime`]: tokio with optionally seeded random numbers.
 //! - [`MemLog`]: the log and the vote, with delayed flushes and simulated power loss.
 //! - [`Machine`]: a state machine with snapshots in memory ([`InMemory`]) or in files
 //!   ([`InFiles`]). By default, its state is the [`History`] of all commands.
@@ -16,7 +15,6 @@ mod history;
 mod log;
 mod machine;
 mod node;
-mod runtime;
 mod snapshots;
 mod types;
 
@@ -25,6 +23,5 @@ pub use self::history::{Applied, History};
 pub use self::log::MemLog;
 pub use self::machine::Machine;
 pub use self::node::{RaftNode, config};
-pub use self::runtime::SeededRuntime;
 pub use self::snapshots::{InFiles, InMemory, SnapshotStore};
 pub use self::types::{Command, Recorded, TypeConfig};

@@ -5,8 +5,6 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::runtime::SeededRuntime;
-
 openraft::declare_raft_types!(
     /// Raft types for groups that replicate opaque bytes between nodes with `u64` IDs.
     pub TypeConfig:
@@ -14,7 +12,6 @@ openraft::declare_raft_types!(
         R = Recorded,
         NodeId = u64,
         Node = openraft::BasicNode,
-        AsyncRuntime = SeededRuntime,
 );
 
 /// Opaque bytes to replicate. Cloning shares the bytes instead of copying them.

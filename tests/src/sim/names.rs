@@ -3,20 +3,31 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, ready};
+use futures_util::future::BoxFuture;
 use quicraft_transport::{PeerAddress, Resolver};
+use tokio::time::sleep;
 
 use crate::lock;
 
 /// The resolver that all nodes of a cluster use. Clones share the same records.
 #[derive(Debug, Clone, Default)]
 pub struct Names {
-    known: Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>,
-    fails: Arc<AtomicBool>,
+    known: Arc<Mutex<Records>>,
+    faults: Arc<Mutex<Faults>>,
+}
+
+type Records = BTreeMap<String, Vec<SocketAddr>>;
+
+#[derive(Debug, Default)]
+struct Faults {
+    fails: bool,
+    latency: Duration,
+    /// The records that lookups return instead of the current ones.
+    frozen: Option<Records>,
 }
 
 impl Names {
@@ -27,25 +38,52 @@ impl Names {
 
     /// Sets whether all lookups of host names fail.
     pub fn set_fail(&self, fail: bool) {
-        self.fails.store(fail, Ordering::Relaxed);
+        lock(&self.faults).fails = fail;
     }
 
-    fn find(&self, address: &PeerAddress) -> io::Result<Vec<SocketAddr>> {
+    /// Sets how long the lookup of a host name takes.
+    pub fn set_latency(&self, latency: Duration) {
+        lock(&self.faults).latency = latency;
+    }
+
+    /// Hides later changes to the records, as a cache does.
+    pub fn freeze(&self) {
+        lock(&self.faults).frozen = Some(lock(&self.known).clone());
+    }
+
+    /// Makes lookups return the current records immediately.
+    pub fn heal(&self) {
+        *lock(&self.faults) = Faults::default();
+    }
+
+    /// Returns the result of a lookup, and how long the lookup takes.
+    fn find(&self, address: &PeerAddress) -> (io::Result<Vec<SocketAddr>>, Duration) {
         if let Ok(ip) = address.host().parse::<IpAddr>() {
-            return Ok(vec![SocketAddr::new(ip, address.port())]);
+            return (
+                Ok(vec![SocketAddr::new(ip, address.port())]),
+                Duration::ZERO,
+            );
         }
-        if self.fails.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the name server is not responding"));
-        }
-        match lock(&self.known).get(address.host()) {
+        let (faults, known) = (lock(&self.faults), lock(&self.known));
+        let found = match faults.frozen.as_ref().unwrap_or(&known).get(address.host()) {
+            _ if faults.fails => Err(io::Error::other("the name server is not responding")),
             Some(found) => Ok(found.clone()),
             None => Err(io::Error::new(io::ErrorKind::NotFound, "unknown host name")),
-        }
+        };
+        (found, faults.latency)
     }
 }
 
 impl Resolver for Names {
     fn resolve(&self, address: PeerAddress) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-        ready(self.find(&address)).boxed()
+        let (found, latency) = self.find(&address);
+        async move {
+            // Even a sleep of zero would wait for the end of the current millisecond.
+            if !latency.is_zero() {
+                sleep(latency).await;
+            }
+            found
+        }
+        .boxed()
     }
 }

@@ -11,7 +11,7 @@ use crate::conditions::Conditions;
 use crate::counters::Counters;
 use crate::delivery::Shared;
 use crate::socket::{SocketOptions, SwitchSocket};
-use crate::state::State;
+use crate::state::{Observer, State};
 
 /// The port used by [`address`]. Using the same one for all nodes makes logs easier to read.
 const PORT: u16 = 7_000;
@@ -192,6 +192,12 @@ impl Switch {
     /// Returns the sum of the counters of all paths.
     pub fn total(&self) -> Counters {
         self.state().paths.total()
+    }
+
+    /// Calls `observer` with the source, the destination and the length of every datagram that
+    /// enters a path, whether or not the path drops it. `observer` must not use the switch.
+    pub fn observe(&self, observer: impl FnMut(SocketAddr, SocketAddr, usize) + Send + 'static) {
+        self.state().observer = Some(Observer(Box::new(observer)));
     }
 
     /// Returns the number of datagrams in flight.

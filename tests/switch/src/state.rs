@@ -5,6 +5,7 @@
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeSet, BinaryHeap};
+use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::task::Waker;
 
@@ -64,6 +65,15 @@ impl Ord for InFlight {
     }
 }
 
+/// A function that is called with the source, the destination and the length of each datagram.
+pub(crate) struct Observer(pub(crate) Box<dyn FnMut(SocketAddr, SocketAddr, usize) + Send>);
+
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Observer").finish_non_exhaustive()
+    }
+}
+
 /// All state that the lock protects.
 #[derive(Debug)]
 pub(crate) struct State {
@@ -72,6 +82,7 @@ pub(crate) struct State {
     pub(crate) guards: Guards,
     /// Hosts whose outgoing datagrams are dropped.
     pub(crate) silenced: BTreeSet<IpAddr>,
+    pub(crate) observer: Option<Observer>,
     in_flight: BinaryHeap<Reverse<InFlight>>,
     in_flight_bytes: usize,
     in_flight_limit_bytes: usize,
@@ -85,6 +96,7 @@ impl State {
             inboxes: Inboxes::default(),
             guards: Guards::default(),
             silenced: BTreeSet::new(),
+            observer: None,
             in_flight: BinaryHeap::new(),
             in_flight_bytes: 0,
             in_flight_limit_bytes: IN_FLIGHT_LIMIT_BYTES,
@@ -174,6 +186,9 @@ impl State {
     fn send_one(&mut self, mut datagram: Datagram, now: Instant) {
         let bytes = datagram.payload.len();
         let (from, to) = (datagram.from.ip(), datagram.to.ip());
+        if let Some(Observer(observe)) = &mut self.observer {
+            observe(datagram.from, datagram.to, bytes);
+        }
         self.guards.leaves(datagram.from, datagram.to, now);
         let cut = self.silenced.contains(&from);
         match self.paths.send(from, to, bytes, now, cut) {

@@ -338,6 +338,36 @@ fn forwarding_does_not_depend_on_groups() {
     assert_accepts(rule, "manager/src/cluster/mod.rs", import);
 }
 
+/// Checks that the libraries start blocking work only through the transport's `task` module.
+fn blocking_in_one_place(source: &Source) -> Vec<String> {
+    let libraries = [
+        "transport/src/",
+        "storage/src/",
+        "manager/src/",
+        "quicraft/src/",
+    ];
+    let is_library = libraries.iter().any(|it| source.path.starts_with(it));
+    if source.is_test || !is_library || source.path == "transport/src/task.rs" {
+        return Vec::new();
+    }
+    let is_direct = |line: &str| {
+        line.contains(".spawn_blocking")
+            || line.contains("tokio::") && line.contains("spawn_blocking")
+    };
+    let found = source.code().filter(|(_, line)| is_direct(line));
+    let advice =
+        "use quicraft_transport::task::spawn_blocking, so that simulations are deterministic";
+    found.map(|(line, _)| at(source, line, advice)).collect()
+}
+
+#[test]
+fn blocking_work_starts_in_one_place() {
+    let (rule, path) = (blocking_in_one_place, "storage/src/runner.rs");
+    assert_tree_passes(rule);
+    assert_rejects(rule, path, "tokio::task::spawn_blocking(work)");
+    assert_accepts(rule, path, "quicraft_transport::task::spawn_blocking(work)");
+}
+
 /// Reports unbounded channels.
 fn bounded(source: &Source) -> Vec<String> {
     let words = [

@@ -50,7 +50,8 @@ impl LocalNode {
 
     fn keep_versions(&self) {
         let versions = Arc::clone(&self.met_versions);
-        drop(self.runtime.spawn_blocking(move || versions.write()));
+        let write = move || versions.write();
+        drop(crate::task::spawn_blocking_on(&self.runtime, write));
     }
 
     /// Recomputes the lowest protocol version, after a peer has connected or the roster has

@@ -142,8 +142,11 @@ impl LocalNode {
     /// until the task is done.
     fn store_lineage(self: &Arc<Self>) {
         let local = Arc::clone(self);
-        let write = move || local.write_lineage();
-        drop(self.tasks.spawn_blocking_on(write, &self.runtime));
+        let tracked = self.tasks.token();
+        drop(crate::task::spawn_blocking_on(&self.runtime, move || {
+            local.write_lineage();
+            drop((local, tracked));
+        }));
     }
 
     fn write_lineage(&self) {

@@ -9,13 +9,14 @@ use quicraft_checker::history::{Action, Key, Outcome};
 use quicraft_manager::{GroupName, RequestOptions};
 use quicraft_transport::openraft_010::limits::APPEND_CROWD_ENTRIES;
 use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::proposals::Proposal;
 use super::{CLIENTS, REGISTERS_MAX, Shared, Workload, lock};
-use crate::cluster::{ClientAccess, Proposer, REQUEST_TIMEOUT};
+use crate::cluster::{ClientAccess, Hosted, Proposer, REQUEST_TIMEOUT};
 use crate::kv::{Change, Encoding, KvCommand, Order, Request, Version, hashed};
 
 /// Triples of `(every, count, encoding)`: one change in `every` follows `count` writes to a register
@@ -108,19 +109,37 @@ impl Client {
         } else {
             ReadPolicy::ReadIndex
         };
+        if let Outcome::Read(value) = self.read_at(&hosted, &access, register, policy).await {
+            self.known[register as usize] = value;
+        }
+        Some(())
+    }
+
+    /// Reads a register at one node.
+    pub(super) async fn read_at(
+        &self,
+        hosted: &Hosted,
+        access: &ClientAccess,
+        register: u64,
+        policy: ReadPolicy,
+    ) -> Outcome {
         let read = async {
             let read = hosted.read(policy, deadline(), |content| content.value(register));
-            let value = while_up(&access, read).await.flatten();
+            let value = while_up(access, read).await.flatten();
             value.map_or(Outcome::NotDone, Outcome::Read)
         };
         let key = Key {
             group: hosted.id(),
             number: register,
         };
-        if let Outcome::Read(value) = self.record(access.node, key, Action::Read, read).await {
-            self.known[register as usize] = value;
-        }
-        Some(())
+        self.record(access.node, key, Action::Read, read).await
+    }
+
+    /// Returns the replicas that consider themselves the group's leader.
+    pub(super) fn leaders(&self) -> Vec<(Hosted, ClientAccess)> {
+        let mut hosting = self.shared.serving.hosting(&self.group);
+        hosting.retain(|(hosted, access)| hosted.leads(access.node));
+        hosting
     }
 
     /// Chooses the node and the route for the next change.
@@ -133,7 +152,10 @@ impl Client {
         let proposer = if self.rng.random_ratio(1, 4) {
             Proposer::remote(&self.group, serving.any(&mut self.rng)?)?
         } else {
-            let (hosted, access) = serving.choose(&self.group, &mut self.rng)?;
+            // Real clients often remember the leader.
+            let leader = self.leaders().choose(&mut self.rng).cloned();
+            let leader = leader.filter(|_| self.rng.random());
+            let (hosted, access) = leader.or_else(|| serving.choose(&self.group, &mut self.rng))?;
             Proposer::local(&hosted, access)
         };
         if !self.workload.has_sessions || !self.id.is_multiple_of(CLIENTS) {
@@ -148,6 +170,17 @@ impl Client {
     /// Writes or swaps a register. Returns `None` if no node can propose to the group.
     async fn change(&mut self, register: u64, is_swap: bool) -> Option<()> {
         let proposer = self.proposer().await?;
+        self.change_through(proposer, register, is_swap).await;
+        Some(())
+    }
+
+    /// Writes or swaps a register through one node.
+    pub(super) async fn change_through(
+        &mut self,
+        proposer: Proposer,
+        register: u64,
+        is_swap: bool,
+    ) {
         let (new, expected) = (self.operation(), self.known[register as usize]);
         let (action, change) = if is_swap {
             let (from, to) = (expected, new);
@@ -176,7 +209,6 @@ impl Client {
         if proposer.has_session() && has_response && self.rng.random_ratio(15, 16) {
             self.session = Some(proposer);
         }
-        Some(())
     }
 
     /// Proposes a change, occasionally after a burst of other writes so that they form a batch.
@@ -244,6 +276,7 @@ impl Client {
             operation,
             may_repeat,
             outcome,
+            ended: Instant::now(),
         });
         // The meaning is the same in both application releases, so either command type will do.
         let meaning = hashed(&KvCommand::<Order>::new(request, encoding).meaning());

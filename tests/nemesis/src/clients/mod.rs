@@ -2,6 +2,7 @@
 //! node, and record the outcomes in a history.
 
 mod client;
+mod failover;
 mod proposals;
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -9,20 +10,23 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quicraft_checker::history::History;
+use quicraft_checker::history::{Action, History, Key, Outcome};
 use quicraft_tests::cluster::ServingNodes;
 use quicraft_tests::lock;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::client::Client;
-pub(crate) use self::proposals::Proposals;
-use crate::cluster::{App, Cluster, scratch_group};
+use self::failover::follow_failovers;
+pub(crate) use self::proposals::{Proposal, Proposals};
+use crate::cluster::{App, Cluster, Contents, scratch_group};
 use crate::kv::Encoding;
 use crate::trace::Trace;
 
 /// The number of clients per group. With three, a read and two writes can overlap.
 const CLIENTS: u64 = 3;
+/// The ID of the first client that follows failovers. Each group has one in addition.
+const FAILOVER_IDS: u64 = 1_000;
 /// The maximum number of registers that clients use in one group.
 const REGISTERS_MAX: u64 = 4;
 
@@ -77,6 +81,7 @@ struct Shared {
 #[derive(Debug)]
 pub(crate) struct Clients {
     shared: Shared,
+    workload: Workload,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -84,7 +89,6 @@ pub(crate) struct Clients {
 impl Clients {
     /// Starts the clients of all groups.
     pub(crate) fn start(cluster: &Cluster, workload: Workload, trace: &Trace) -> Self {
-        let (groups, seed) = (&cluster.plan().groups, cluster.plan().seed);
         let shared = Shared {
             serving: cluster.serving.clone(),
             read_only: Arc::clone(&cluster.read_only),
@@ -93,18 +97,39 @@ impl Clients {
             operations: Arc::default(),
             trace: trace.clone(),
         };
-        let (stop, _) = watch::channel(false);
-        let mut tasks = Vec::new();
-        for (number, group) in (0..).zip(groups.iter().chain([&scratch_group()])) {
-            for id in number * CLIENTS..(number + 1) * CLIENTS {
-                let client = Client::new(id, group.clone(), seed, workload, shared.clone());
-                tasks.push(tokio::spawn(client.run(stop.subscribe())));
+        let mut clients = Self {
+            shared,
+            workload,
+            stop: watch::Sender::new(false),
+            tasks: Vec::new(),
+        };
+        clients.resume(cluster, &Contents::new());
+        clients
+    }
+
+    /// Starts the clients with a new history, in which the registers begin with `contents`.
+    pub(crate) fn resume(&mut self, cluster: &Cluster, contents: &Contents) {
+        let mut history = History::new();
+        for (&group, content) in contents {
+            for number in 0..REGISTERS_MAX {
+                if let Some(value) = content.value(number) {
+                    let ticket = history.begin(0, 0, Key { group, number }, Action::Write(value));
+                    history.end(ticket, Outcome::Written);
+                }
             }
         }
-        Self {
-            shared,
-            stop,
-            tasks,
+        *lock(&self.shared.history) = history;
+        self.stop.send_replace(false);
+        let (groups, seed) = (&cluster.plan().groups, cluster.plan().seed);
+        for (number, group) in (0..).zip(groups.iter().chain([&scratch_group()])) {
+            let shared = &self.shared;
+            let client = |id| Client::new(id, group.clone(), seed, self.workload, shared.clone());
+            for id in number * CLIENTS..(number + 1) * CLIENTS {
+                let running = client(id).run(self.stop.subscribe());
+                self.tasks.push(tokio::spawn(running));
+            }
+            let following = follow_failovers(client(FAILOVER_IDS + number), self.stop.subscribe());
+            self.tasks.push(tokio::spawn(following));
         }
     }
 
@@ -119,9 +144,9 @@ impl Clients {
     /// # Panics
     ///
     /// If a client panicked.
-    pub(crate) async fn finish(self) -> (History, Proposals) {
+    pub(crate) async fn finish(&mut self) -> (History, Proposals) {
         self.stop.send_replace(true);
-        for ended in join_all(self.tasks).await {
+        for ended in join_all(self.tasks.drain(..)).await {
             if let Err(error) = ended {
                 panic!("a client panicked: {error}");
             }

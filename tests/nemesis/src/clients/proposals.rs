@@ -1,8 +1,7 @@
 //! Compares the outcome that each proposal reported with how often its command was executed.
 
-use std::ops::RangeInclusive;
-
 use quicraft_checker::history::Outcome;
+use tokio::time::Instant;
 
 use crate::kv::Content;
 
@@ -12,22 +11,27 @@ const REPEATS_MAX: u32 = 12;
 
 /// A finished proposal.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Proposal {
-    pub(super) group: u64,
-    pub(super) operation: u64,
+pub(crate) struct Proposal {
+    pub(crate) group: u64,
+    pub(crate) operation: u64,
     /// Whether the client allowed the command to be executed more than once.
     pub(super) may_repeat: bool,
     pub(super) outcome: Outcome,
+    pub(crate) ended: Instant,
 }
 
 impl Proposal {
-    /// Returns how often the command may have been executed.
-    const fn executions(&self) -> RangeInclusive<u32> {
-        let most = if self.may_repeat { REPEATS_MAX } else { 1 };
+    /// Returns whether the client was told that the command was executed.
+    pub(crate) const fn is_acknowledged(&self) -> bool {
+        !matches!(self.outcome, Outcome::NotDone | Outcome::Unknown)
+    }
+
+    /// Returns how often the command may have been executed at most.
+    const fn executions_max(&self) -> u32 {
         match self.outcome {
-            Outcome::NotDone => 0..=0,
-            Outcome::Unknown => 0..=most,
-            _ => 1..=most,
+            Outcome::NotDone => 0,
+            _ if self.may_repeat => REPEATS_MAX,
+            _ => 1,
         }
     }
 }
@@ -42,15 +46,21 @@ pub(crate) struct Proposals {
 
 impl Proposals {
     /// Describes each proposal to `group` whose outcome contradicts the group's final `content`,
-    /// such as an acknowledged write that is missing.
-    pub(crate) fn contradictions(&self, group: u64, content: &Content) -> Vec<String> {
+    /// or that `is_required` selects although it is missing from `content`.
+    pub(crate) fn contradictions(
+        &self,
+        group: u64,
+        content: &Content,
+        is_required: impl Fn(&Proposal) -> bool,
+    ) -> Vec<String> {
         let proposals = self.all.iter().filter(|it| it.group == group);
         let wrong = proposals.filter_map(|proposal| {
             let Proposal {
                 operation, outcome, ..
             } = proposal;
             let times = content.executions(*operation);
-            (!proposal.executions().contains(&times)).then(|| {
+            let allowed = u32::from(is_required(proposal))..=proposal.executions_max();
+            (!allowed.contains(&times)).then(|| {
                 format!(
                     "group {group}: operation {operation} ended with {outcome:?}, and was \
                      executed {times} times"

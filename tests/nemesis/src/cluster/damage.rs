@@ -4,12 +4,13 @@ use futures_util::FutureExt as _;
 use quicraft::ErrorKind;
 use quicraft_manager::ClusterError;
 use quicraft_tests::directory::new_directory;
+use serde::{Deserialize, Serialize};
 
 use super::lifecycle::Cluster;
 use crate::disk::{FileDamage, Tail};
 
 /// A loss of stored data that a crash cannot cause.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Damage {
     /// The process is killed, and its log files are damaged.
     Files(FileDamage),
@@ -66,6 +67,11 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    /// Crashes a node and erases its data.
+    pub fn erase(&mut self, id: u64) {
+        self.damage(id, Damage::Wiped);
     }
 
     /// Returns the error with which a node refused to start or stopped working. The removal of a

@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::app::App;
 use super::plan::Plan;
+use super::recovery::OnlineBackup;
 use super::state::{Directory, Next, NodeState, supersede};
 use crate::disk::Tail;
 use crate::kv::Version;
@@ -50,6 +51,7 @@ pub struct Cluster {
     duplicates: BTreeMap<u64, (Transport, TempDir, bool)>,
     /// Descriptions of failures in background tasks.
     pub(super) problems: Arc<Mutex<Vec<String>>>,
+    pub(super) online_backups: Arc<Mutex<Vec<OnlineBackup>>>,
     /// The number of crashes that interrupted a snapshot file.
     pub interrupted_snapshots: usize,
 }
@@ -84,6 +86,7 @@ impl Cluster {
             boots: BTreeMap::new(),
             duplicates: BTreeMap::new(),
             problems: Arc::default(),
+            online_backups: Arc::default(),
             interrupted_snapshots: 0,
         }
     }
@@ -201,9 +204,19 @@ impl Cluster {
         self.crash(id, Tail::Kept);
     }
 
-    /// Pauses a node like SIGSTOP. Returns `false` if it is not running.
-    pub fn try_pause(&self, id: u64) -> bool {
-        self.running(id).is_some() && self.switch.pause(self.seen(id))
+    /// Pauses a node like SIGSTOP, if it is running.
+    pub fn pause_if_running(&self, id: u64) {
+        if self.running(id).is_some() {
+            self.switch.pause(self.seen(id));
+        }
+    }
+
+    /// Crashes two nodes, and gives them each other's addresses for their next starts.
+    pub fn swap_addresses(&mut self, a: u64, b: u64) {
+        for (node, address) in [(a, self.address(b)), (b, self.address(a))] {
+            self.crash(node, Tail::Kept);
+            self.base.host(node).bound = address;
+        }
     }
 
     /// Starts a second process with a node's identity at another address. Does nothing if it needs

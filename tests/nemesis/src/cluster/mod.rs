@@ -9,6 +9,7 @@
 //! - [`App`]: the application on a running [`Node`]. [`Hosted`] is one of its register groups.
 //! - [`Proposer`]: sends a client's commands.
 //! - [`Damage`]: a loss of stored data that a crash cannot cause.
+//! - [`OnlineBackup`], [`Source`]: the data from which a new cluster is built.
 
 mod api;
 mod app;
@@ -17,6 +18,7 @@ mod hosted;
 mod lifecycle;
 mod plan;
 mod proposer;
+mod recovery;
 mod start;
 mod state;
 
@@ -27,5 +29,6 @@ pub use self::hosted::{Hosted, HostedIn};
 pub use self::lifecycle::Cluster;
 pub use self::plan::{Plan, Preset, begins_alone, scratch_group, zone_of};
 pub use self::proposer::Proposer;
+pub use self::recovery::{Contents, OnlineBackup, Source};
 pub use self::state::{Directory, Next, Protocol};
 pub use crate::disk::Tail;

@@ -12,6 +12,7 @@ use quicraft_tests::managed::orders;
 use quicraft_tests::switch::{Conditions, SocketOptions};
 use quicraft_transport::openraft_010::{NodeIds, RaftTiming};
 use quicraft_transport::{GroupId, TransportConfig};
+use serde::{Deserialize, Serialize};
 
 use super::state::Protocol;
 
@@ -33,7 +34,7 @@ pub fn zone_of(node: u64) -> Zone {
 }
 
 /// The timeouts of a node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Preset {
     /// A heartbeat of 200 ms and an election timeout of 1,000 to 2,000 ms.
     #[default]

@@ -24,7 +24,7 @@ const FIRST_GROUP: u64 = 2;
 impl Cluster {
     /// Returns the cluster configuration of `node`. Operators keep the member list up to date when
     /// they replace a node or move one.
-    fn cluster_spec(&self, node: u64) -> ClusterSpec {
+    pub(super) fn cluster_spec(&self, node: u64) -> ClusterSpec {
         let is_alone = self.states.get(&node).is_some_and(|state| state.is_alone);
         let first = (1..=self.plan.nodes).filter(|_| !is_alone);
         let mut members: BTreeSet<_> = first.map(|it| self.current(it)).chain([node]).collect();
@@ -103,6 +103,7 @@ impl Cluster {
             hides_committed: self.rng.random_ratio(3, 4),
         };
         let node = self.base.launch(process, &config, app.clone());
+        node.manager.watch_disk(app.storage.watch());
         self.boots.insert(node.transport.boot(), state.disk);
         let (managed, uses_api) = (state.managed, self.plan.uses_api);
         let problems = Arc::clone(&self.problems);

@@ -4,6 +4,7 @@ use std::fs;
 
 use quicraft_tests::cluster::Backup;
 use quicraft_transport::frame::Versions;
+use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::app::App;
@@ -22,7 +23,7 @@ pub enum Directory {
 }
 
 /// The protocol versions that a node supports.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Protocol {
     /// All versions that this build supports.
     #[default]

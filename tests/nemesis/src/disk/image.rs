@@ -8,6 +8,7 @@ use openraft::storage::RaftStateMachine as _;
 use quicraft_tests::managed::MetaMachine;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
+use serde::{Deserialize, Serialize};
 
 use super::Disk;
 use super::group::Snapshots;
@@ -17,7 +18,7 @@ use super::simulated::{Crash, Simulated};
 const LOST_BYTES_MAX: u64 = 16 << 10;
 
 /// Damage to the files of the log store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileDamage {
     /// All files are deleted.
     AllDeleted,

@@ -2,11 +2,12 @@
 //! writes, and the application's snapshots.
 //!
 //! - [`Power`]: the power supply of one incarnation. It can fail at any crash point, and it also
-//!   controls disk latency.
+//!   controls the disk's latency and free space.
 //! - [`Image`]: the stored data of a node that is not running. [`FileDamage`] corrupts it.
 //! - [`Storage`]: the open storage of a running node.
 //! - [`GroupDisk`], [`ObservedLog`]: the snapshot and the log of one group.
 
+mod files;
 mod group;
 mod image;
 mod log;
@@ -20,6 +21,7 @@ mod volume;
 use quicraft_manager::log_store::simulation::{Disk, DiskFile};
 use quicraft_tests::lock;
 
+pub use self::files::with_real_files;
 pub use self::group::{DiskView, GroupDisk};
 pub use self::image::{FileDamage, Image};
 pub use self::log::ObservedLog;

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quicraft_manager::health::DiskSpace;
 use quicraft_tests::lock;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -44,6 +45,9 @@ struct State {
     cut: Option<Box<dyn FnOnce() + Send>>,
     sync: SyncTime,
     stalled_until: Option<Instant>,
+    /// The time by which all syncs and stalls so far have ended.
+    busy_until: Instant,
+    is_low_on_space: bool,
     rng: SmallRng,
 }
 
@@ -66,6 +70,8 @@ impl Power {
                 cut: Some(Box::new(cut)),
                 sync,
                 stalled_until: None,
+                busy_until: Instant::now(),
+                is_low_on_space: false,
                 rng: SmallRng::seed_from_u64(seed),
             })),
         }
@@ -112,7 +118,26 @@ impl Power {
 
     /// Blocks all reads and writes until `until`.
     pub fn stall_until(&self, until: Instant) {
-        lock(&self.state).stalled_until = Some(until);
+        let mut state = lock(&self.state);
+        state.stalled_until = Some(until);
+        state.busy_until = state.busy_until.max(until);
+    }
+
+    /// Returns the time by which all syncs and stalls so far have ended.
+    pub fn busy_until(&self) -> Instant {
+        lock(&self.state).busy_until
+    }
+
+    /// Sets whether the free space is below the reserve. The disk never runs out of space.
+    pub fn set_low_on_space(&self, is_low: bool) {
+        lock(&self.state).is_low_on_space = is_low;
+    }
+
+    /// Returns the space of a disk whose reserve is 100 MiB. Both levels are close to the reserve,
+    /// because the node then measures often.
+    pub(super) fn space(&self) -> DiskSpace {
+        let is_low = lock(&self.state).is_low_on_space;
+        DiskSpace::new(if is_low { 80 << 20 } else { 200 << 20 }, 300 << 20)
     }
 
     /// Passes a crash point between two steps of a write. The power may fail here.
@@ -160,7 +185,9 @@ impl Power {
         let took = {
             let mut state = lock(&self.state);
             let SyncTime { min, max } = state.sync;
-            state.rng.random_range(min..=max)
+            let took = state.rng.random_range(min..=max);
+            state.busy_until = state.busy_until.max(Instant::now() + took);
+            took
         };
         // Even a sleep of zero would wait for the end of the current millisecond.
         if !took.is_zero() {

@@ -8,12 +8,14 @@ use std::task::Poll;
 
 use futures_util::FutureExt as _;
 use openraft::RaftTypeConfig;
+use quicraft_manager::health::DiskWatch;
 use quicraft_manager::log_store::simulation::{self, ManualWriter};
 use quicraft_manager::log_store::{GroupLog, LogStore, LogStoreError, LogStoreOptions};
 use quicraft_manager::storage::{self, StorageError};
 use quicraft_tests::managed::MetaMachine;
 use quicraft_transport::GroupId;
 use rand::rngs::SmallRng;
+use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 
 use super::group::{GroupDisk, Snapshots};
@@ -24,7 +26,7 @@ use super::volume::{Powered, Supply};
 use super::{Disk, lock};
 
 /// The treatment of unsynced writes when a node stops.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tail {
     /// All of them survive, as when only the process dies.
     Kept,
@@ -73,7 +75,8 @@ impl Storage {
         let (store, writer) = simulation::open(&disk, options)?;
         image.snapshots.recover(&store.groups());
         let writer = Arc::new(Mutex::new(Some(writer)));
-        let task = tokio::spawn(write_batches(Arc::clone(&writer), power.clone()));
+        let task = write_batches(Arc::clone(&writer), power.clone(), store.disk().clone());
+        let task = tokio::spawn(task);
         Ok(Self {
             power,
             flushed_meta: Arc::new(Mutex::new(image.meta.copy())),
@@ -101,6 +104,11 @@ impl Storage {
             // If the power fails, the work that follows fails too.
             async move { drop(power.sync().await) }.boxed()
         })
+    }
+
+    /// Returns the watch that reports the disk's free space and its stalls.
+    pub fn watch(&self) -> &DiskWatch {
+        self.store.disk()
     }
 
     /// Returns the disk of a group, which is empty if the node does not host the group.
@@ -184,7 +192,7 @@ impl Storage {
 }
 
 /// Writes each batch once the time for its sync has passed.
-async fn write_batches(writer: Writer, power: Power) {
+async fn write_batches(writer: Writer, power: Power, watch: DiskWatch) {
     let next_batch = || {
         poll_fn(|cx| match lock(&writer).as_mut() {
             Some(writer) => writer.poll_batch(cx),
@@ -192,6 +200,7 @@ async fn write_batches(writer: Writer, power: Power) {
         })
     };
     while let Some(needs_sync) = next_batch().await {
+        let _operation = watch.begin("write the log");
         let powered = if needs_sync {
             power.sync().await
         } else {

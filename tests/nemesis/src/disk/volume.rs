@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quicraft_manager::health::DiskWatch;
+
 use super::power::Power;
 use super::{Disk, DiskFile};
 
@@ -57,6 +59,11 @@ pub(super) struct Powered<T: ?Sized>(pub(super) Arc<T>, pub(super) Supply);
 impl Disk for Powered<dyn Disk> {
     fn path(&self, name: &str) -> PathBuf {
         self.0.path(name)
+    }
+
+    fn watch(&self) -> DiskWatch {
+        let power = self.1.power.clone();
+        DiskWatch::measured_by(self.path(""), move || Ok(power.space()))
     }
 
     fn names(&self) -> io::Result<Vec<String>> {

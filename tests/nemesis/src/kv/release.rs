@@ -4,9 +4,8 @@
 use openraft::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, VoteOf};
 use openraft::vote::RaftLeaderId;
 use openraft::{BasicNode, Entry, EntryPayload, RaftTypeConfig};
-use quicraft_tests::raft::SeededRuntime;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::command::{Full, KvCommand, Order, PricedOrder};
 use super::response::{KvResponse, hashed};
@@ -18,7 +17,6 @@ openraft::declare_raft_types!(
         R = KvResponse,
         NodeId = u64,
         Node = openraft::BasicNode,
-        AsyncRuntime = SeededRuntime,
 );
 
 openraft::declare_raft_types!(
@@ -28,11 +26,10 @@ openraft::declare_raft_types!(
         R = KvResponse,
         NodeId = u64,
         Node = openraft::BasicNode,
-        AsyncRuntime = SeededRuntime,
 );
 
 /// The number of an application release.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Version {
     /// Release 1, which uses [`KvTypes`].
     #[default]

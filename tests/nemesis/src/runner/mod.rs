@@ -1,18 +1,20 @@
 //! Runs many seeds. Prints one line for each, and a replay command for each failure.
 //!
-//! - [`play`]: runs one seed, with the size given by [`Settings`].
+//! - [`Case`]: one run as plain data. [`Settings`] derives it from a seed.
+//! - [`Launcher`]: plays a case in a process of its own.
 //! - [`run`]: runs all seeds in the [`Options`], several at a time.
-//! - [`twice`]: checks that seeds are reproducible.
 //! - [`shrink`]: finds a small subset of a run's faults that still fails.
 
-mod one;
+mod case;
 mod options;
+mod process;
 mod run;
 mod seeds;
 mod shrink;
 
-pub use self::one::{Settings, play};
+pub use self::case::{Case, Settings};
 pub use self::options::Options;
-pub use self::run::{run, twice};
+pub use self::process::{CHILD_ARGUMENT, Launcher, play_as_child};
+pub use self::run::run;
 pub use self::seeds::{Passed, parse};
 pub use self::shrink::shrink;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use super::one::Settings;
+use super::case::Settings;
 use super::seeds::parse;
 use crate::simulation::Kind;
 
@@ -11,20 +12,22 @@ use crate::simulation::Kind;
 const USAGE: &str =
     "usage: quicraft-nemesis --seeds 1-50 [--fresh COUNT] [--kind KIND] [--only KIND]
        [--nodes 5] [--groups 8] [--seconds 60] [--jobs 2] [--state FILE] [--faults 3,7]
-       [--shrink 40] [--first] [--twice] [--trace FILE]
+       [--shrink 40] [--first] [--twice] [--trace FILE] [--timeout 600]
 
   --seeds    the seeds to run, such as 17, 1-50 or 1-50,99
   --fresh    also run this many random seeds
   --kind     the focus of every run: whole, moves, restarts, upgrades, protocols, rollbacks,
-             takeovers, losses, restores, presets, commands or api; by default the seed decides
+             takeovers, losses, restores, presets, commands, api or disasters; by default the
+             seed decides
   --only     skip the seeds that select another kind of run
   --jobs     the number of seeds to run concurrently
   --state    a file that records the seeds that passed; they are skipped next time
   --faults   inject only the faults with these numbers
   --shrink   the number of attempts to find fewer faults that still fail; 0 disables shrinking
   --first    stop at the first seed that fails
-  --twice    run each seed twice and report whether the traces match
-  --trace    write the trace of events to this file
+  --twice    run each seed twice and fail it if the traces differ
+  --trace    write the trace of events and datagrams to this file
+  --timeout  the wall-clock seconds after which a run is killed and fails
 
 The exit code is 1 if a seed fails, and 2 if the seeds cannot be run.";
 
@@ -51,6 +54,8 @@ pub struct Options {
     pub twice: bool,
     /// The file to write the trace to.
     pub trace: Option<PathBuf>,
+    /// The wall-clock time after which a run fails, if not the default.
+    pub timeout: Option<Duration>,
 }
 
 impl Default for Options {
@@ -66,6 +71,7 @@ impl Default for Options {
             first: false,
             twice: false,
             trace: None,
+            timeout: None,
         }
     }
 }
@@ -132,6 +138,7 @@ impl Options {
             }
             "--shrink" => self.attempts = count()?,
             "--trace" => self.trace = Some(value.into()),
+            "--timeout" => self.timeout = Some(Duration::from_secs(number()?)),
             _ => return Err(format!("{option} is not a known option\n{USAGE}")),
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
 use std::fs;
 use std::io;
+use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -11,8 +12,9 @@ use std::time::Instant;
 
 use quicraft_tests::lock;
 
-use super::one::{Settings, play};
+use super::case::{Case, Settings};
 use super::options::Options;
+use super::process::Launcher;
 use super::seeds::Passed;
 use super::shrink::shrink;
 use crate::simulation::Report;
@@ -26,8 +28,12 @@ const SHOWN: usize = 12;
 ///
 /// # Errors
 ///
-/// If the state file or the trace cannot be read or written.
-pub fn run(options: &Options, line: impl Fn(String) + Sync) -> io::Result<Vec<u64>> {
+/// If the state file or the trace cannot be read or written, or a process cannot be started.
+pub fn run(
+    launcher: &Launcher,
+    options: &Options,
+    line: impl Fn(String) + Sync,
+) -> io::Result<Vec<u64>> {
     let passed = options.state.as_deref().map(Passed::read).transpose()?;
     let done = |seed: &u64| passed.as_ref().is_some_and(|passed| passed.has(*seed));
     let left: VecDeque<_> = options
@@ -45,69 +51,73 @@ pub fn run(options: &Options, line: impl Fn(String) + Sync) -> io::Result<Vec<u6
     }
     let (left, passed) = (Mutex::new(left), Mutex::new(passed));
     let failed = Mutex::new(Vec::new());
-    let error = Mutex::new(None);
     let played = AtomicUsize::new(0);
-    thread::scope(|scope| {
-        for _ in 0..options.jobs {
-            scope.spawn(|| {
-                loop {
-                    let Some(seed) = lock(&left).pop_front() else {
-                        return;
-                    };
-                    let begin = Instant::now();
-                    let report = play(seed, options.settings, options.faults.as_ref());
-                    let took = begin.elapsed().as_secs_f64();
-                    let mut text = format!("{}; {took:.1} s", summary(seed, &report));
-                    let played = played.fetch_add(1, Ordering::Relaxed) + 1;
-                    let kept = keep(options, seed, &report, &mut lock(&passed));
-                    if let Err(failure) = kept {
-                        *lock(&error) = Some(failure);
-                    }
-                    if !report.violations.is_empty() {
-                        lock(&failed).push(seed);
-                        text.push_str(&explain(seed, options, &report));
-                        // Report the failure immediately, because shrinking can take minutes.
-                        line(std::mem::take(&mut text));
-                        text.push_str(&reduce(seed, options));
-                        if options.first {
-                            lock(&left).clear();
-                            text.push_str(&format!("first failure after {played} seeds"));
-                        }
-                    }
-                    line(text);
-                }
-            });
+    let work = || -> io::Result<()> {
+        loop {
+            let Some(seed) = lock(&left).pop_front() else {
+                return Ok(());
+            };
+            let begin = Instant::now();
+            let report = play(launcher, options, seed)?;
+            let took = begin.elapsed().as_secs_f64();
+            let text = format!("{}; {took:.1} s", summary(seed, &report));
+            let played = played.fetch_add(1, Ordering::Relaxed) + 1;
+            keep(options, seed, &report, &mut lock(&passed))?;
+            if report.violations.is_empty() {
+                line(text);
+                continue;
+            }
+            lock(&failed).push(seed);
+            // Report the failure immediately, because shrinking can take minutes.
+            line(text + &explain(seed, options, &report));
+            line(reduce(launcher, seed, options));
+            if options.first {
+                lock(&left).clear();
+                line(format!("first failure after {played} seeds"));
+            }
         }
-    });
-    if let Some(error) = error.into_inner().unwrap_or_else(PoisonError::into_inner) {
-        return Err(error);
-    }
+    };
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..options.jobs).map(|_| scope.spawn(work)).collect();
+        let mut workers = workers.into_iter();
+        workers.try_for_each(|worker| worker.join().unwrap_or_else(|panic| resume_unwind(panic)))
+    })?;
     let mut failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
     failed.sort_unstable();
     Ok(failed)
 }
 
-/// Runs each seed twice and reports whether the traces match. Returns the number that do.
-pub fn twice(options: &Options, line: impl Fn(String)) -> usize {
-    let mut same = 0;
-    for &seed in &options.seeds {
-        let [one, two] = [(); 2].map(|()| play(seed, options.settings, options.faults.as_ref()));
-        let [one, two] = [one, two].map(|mut report| {
-            report.events.sort_unstable();
-            report
-        });
-        let first = (one.events.iter().zip(&two.events)).position(|(one, two)| one != two);
-        line(format!("{}; again {:016x}", summary(seed, &one), two.hash));
-        match first {
-            None if one.hash == two.hash => same += 1,
-            None => line("  one run ended earlier".to_owned()),
-            Some(first) => line(format!(
-                "  the first {first} events are the same, then\n    {}\n    {}",
-                one.events[first], two.events[first]
-            )),
-        }
+/// Returns the run for `seed`, with only `faults` if they are given.
+fn case(seed: u64, settings: Settings, faults: Option<&BTreeSet<usize>>) -> Case {
+    let mut case = settings.case(seed);
+    if let Some(faults) = faults {
+        case.schedule = case.schedule.only(faults);
     }
-    same
+    case
+}
+
+/// Plays one seed. If it is played twice, a difference between the runs is a violation.
+fn play(launcher: &Launcher, options: &Options, seed: u64) -> io::Result<Report> {
+    let case = Case {
+        is_traced: options.twice || options.trace.is_some(),
+        ..case(seed, options.settings, options.faults.as_ref())
+    };
+    let mut report = launcher.play(&case)?;
+    if options.twice {
+        let again = launcher.play(&case)?;
+        report.violations.extend(difference(&report, &again));
+    }
+    Ok(report)
+}
+
+/// Describes the first event in which two runs differ, if there is one.
+fn difference(one: &Report, two: &Report) -> Option<String> {
+    let pairs = one.events.iter().zip(&two.events);
+    let same = pairs.take_while(|(one, two)| one == two).count();
+    let [first, second] =
+        [one, two].map(|it| it.events.get(same).map_or("the end", String::as_str));
+    (one.hash != two.hash)
+        .then(|| format!("two runs differ after {same} events:\n    {first}\n    {second}"))
 }
 
 fn summary(seed: u64, report: &Report) -> String {
@@ -169,15 +179,14 @@ fn explain(seed: u64, options: &Options, report: &Report) -> String {
 }
 
 /// Shrinks a failed run if possible, and formats its faults.
-fn reduce(seed: u64, options: &Options) -> String {
+fn reduce(launcher: &Launcher, seed: u64, options: &Options) -> String {
     let all = options.settings.spec(seed).schedule(seed);
     let mut faults = options.faults.clone().unwrap_or_else(|| all.numbers());
     let mut text = String::new();
     if options.attempts > 0 {
         let kept = shrink(&faults, options.attempts, |some| {
-            !play(seed, options.settings, Some(some))
-                .violations
-                .is_empty()
+            let report = launcher.play(&case(seed, options.settings, Some(some)));
+            report.is_ok_and(|report| !report.violations.is_empty())
         });
         if kept.len() < faults.len() {
             let smaller = command(seed, options.settings, Some(&kept));
@@ -193,7 +202,7 @@ fn reduce(seed: u64, options: &Options) -> String {
 
 /// Returns the command that replays a run.
 fn command(seed: u64, settings: Settings, faults: Option<&BTreeSet<usize>>) -> String {
-    let mut command = format!("cargo run --release -p quicraft-nemesis -- --seeds {seed}");
+    let mut command = format!("cargo nemesis --seeds {seed}");
     let mut add = |option: &str, value: Option<String>| {
         if let Some(value) = value {
             command.push_str(&format!(" --{option} {value}"));
@@ -212,4 +221,27 @@ fn command(seed: u64, settings: Settings, faults: Option<&BTreeSet<usize>>) -> S
         command.push_str(&numbers.join(","));
     }
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trace::Trace;
+
+    fn traced(events: &[&str]) -> Report {
+        let (trace, mut report) = (Trace::new(true), Report::default());
+        events.iter().for_each(|event| trace.record(event));
+        (report.hash, report.events) = trace.finish();
+        report
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn runs_differ_if_simultaneous_events_change_places() {
+        let one = traced(&["a", "b", "c"]);
+        assert_eq!(difference(&one, &traced(&["a", "b", "c"])), None);
+        let swapped = difference(&one, &traced(&["a", "c", "b"])).unwrap();
+        assert!(swapped.contains("after 1 events"), "{swapped}");
+        let shorter = difference(&one, &traced(&["a", "b"])).unwrap();
+        assert!(shorter.ends_with("the end"), "{shorter}");
+    }
 }

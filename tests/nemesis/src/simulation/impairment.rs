@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use quicraft_tests::switch::{Conditions, megabits};
+use serde::{Deserialize, Serialize};
 
 /// A temporary impairment of a network path. Several can apply at the same time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Impairment {
     /// Drops this percentage of datagrams.
     Loss(u8),

@@ -11,6 +11,7 @@
 mod generate;
 mod impairment;
 mod injector;
+mod judge;
 mod observe;
 mod play;
 mod report;
@@ -21,5 +22,5 @@ mod view;
 pub use self::impairment::Impairment;
 pub use self::play::Simulation;
 pub use self::report::Report;
-pub use self::schedule::{Fault, Place, Schedule, Step};
+pub use self::schedule::{Disaster, Fault, Place, Remedy, Schedule, Step};
 pub use self::spec::{Kind, SimulationSpec};

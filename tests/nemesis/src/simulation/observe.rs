@@ -92,6 +92,16 @@ impl Observer {
         }
     }
 
+    /// Forgets all logs and votes, because a new cluster has replaced the old one.
+    pub(super) fn start_over(&mut self) {
+        *self = Self {
+            begin: self.begin,
+            elections: self.elections,
+            violations: std::mem::take(&mut self.violations),
+            ..Self::new(&self.trace, self.permanent.clone())
+        };
+    }
+
     /// Observes all nodes and records any violations.
     pub(super) fn check(&mut self, cluster: &Cluster) {
         for problem in cluster.problems() {

@@ -1,21 +1,22 @@
 //! Plays a simulation run and validates the result.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use quicraft_checker::history::{History, Limits, Verdict};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::injector::Injector;
+use super::judge::{check_history, check_proposals, check_survivors};
 use super::observe::{LEADER_TIMEOUT, LINK_TIMEOUT, Observer};
 use super::report::Report;
-use super::schedule::Schedule;
+use super::schedule::{Disaster, Schedule, Step};
 use super::spec::{Kind, SimulationSpec};
-use crate::clients::{Clients, Pace, Proposals, Workload};
+use crate::clients::{Clients, Pace, Workload};
 use crate::cluster::{Cluster, Node, Plan, Tail};
-use crate::trace::Trace;
+use crate::trace::{Datagram, Trace};
 
 /// The time allowed for bootstrapping the cluster.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,13 +43,18 @@ pub struct Simulation {
     pub spec: SimulationSpec,
     /// The faults to inject.
     pub schedule: Schedule,
+    /// Whether the report lists all events and datagrams.
+    pub is_traced: bool,
 }
 
 impl Simulation {
     /// Plays the run. The current runtime must be single-threaded and have a paused clock.
     pub async fn play(&self) -> Report {
-        let trace = Trace::new();
+        let trace = Trace::new(self.is_traced);
         let mut cluster = Cluster::new(self.plan.clone());
+        let datagrams = trace.clone();
+        let record = move |from, to, bytes| datagrams.add(&Datagram { from, to, bytes });
+        cluster.switch.observe(record);
         for node in 1..=self.plan.nodes {
             cluster.start(node);
         }
@@ -61,7 +67,7 @@ impl Simulation {
         if !begun {
             observer.violate("the cluster did not form");
             observer.check(&cluster);
-            return report(&trace, observer, None);
+            return finish(Report::default(), &trace, observer);
         }
         trace.record("formed");
         cluster.nodes().for_each(|node| node.storage.flush_meta());
@@ -77,13 +83,37 @@ impl Simulation {
             // An application that does not wait stalls its old nodes, but must not lose writes.
             waits_for_upgrade: (self.plan.seed / 40).is_multiple_of(2),
         };
-        let clients = Clients::start(&cluster, workload, &trace);
-        let mut injector = Injector::new(cluster);
-        self.faults(&mut injector, &mut observer, &trace).await;
+        let mut clients = Clients::start(&cluster, workload, &trace);
+        let (mut injector, mut report) = (Injector::new(cluster), Report::default());
+        let mut steps = VecDeque::from(self.schedule.steps());
+        let mut played = Duration::ZERO;
+        while let Some(disaster) = self
+            .faults(
+                &mut steps,
+                &mut played,
+                &mut injector,
+                &mut observer,
+                &trace,
+            )
+            .await
+        {
+            let survives = survive(
+                disaster,
+                &mut injector,
+                &mut clients,
+                &mut observer,
+                &mut report,
+            );
+            if !survives.await {
+                return finish(report, &trace, observer);
+            }
+        }
         if self.spec.kind == Kind::Commands {
             injector.finish_upgrade();
         }
         injector.heal();
+        let drained = injector.drained;
+        watch(&mut injector, &mut observer, drained).await;
         trace.record("healed");
         let healed = Instant::now();
         observer.healed = Some(healed);
@@ -120,25 +150,25 @@ impl Simulation {
                 "only {requests} requests, too few for a meaningful run"
             ));
         }
-        for mismatched in &proposals.mismatched {
-            observer.violate(mismatched);
-        }
         self.equal(&mut injector, &mut observer).await;
         check_proposals(&injector.cluster, &proposals, &mut observer).await;
-        let mut repairs = std::mem::take(&mut injector.repairs.counts);
-        if self.plan.uses_api {
-            repairs.insert(
-                "snapshots interrupted",
-                injector.cluster.interrupted_snapshots,
-            );
-        }
-        injector.cluster.close().await;
-        drop(injector);
+        let cluster = &mut injector.cluster;
+        let counts = [
+            ("snapshots interrupted", cluster.interrupted_snapshots),
+            ("backups", cluster.online_backups().len()),
+        ];
+        let counts = std::mem::take(&mut injector.repairs.counts)
+            .into_iter()
+            .chain(counts);
+        let counts = counts.filter(|&(_, count)| count > 0);
+        report.repairs = counts
+            .map(|(what, count)| (what.to_owned(), count))
+            .collect();
+        cluster.close().await;
+        drop((injector, clients));
         check_no_tasks_remain(&mut observer).await;
-        Report {
-            repairs,
-            ..report(&trace, observer, Some(history))
-        }
+        check_history(&history, &mut report, &mut observer);
+        finish(report, &trace, observer)
     }
 
     /// Waits until all groups, which are not yet managed, have leaders. Returns `false` on timeout.
@@ -162,15 +192,22 @@ impl Simulation {
         self.plan.groups.len().saturating_mul(seconds) * 1_000 / (8 * 60)
     }
 
-    /// Applies each step at its offset from now.
-    async fn faults(&self, injector: &mut Injector, observer: &mut Observer, trace: &Trace) {
-        let begin = Instant::now();
+    /// Applies each step at its offset, until the fault phase ends or a disaster is due. `played` is
+    /// the part of the phase that has passed.
+    async fn faults(
+        &self,
+        steps: &mut VecDeque<(Duration, Step)>,
+        played: &mut Duration,
+        injector: &mut Injector,
+        observer: &mut Observer,
+        trace: &Trace,
+    ) -> Option<Disaster> {
+        let begin = Instant::now() - *played;
         let mut rng = SmallRng::seed_from_u64(self.plan.seed ^ 0x7461_696c);
-        let mut steps = self.schedule.steps().into_iter().peekable();
         let end = begin + self.spec.lasts();
-        let mut next_check = begin;
+        let mut next_check = Instant::now();
         loop {
-            let next = steps.peek().map(|&(at, _)| begin + at);
+            let next = steps.front().map(|&(at, _)| begin + at);
             let next = next.filter(|&next| next < end);
             let wake = next.unwrap_or(end).min(next_check);
             let tail = [Tail::Kept, Tail::Torn, Tail::Lost][rng.random_range(0..3)];
@@ -182,11 +219,16 @@ impl Simulation {
                 () = sleep_until(wake) => {}
             }
             let now = Instant::now();
-            while let Some((at, step)) =
-                steps.next_if(|&(at, _)| begin + at <= now && begin + at < end)
+            while let Some(&(at, step)) = steps.front()
+                && begin + at <= now
+                && begin + at < end
             {
-                let _ = at;
+                steps.pop_front();
                 trace.record(format_args!("{step:?}"));
+                if let Step::Disaster(disaster) = step {
+                    *played = at;
+                    return Some(disaster);
+                }
                 injector.play(step).await;
             }
             if now >= next_check {
@@ -197,7 +239,7 @@ impl Simulation {
                 observer.check_old_releases(&injector.cluster);
             }
             if Instant::now() >= end {
-                return;
+                return None;
             }
         }
     }
@@ -277,6 +319,34 @@ impl Simulation {
     }
 }
 
+/// Lets a disaster strike, checks the history so far, and moves the clients to the new cluster.
+/// Returns `false` if no new cluster could be built.
+async fn survive(
+    disaster: Disaster,
+    injector: &mut Injector,
+    clients: &mut Clients,
+    observer: &mut Observer,
+    report: &mut Report,
+) -> bool {
+    let Some(promise) = injector.destroy(disaster).await else {
+        return true;
+    };
+    let (history, proposals) = clients.finish().await;
+    check_history(&history, report, observer);
+    match injector.rebuild(disaster).await {
+        Ok(contents) => {
+            check_survivors(&contents, &proposals, &promise, observer);
+            observer.start_over();
+            clients.resume(&injector.cluster, &contents);
+            true
+        }
+        Err(error) => {
+            observer.violate(format_args!("{disaster:?} failed: {error:?}"));
+            false
+        }
+    }
+}
+
 /// Observes the cluster until `until`.
 async fn watch(injector: &mut Injector, observer: &mut Observer, until: Instant) {
     while Instant::now() < until {
@@ -299,20 +369,6 @@ fn tick(injector: &mut Injector, observer: &mut Observer) {
     observer.check(&injector.cluster);
 }
 
-/// Checks that each acknowledged command was executed, and that no refused command was.
-async fn check_proposals(cluster: &Cluster, proposals: &Proposals, observer: &mut Observer) {
-    // All nodes have the same state by now, or a violation has been reported.
-    for (name, hosted) in cluster.nodes().take(1).flat_map(|node| node.opened.all()) {
-        let Some(content) = hosted.content().await else {
-            observer.violate(format_args!("{name} cannot be read"));
-            continue;
-        };
-        for contradiction in proposals.contradictions(hosted.id(), &content) {
-            observer.violate(contradiction);
-        }
-    }
-}
-
 /// Checks that no task outlives the nodes.
 async fn check_no_tasks_remain(observer: &mut Observer) {
     let alive = || Handle::current().metrics().num_alive_tasks();
@@ -325,30 +381,9 @@ async fn check_no_tasks_remain(observer: &mut Observer) {
     }
 }
 
-fn report(trace: &Trace, mut observer: Observer, history: Option<History>) -> Report {
-    let mut report = Report::default();
-    if let Some(history) = history {
-        for operation in history.operations() {
-            report.count(operation.outcome);
-        }
-        let checked = history.check(&Limits::default());
-        match checked.verdict() {
-            Verdict::Linearizable => {}
-            Verdict::NotLinearizable => {
-                for anomaly in &checked.anomalies {
-                    observer.violate(anomaly);
-                }
-            }
-            Verdict::Undecided => {
-                for undecided in &checked.undecided {
-                    observer.violate(undecided);
-                }
-            }
-        }
-    }
+fn finish(mut report: Report, trace: &Trace, observer: Observer) -> Report {
     report.elections = observer.elections;
     report.violations = observer.violations;
-    report.hash = trace.hash();
-    report.events = trace.events();
+    (report.hash, report.events) = trace.finish();
     report
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use quicraft_checker::history::Outcome;
+use serde::{Deserialize, Serialize};
 
 /// The result of a simulation run.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Report {
     /// The number of client requests.
     pub requests: usize,
@@ -18,10 +19,10 @@ pub struct Report {
     /// The number of elections observed.
     pub elections: usize,
     /// How often each kind of damage and repair occurred.
-    pub repairs: BTreeMap<&'static str, usize>,
-    /// A hash of all events.
+    pub repairs: BTreeMap<String, usize>,
+    /// A hash of all events and datagrams, in order.
     pub hash: u64,
-    /// The trace of events.
+    /// The events and datagrams, if the run was traced.
     pub events: Vec<String>,
     /// The invariant violations that were found.
     pub violations: Vec<String>,

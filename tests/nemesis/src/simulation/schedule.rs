@@ -6,6 +6,7 @@ use std::mem::discriminant;
 use std::time::Duration;
 
 use quicraft_manager::GroupRole;
+use serde::{Deserialize, Serialize};
 
 use super::impairment::Impairment;
 use crate::cluster::{Damage, Preset, Protocol, Tail};
@@ -13,7 +14,7 @@ use crate::kv::Version;
 
 /// One step of a schedule, which injects or clears a fault. Nodes are numbered from 1 and groups
 /// from 0. A step that needs a running node is skipped if the node is down.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
     /// Blocks traffic from the first node to the second.
     Cut(u64, u64),
@@ -47,6 +48,10 @@ pub enum Step {
     HealthyDisk(u64),
     /// Stalls a node's disk for this many milliseconds.
     Stall(u64, u16),
+    /// Makes a node's free space drop below its reserve.
+    FillDisk(u64),
+    /// Undoes `FillDisk`.
+    FreeDisk(u64),
     /// Skews a node's wall clock by this many seconds.
     Skew(u64, i64),
     /// Gives a node a new certificate.
@@ -96,9 +101,15 @@ pub enum Step {
     Manage(u64),
     /// Crashes a node and gives it another address for its next start.
     Move(u64),
+    /// Crashes two nodes and gives them each other's addresses for their next starts.
+    Swap(u64, u64),
     /// Makes all name lookups fail.
     FailDns,
-    /// Undoes `FailDns`.
+    /// Makes name lookups keep returning the current addresses, even if nodes move.
+    FreezeDns,
+    /// Makes name lookups take this many milliseconds.
+    SlowDns(u16),
+    /// Undoes `FailDns`, `FreezeDns` and `SlowDns`.
     RestoreDns,
     /// Makes clients send only reads.
     ReadOnly,
@@ -118,6 +129,10 @@ pub enum Step {
     DeleteGroup(u64),
     /// Prefers the zone of this node for the leaders of all groups.
     PreferZone(u64),
+    /// Takes an online backup through this node's manager.
+    BackUpOnline(u64),
+    /// Destroys the cluster or its majority, and builds a new cluster.
+    Disaster(Disaster),
 }
 
 impl Step {
@@ -129,7 +144,15 @@ impl Step {
         | Self::Stop(node)
         | Self::Start(node)
         | Self::Restart(node, _)
+        | Self::Pause(node)
+        | Self::Resume(node)
+        | Self::SlowDisk(node, _)
+        | Self::HealthyDisk(node)
+        | Self::Stall(node, _)
+        | Self::FillDisk(node)
+        | Self::FreeDisk(node)
         | Self::Drain(node)
+        | Self::BackUpOnline(node)
         | Self::BackUp(node)
         | Self::Damage(node, _) = &mut self
         {
@@ -139,8 +162,28 @@ impl Step {
     }
 }
 
+/// The loss of a cluster or of its majority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disaster {
+    /// The node on which the new cluster is built.
+    pub node: u64,
+    /// How the new cluster gets its data.
+    pub remedy: Remedy,
+    /// The number of crash points after which the first attempt loses power, if it does.
+    pub crash_after: Option<u32>,
+}
+
+/// The way in which a new cluster gets its data after a [`Disaster`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Remedy {
+    /// All nodes are lost, and the latest online backup is restored.
+    Restore,
+    /// The node has survived, perhaps with this other node, and the cluster is recovered from them.
+    Recover(Option<u64>),
+}
+
 /// The desired role of a node in some groups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     /// The node ID.
     pub node: u64,
@@ -153,7 +196,7 @@ pub struct Place {
 }
 
 /// The steps that inject one fault and later clear it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     /// The fault's number within its schedule.
     pub number: usize,
@@ -162,7 +205,7 @@ pub struct Fault {
 }
 
 /// All faults of a simulation run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
     /// The faults, ordered by their first step.
     pub faults: Vec<Fault>,

@@ -4,6 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::schedule::Schedule;
 use crate::kv::Encoding;
 
@@ -11,7 +13,7 @@ use crate::kv::Encoding;
 ///
 /// A `Whole` run mixes all faults, so it rarely produces a specific sequence of them. Most
 /// seeds therefore get a short run that repeats a few kinds of fault.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// All kinds of fault.
     Whole,
@@ -37,6 +39,8 @@ pub enum Kind {
     Commands,
     /// Nodes run through the `quicraft` crate, and lose power while they write snapshots.
     Api,
+    /// The cluster is restored from an online backup, or recovered from a lost majority.
+    Disasters,
 }
 
 impl Kind {
@@ -51,6 +55,7 @@ impl Kind {
             9 => Self::Protocols,
             10 => Self::Presets,
             15 => Self::Takeovers,
+            16 => Self::Disasters,
             17 => Self::Commands,
             18 => Self::Api,
             19 => Self::Rollbacks,
@@ -103,7 +108,7 @@ impl Kind {
 }
 
 /// The command-line name of each kind.
-const NAMES: [(&str, Kind); 12] = [
+const NAMES: [(&str, Kind); 13] = [
     ("whole", Kind::Whole),
     ("moves", Kind::Moves),
     ("restarts", Kind::Restarts),
@@ -116,6 +121,7 @@ const NAMES: [(&str, Kind); 12] = [
     ("presets", Kind::Presets),
     ("commands", Kind::Commands),
     ("api", Kind::Api),
+    ("disasters", Kind::Disasters),
 ];
 
 impl FromStr for Kind {
@@ -138,7 +144,7 @@ impl fmt::Display for Kind {
 }
 
 /// The size and focus of a simulation run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SimulationSpec {
     /// The focus of the run.
     pub kind: Kind,

@@ -259,11 +259,6 @@ pub(crate) fn endpoint_config(
         // Protocol rule T1: only QUIC version 1 is supported.
         .supported_versions(vec![1])
         .min_reset_interval(RESET_INTERVAL);
-    // Make packets deterministic in simulations.
-    #[cfg(feature = "fuzzing")]
-    if let Some(seed) = crate::chance::seeded() {
-        endpoint.rng_seed(Some(seed));
-    }
     // The largest payload that this node accepts, which bounds the peer's path MTU discovery. With
     // quinn's default of 1,472, a larger `datagram_bytes_max` would have no effect. The call fails
     // only below 1,200.

@@ -89,7 +89,7 @@ impl FileSnapshots {
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let folder = self.folder.clone();
-        let done = tokio::task::spawn_blocking(move || work(&folder));
+        let done = crate::task::spawn_blocking(move || work(&folder));
         done.await.map_err(io::Error::other)?
     }
 }
@@ -183,7 +183,7 @@ impl FileSnapshotReader {
         let read = move |chunk: &mut [u8]| file.read_at(chunk, offset);
         #[cfg(not(unix))]
         let read = move |chunk: &mut [u8]| file.seek_read(chunk, offset);
-        tokio::task::spawn_blocking(move || {
+        crate::task::spawn_blocking(move || {
             chunk.resize(FILE_READ_BYTES, 0);
             let count = loop {
                 match read(&mut chunk) {

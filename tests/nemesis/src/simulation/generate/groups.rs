@@ -72,6 +72,13 @@ impl Generator {
         }
     }
 
+    /// Adds a node, once the first nodes have had time to be upgraded.
+    pub(super) fn add_node_late(&mut self) {
+        if self.now > Duration::from_secs(8) {
+            self.add_node();
+        }
+    }
+
     /// Swaps node 2 for a new node while node 3 is cut off, and then restarts node 2 where it can
     /// reach only node 3. The two were a majority once, but must not elect a leader.
     pub(super) fn remove_behind_partition(&mut self) {

@@ -1,23 +1,30 @@
 //! Generates the faults of a simulation run from a seed.
 //!
+//! - `mix`: the kinds of fault that a run uses.
+//! - `slow`: slow and partial faults.
 //! - `network`: faults on network paths.
 //! - `nodes`: faults in nodes, their disks and their certificates.
 //! - `damage`: losses of stored data, at the moments when they are most dangerous.
+//! - `disasters`: online backups, and the loss of a cluster or its majority.
 //! - `groups`: operator requests.
 //! - `leases`: sequences of faults across several nodes that attack leases and read confirmations.
 //! - `upgrades`: changes to the software and the addresses of nodes.
 
 mod damage;
+mod disasters;
 mod groups;
 mod leases;
+mod mix;
 mod network;
 mod nodes;
+mod slow;
 mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::schedule::{Fault, Schedule, Step};
@@ -68,6 +75,7 @@ impl Schedule {
             Kind::Takeovers => {}
             _ if generator.is_taken_over => generator.take_over_all(),
             Kind::Losses | Kind::Restores | Kind::Api => {}
+            Kind::Disasters => generator.disaster(spec.lasts()),
             _ => generator.growth(),
         }
         if spec.has_zones(seed) {
@@ -78,8 +86,9 @@ impl Schedule {
             generator.remove_behind_partition();
             generator.close_fault();
         }
+        let mix = mix::choose(spec.kind, &mut generator.rng);
         while generator.now < spec.lasts() {
-            generator.fault();
+            generator.fault(&mix);
             let ended = generator.close_fault();
             if spec.kind == Kind::Restarts {
                 // An overlapping fault would spoil these multi-node sequences, so run them one at a
@@ -151,105 +160,11 @@ impl Generator {
     }
 
     /// Generates a fault that starts now, unless its target is affected by a conflicting fault.
-    fn fault(&mut self) {
-        match self.kind {
-            Kind::Whole => self.any(),
-            Kind::Moves => match self.rng.random_range(0..9) {
-                0..=4 => self.leave_and_return(),
-                8 => self.scratch_group(),
-                5 => self.impairment(),
-                6 => self.stop_and_start(),
-                _ => self.leaders(),
-            },
-            Kind::Restarts => match self.rng.random_range(0..10) {
-                0..=2 => self.restart_voters_under_lease(),
-                3 | 4 => self.late_responses(),
-                5 => self.quick_restarts(),
-                6 => self.restart_of_a_leader(),
-                7 | 8 => self.power_cut(),
-                _ => self.leaders(),
-            },
-            Kind::Upgrades => match self.rng.random_range(0..8) {
-                0..=3 => self.upgrade(),
-                4 | 5 => self.move_away(),
-                6 => self.stop_and_start(),
-                _ => self.leave_and_return(),
-            },
-            Kind::Protocols | Kind::Rollbacks => match self.rng.random_range(0..8) {
-                0..=3 => self.upgrade_protocol(),
-                4 => self.leave_and_return(),
-                5 => self.stop_and_start(),
-                6 => self.partition(),
-                _ => self.leaders(),
-            },
-            Kind::Takeovers => match self.rng.random_range(0..8) {
-                0..=2 => self.take_over(),
-                3 | 4 => self.stop_and_start(),
-                5 => self.restart_of_a_leader(),
-                6 => self.impairment(),
-                _ => self.leave_and_return(),
-            },
-            Kind::Losses | Kind::Restores => match self.rng.random_range(0..10) {
-                0..=3 if self.kind == Kind::Losses => self.lose_data(),
-                0..=3 => self.restore(),
-                4 => self.stop_and_start(),
-                5 => self.impairment(),
-                6 => self.scratch_group(),
-                7 | 8 => self.spare_voter_leaves(),
-                _ => self.leaders(),
-            },
-            Kind::Presets => match self.rng.random_range(0..8) {
-                _ if self.slow.len() > 1 => self.change_preset(),
-                0 | 1 => self.change_preset(),
-                2..=5 => self.isolate_new_leader(),
-                6 => self.stop_and_start(),
-                _ => self.impairment(),
-            },
-            Kind::Api => match self.rng.random_range(0..16) {
-                0..=4 => self.crash_in_snapshot(),
-                5 | 6 => self.stop_and_start(),
-                7 => self.power_cut(),
-                8 => self.restart_of_a_leader(),
-                9 => self.partition(),
-                10 => self.impairment(),
-                11 => self.disk(),
-                12 => self.members(),
-                13 => self.leave_and_return(),
-                14 => self.pause(),
-                _ => self.leaders(),
-            },
-            Kind::Commands => match self.rng.random_range(0..8) {
-                0..=3 => self.upgrade_for_good(),
-                4 if self.now > Duration::from_secs(8) => self.add_node(),
-                4 | 5 => self.leaders(),
-                6 => self.stop_and_start(),
-                _ => self.partition(),
-            },
-        }
-    }
-
-    fn any(&mut self) {
-        match self.rng.random_range(0..35) {
-            0..=2 => self.partition(),
-            3..=7 => self.impairment(),
-            8..=12 => self.stop_and_start(),
-            13 => self.pause(),
-            14 | 15 => self.disk(),
-            16 | 17 => self.certificate(),
-            18 => self.address(),
-            19 => self.duplicate(),
-            20 => self.suspend_peer(),
-            21 => self.rolling_restart(),
-            22 => self.members(),
-            23 | 24 => self.leaders(),
-            25 | 26 => self.leave_and_return(),
-            27 => self.quick_restarts(),
-            28 => self.restart_of_a_leader(),
-            29 => self.upgrade(),
-            30 => self.move_away(),
-            31 | 32 => self.scratch_group(),
-            33 => self.power_cut(),
-            _ => self.restart_voters_under_lease(),
+    fn fault(&mut self, mix: &[mix::Weighted]) {
+        if self.kind == Kind::Presets && self.slow.len() > 1 {
+            self.change_preset();
+        } else if let Ok((_, generate)) = mix.choose_weighted(&mut self.rng, |it| it.0) {
+            generate(self);
         }
     }
 }
@@ -264,7 +179,7 @@ mod tests {
     use crate::cluster::{Damage, Preset, Tail};
     use crate::kv::Version;
     use crate::simulation::Impairment;
-    use crate::simulation::schedule::Place;
+    use crate::simulation::schedule::{Disaster, Place, Remedy};
 
     #[test]
     fn seed_determines_the_schedule() {
@@ -280,9 +195,9 @@ mod tests {
         by: 1,
     };
 
-    /// Eighty runs cover every kind of fault that the simulator supports.
+    /// Two hundred runs cover every kind of fault that the simulator supports.
     #[test]
-    fn eighty_seeds_cover_every_kind_of_fault() {
+    fn two_hundred_seeds_cover_every_kind_of_fault() {
         let all = [
             Step::Cut(1, 2),
             Step::Split(1),
@@ -321,6 +236,16 @@ mod tests {
             Step::CreateGroup(1),
             Step::DeleteGroup(1),
             Step::PreferZone(1),
+            Step::FillDisk(1),
+            Step::Swap(1, 2),
+            Step::FreezeDns,
+            Step::SlowDns(1),
+            Step::BackUpOnline(1),
+            Step::Disaster(Disaster {
+                node: 1,
+                remedy: Remedy::Restore,
+                crash_after: None,
+            }),
         ];
         let impairments = [
             Impairment::Loss(1),
@@ -333,7 +258,7 @@ mod tests {
             Impairment::ShortQueue(1),
             Impairment::Mtu(1),
         ];
-        let schedules = (1..=80).map(|seed| SimulationSpec::of(Kind::of(seed)).schedule(seed));
+        let schedules = (1..=200).map(|seed| SimulationSpec::of(Kind::of(seed)).schedule(seed));
         let steps: Vec<_> = schedules.flat_map(|schedule| schedule.steps()).collect();
         let generated: Vec<Discriminant<Step>> =
             steps.iter().map(|(_, step)| discriminant(step)).collect();

@@ -48,24 +48,6 @@ impl Generator {
         self.step(down + lasts, Step::Start(node));
     }
 
-    pub(super) fn pause(&mut self) {
-        let (node, lasts) = (self.node(), self.milliseconds(50, 6_000));
-        if self.take_run(node, lasts) {
-            self.both(lasts, Step::Pause(node), Step::Resume(node));
-        }
-    }
-
-    pub(super) fn disk(&mut self) {
-        let (node, lasts) = (self.node(), self.milliseconds(500, 8_000));
-        if self.rng.random() {
-            let slow = self.rng.random_range(5..=300);
-            self.both(lasts, Step::SlowDisk(node, slow), Step::HealthyDisk(node));
-        } else {
-            let stalls = self.rng.random_range(50..=4_000);
-            self.step(Duration::ZERO, Step::Stall(node, stalls));
-        }
-    }
-
     pub(super) fn certificate(&mut self) {
         let (node, lasts) = (self.node(), self.milliseconds(2_000, 8_000));
         if !self.take_certificate(node, lasts) {

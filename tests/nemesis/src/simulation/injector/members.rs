@@ -37,6 +37,17 @@ impl Injector {
         });
     }
 
+    /// Stops the node `old` permanently, starts a node with a new ID in its place, and returns that
+    /// ID. The cluster is not notified.
+    pub(super) fn renumber(&mut self, old: u64) -> u64 {
+        self.nodes += 1;
+        self.members.remove(&old);
+        self.members.insert(self.nodes);
+        self.cluster.replace(old, self.nodes);
+        self.network();
+        self.nodes
+    }
+
     /// Asks the manager of `place.by`, or of the next running member, to set a node's role in some
     /// groups.
     pub(super) fn place(&mut self, place: Place) {

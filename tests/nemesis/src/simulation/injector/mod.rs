@@ -1,5 +1,6 @@
 //! Applies steps to a cluster, and clears any remaining faults at the end.
 
+mod disaster;
 mod leaders;
 mod members;
 mod network;
@@ -15,6 +16,7 @@ use quicraft_manager::zones::ZonePolicy;
 use quicraft_tests::switch::{Conditions, address};
 use tokio::time::Instant;
 
+pub(super) use self::disaster::Promise;
 use self::repair::Repairs;
 use super::impairment::Impairment;
 use super::schedule::Step;
@@ -41,7 +43,10 @@ pub(super) struct Injector {
     impairment: Vec<(u64, u64, Impairment)>,
     shown: BTreeMap<(IpAddr, IpAddr), Conditions>,
     suspended: BTreeSet<(u64, u64)>,
-    paused: BTreeSet<u64>,
+    /// The nodes that are low on disk space.
+    filled: BTreeSet<u64>,
+    /// The time by which all delayed datagrams and slow disk operations have finished.
+    pub(super) drained: Instant,
     moves: u8,
     pub(super) repairs: Repairs,
 }
@@ -58,7 +63,8 @@ impl Injector {
             impairment: Vec::new(),
             shown: BTreeMap::new(),
             suspended: BTreeSet::new(),
-            paused: BTreeSet::new(),
+            filled: BTreeSet::new(),
+            drained: Instant::now(),
             moves: MOVES,
         }
     }
@@ -78,20 +84,21 @@ impl Injector {
                     self.impairment.swap_remove(place);
                 }
             }
-            Step::Pause(node) => {
-                if self.cluster.try_pause(node) {
-                    self.paused.insert(node);
-                }
-            }
-            Step::Resume(node) => {
-                self.cluster.resume(node);
-                self.paused.remove(&node);
-            }
+            Step::Pause(node) => self.cluster.pause_if_running(node),
+            Step::Resume(node) => self.cluster.resume(node),
             Step::Crash(node, tail) => self.cluster.crash(node, tail),
             Step::Stop(node) => self.cluster.stop(node, STOP).await,
             Step::Start(node) => self.start(node),
             Step::CrashAfter(..) | Step::CrashInSnapshot(..) => self.disk(step),
             Step::SlowDisk(..) | Step::HealthyDisk(_) | Step::Stall(..) => self.disk(step),
+            Step::FillDisk(node) => {
+                self.filled.insert(node);
+                self.disk(step);
+            }
+            Step::FreeDisk(node) => {
+                self.filled.remove(&node);
+                self.disk(step);
+            }
             Step::Skew(node, seconds) => self.cluster.clocks.skew(node, seconds),
             Step::Renew(node) => self.cluster.renew(node, None),
             Step::Expire(node, seconds) => {
@@ -172,8 +179,17 @@ impl Injector {
                 self.cluster.crash(node, Tail::Kept);
                 self.cluster.prepare(node, Next::Address(self.moves));
             }
-            Step::FailDns | Step::RestoreDns => {
-                self.cluster.names.set_fail(step == Step::FailDns);
+            Step::Swap(a, b) => self.cluster.swap_addresses(a, b),
+            Step::FailDns => self.cluster.names.set_fail(true),
+            Step::FreezeDns => self.cluster.names.freeze(),
+            Step::SlowDns(milliseconds) => {
+                let latency = Duration::from_millis(milliseconds.into());
+                self.cluster.names.set_latency(latency);
+            }
+            Step::RestoreDns => self.cluster.names.heal(),
+            Step::BackUpOnline(node) => self.cluster.back_up_online(node),
+            Step::Disaster(_) => {
+                unreachable!("a disaster also replaces the clients and the checker")
             }
             Step::ReadOnly | Step::ReadWrite => self
                 .cluster
@@ -193,6 +209,9 @@ impl Injector {
 
     fn start(&mut self, node: u64) {
         self.cluster.start(node);
+        if self.filled.contains(&node) {
+            self.disk(Step::FillDisk(node));
+        }
         for (a, b) in self.suspended.clone() {
             if a == node {
                 self.suspend(a, b, true);
@@ -223,6 +242,8 @@ impl Injector {
                 let until = Instant::now() + Duration::from_millis(u64::from(milliseconds));
                 power.stall_until(until);
             }),
+            Step::FillDisk(node) => (node, &|power| power.set_low_on_space(true)),
+            Step::FreeDisk(node) => (node, &|power| power.set_low_on_space(false)),
             _ => return,
         };
         if let Some(node) = self.cluster.running(node) {
@@ -240,10 +261,12 @@ impl Injector {
         }
     }
 
-    /// Clears all faults and starts all nodes.
+    /// Clears all faults and starts all nodes. The effects of the faults last until `drained`.
     pub(in crate::simulation) fn heal(&mut self) {
         self.cluster.read_only.store(false, Ordering::Relaxed);
-        self.cluster.names.set_fail(false);
+        self.drained = self.drained.max(Instant::now());
+        self.cluster.names.heal();
+        self.filled.clear();
         self.stop_suspect();
         self.cuts.clear();
         self.impairment.clear();
@@ -261,9 +284,10 @@ impl Injector {
             if let Some(node) = self.cluster.running(node) {
                 node.storage.power.set_sync(SyncTime::HEALTHY);
                 node.storage.power.never_fail();
+                node.storage.power.set_low_on_space(false);
+                self.drained = self.drained.max(node.storage.power.busy_until());
             }
         }
-        self.paused.clear();
         self.network();
     }
 

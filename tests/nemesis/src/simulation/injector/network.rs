@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quicraft_tests::sim::node_id;
+use tokio::time::Instant;
 
 use super::Injector;
 use crate::simulation::schedule::Step;
@@ -55,7 +56,9 @@ impl Injector {
         for ((from, to), conditions) in wanted {
             if self.shown.get(&(from, to)) != Some(&conditions) {
                 self.cluster.switch.set_path(from, to, conditions.clone());
-                self.shown.insert((from, to), conditions);
+                if let Some(before) = self.shown.insert((from, to), conditions) {
+                    self.drained = self.drained.max(Instant::now() + before.delay);
+                }
             }
         }
     }

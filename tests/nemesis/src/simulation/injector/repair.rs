@@ -87,7 +87,7 @@ impl Repairs {
         matches!(stage, Some(Stage::Restored))
     }
 
-    fn count(&mut self, what: &'static str) {
+    pub(super) fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
 
@@ -215,13 +215,8 @@ impl Injector {
             }
             Stage::Wiped => {}
             Stage::Refused => {
-                self.nodes += 1;
-                self.members.remove(&old);
-                self.members.insert(self.nodes);
-                self.cluster.replace(old, self.nodes);
-                self.network();
                 repair.stage = Stage::Replacing {
-                    new: self.nodes,
+                    new: self.renumber(old),
                     call: None,
                     last_error: None,
                 };
