@@ -44,9 +44,9 @@ impl Detector {
 
     /// Records a response that arrived `round_trip` after its probe was sent.
     pub(super) fn responded(&mut self, round_trip: Duration) {
-        // A probe that has waited out a partition or a pause says nothing about the path, but the
-        // election timers that it would lengthen are not shortened again. One response can therefore
-        // only triple the timeout. On a path that really is slow, the next responses raise it further.
+        // A probe that has waited out a partition or a pause says nothing about the path. One
+        // response can therefore only triple the timeout. On a path that really is slow, the next
+        // responses raise it further.
         let round_trip = round_trip.min(self.timeout() / 2);
         self.silent_ticks = 0;
         self.round_trip -= self.round_trip / 8;

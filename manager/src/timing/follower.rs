@@ -53,8 +53,10 @@ pub(crate) struct Surroundings {
     pub(crate) can_win: bool,
     /// The number of voters that try before this node does.
     pub(crate) rank: u32,
-    /// The longest round-trip time to a live voter.
+    /// The round-trip time within which a quorum of the voters responds.
     pub(crate) round_trip: Duration,
+    /// The longest failure timeout among the voters of that quorum.
+    pub(crate) timeout: Duration,
     /// Whether the group is in use, and so does not queue with the idle groups.
     pub(crate) urgent: bool,
     /// A random number, which keeps the retries of two voters apart.
@@ -72,27 +74,59 @@ pub(crate) enum Campaign {
     Start(Instant),
 }
 
-/// The election attempts that a follower has made since it last had a leader.
+/// The elections that a follower has started or seen since it last had a leader.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Following {
     attempts: u32,
-    next_attempt: Option<Instant>,
+    /// The number of candidates that this node has voted for, including itself.
+    votes: u32,
+    /// The start and the reason of the current pause. Its end is not stored, because it must move
+    /// when the round-trip time falls.
+    pause: Option<(Instant, Pause)>,
     /// The time that was reserved for the next attempt of an idle group.
     turn: Option<Instant>,
 }
 
-impl Surroundings {
-    /// Returns the time that one election attempt needs to reach the other voters.
-    fn step(&self) -> Duration {
-        ELECTION_STEP + 2 * self.round_trip
-    }
+/// The reason why a voter does not start an election yet.
+#[derive(Clone, Copy, Debug, Hash)]
+enum Pause {
+    /// The voters of a lower rank try first.
+    Rank,
+    /// An election is running.
+    Election,
+    /// This node's pre-vote is running, or has failed. The value is a random number.
+    Retry(u8),
+}
+
+/// Doubles `first` for each but the first of `count` failures, up to [`ELECTION_PAUSE_MAX`].
+fn back_off(first: Duration, count: u32) -> Duration {
+    let doubled = first.saturating_mul(1 << count.saturating_sub(1).min(16));
+    doubled.min(ELECTION_PAUSE_MAX).max(first)
 }
 
 impl Following {
-    /// Postpones the next attempt until after `end`, because an election is running.
-    pub(crate) fn defer(&mut self, end: Instant, facts: Surroundings) {
-        let due = end + facts.step() * facts.rank;
-        self.next_attempt = self.next_attempt.max(Some(due));
+    /// Postpones the next attempt, because an election is running. `has_voted` is set if this node
+    /// has just voted in that election.
+    pub(crate) fn defer(&mut self, now: Instant, has_voted: bool) {
+        self.votes = self.votes.saturating_add(has_voted.into());
+        self.pause = Some((now, Pause::Election));
+    }
+
+    fn duration_of(&self, pause: Pause, facts: Surroundings) -> Duration {
+        // The time that one attempt needs to reach the other voters.
+        let step = ELECTION_STEP + 2 * facts.round_trip;
+        match pause {
+            Pause::Rank => step * facts.rank,
+            Pause::Election => {
+                // An election also needs several disk syncs in a row, which probes do not measure.
+                let allowed = back_off(facts.timeout, self.votes);
+                allowed + step.max((allowed - facts.timeout) / 4) * facts.rank
+            }
+            Pause::Retry(random) => {
+                let pause = back_off(step, self.attempts);
+                pause + pause * u32::from(random) / 512
+            }
+        }
     }
 
     /// Decides what to do at `now`. `reserve` returns the next free turn for an idle group.
@@ -109,8 +143,8 @@ impl Following {
                 Tenure::Until(_) | Tenure::Confirmed | Tenure::Over => None,
             });
         }
-        let step = facts.step();
-        let due = *self.next_attempt.get_or_insert(now + step * facts.rank);
+        let (began, pause) = *self.pause.get_or_insert((now, Pause::Rank));
+        let due = began + self.duration_of(pause, facts);
         if now < due {
             return Campaign::Wait(Some(due));
         }
@@ -120,15 +154,10 @@ impl Following {
                 return Campaign::Queue(turn);
             }
         }
-        let pause = step.saturating_mul(1 << self.attempts.min(16));
-        let pause = pause.min(ELECTION_PAUSE_MAX).max(step);
-        let next = now + pause + pause * u32::from(facts.random) / 512;
-        *self = Self {
-            attempts: self.attempts.saturating_add(1),
-            next_attempt: Some(next),
-            turn: None,
-        };
-        Campaign::Start(next)
+        let retry = Pause::Retry(facts.random);
+        self.attempts = self.attempts.saturating_add(1);
+        (self.pause, self.turn) = (Some((now, retry)), None);
+        Campaign::Start(now + self.duration_of(retry, facts))
     }
 }
 
@@ -143,6 +172,7 @@ mod tests {
         can_win: true,
         rank: 0,
         round_trip: Duration::ZERO,
+        timeout: Duration::from_millis(450),
         urgent: true,
         random: 0,
     };
@@ -217,13 +247,50 @@ mod tests {
         let (now, mut following) = (Instant::now(), Following::default());
         step(&mut following, now, LEADERLESS);
         let end = now + 450 * MS;
-        following.defer(end, LEADERLESS);
+        following.defer(now, true);
         let waiting = step(&mut following, now + 100 * MS, LEADERLESS);
         assert_eq!(waiting, Campaign::Wait(Some(end)));
         assert_eq!(
             step(&mut following, end, LEADERLESS),
             Campaign::Start(end + 50 * MS)
         );
+    }
+
+    /// With slow disks, an election takes much longer than the failure timeout.
+    #[test]
+    fn each_failed_election_doubles_the_time_for_the_next() {
+        let (now, mut following) = (Instant::now(), Following::default());
+        for millis in [450, 900, 1_800, 3_600, 5_000, 5_000] {
+            following.defer(now, true);
+            let waiting = step(&mut following, now, LEADERLESS);
+            assert_eq!(waiting, Campaign::Wait(Some(now + millis * MS)));
+        }
+        let tenure = Tenure::Confirmed;
+        step(
+            &mut following,
+            now,
+            Surroundings {
+                tenure,
+                ..LEADERLESS
+            },
+        );
+        following.defer(now, true);
+        let waiting = step(&mut following, now, LEADERLESS);
+        assert_eq!(waiting, Campaign::Wait(Some(now + 450 * MS)));
+    }
+
+    #[test]
+    fn pause_shortens_when_the_network_recovers() {
+        let (now, mut following) = (Instant::now(), Following::default());
+        let slow = Surroundings {
+            timeout: 30_000 * MS,
+            ..LEADERLESS
+        };
+        following.defer(now, true);
+        let waiting = step(&mut following, now, slow);
+        assert_eq!(waiting, Campaign::Wait(Some(now + 30_000 * MS)));
+        let recovered = step(&mut following, now + 1_000 * MS, LEADERLESS);
+        assert_eq!(recovered, Campaign::Start(now + 1_025 * MS));
     }
 
     #[test]

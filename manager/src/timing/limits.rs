@@ -41,6 +41,10 @@ pub(super) const ELECTION_STEP: Duration = Duration::from_millis(25);
 /// The longest pause between election attempts.
 pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(5);
 
+/// The longest time for which a follower's timer is set. The timer is derived from round-trip times,
+/// which fall within seconds once a slow path has recovered.
+pub(crate) const FOLLOWER_TIMER_MAX: Duration = Duration::from_secs(1);
+
 /// The interval at which a node starts elections in idle groups. When a node that led thousands of
 /// groups fails, this leaves most of the CPU time to the groups that are in use.
 pub(crate) const IDLE_ELECTION_INTERVAL: Duration = Duration::from_millis(2);

@@ -28,14 +28,16 @@ mod probe;
 mod roles;
 mod signals;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::Config;
 
 pub(crate) use follower::{Campaign, Following, Surroundings, Tenure};
 pub(crate) use leader::{Follower, Leading, Replication};
-pub(crate) use limits::{HEARTBEAT_INTERVAL, IDLE_ELECTION_INTERVAL, URGENT_FOR};
+pub(crate) use limits::{
+    FOLLOWER_TIMER_MAX, HEARTBEAT_INTERVAL, IDLE_ELECTION_INTERVAL, URGENT_FOR,
+};
 pub(crate) use probe::{PROBES, PeerProbe, Probes};
 pub(crate) use roles::Role;
 pub(crate) use signals::Signals;
@@ -99,6 +101,23 @@ pub(crate) fn is_quorum(voters: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) 
     voters.iter().all(|set| counted(set) > set.len() / 2)
 }
 
+/// Returns the slowest peer in the fastest quorum that `me` can form with `peers`, if there is one.
+/// An election does not wait for slower peers.
+pub(crate) fn slowest_of_quorum(
+    voters: &[BTreeSet<u64>],
+    me: u64,
+    peers: &BTreeMap<u64, PeerView>,
+) -> Option<PeerView> {
+    let completes_quorum = |slowest: &&PeerView| {
+        let is_as_fast = |it: &PeerView| it.round_trip <= slowest.round_trip;
+        is_quorum(voters, |it| {
+            it == me || peers.get(&it).is_some_and(is_as_fast)
+        })
+    };
+    let sufficient = peers.values().filter(completes_quorum);
+    sufficient.min_by_key(|it| it.round_trip).copied()
+}
+
 /// Returns `config` with openraft's timers switched off.
 ///
 /// openraft also uses its timing settings as the timeouts of RPCs, and refuses writes when its
@@ -118,5 +137,28 @@ pub(crate) fn without_timers(config: &Config) -> Config {
         // After a restart, a restored leader's entries could conflict with those that it lost.
         enable_leader_restore: Some(false),
         ..config.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_minority_does_not_slow_down_the_quorum() {
+        let view = |millis| PeerView {
+            alive: true,
+            timeout: Duration::ZERO,
+            round_trip: Duration::from_millis(millis),
+            role: None,
+        };
+        let peers = BTreeMap::from([(2, view(7)), (3, view(1_000)), (4, view(1))]);
+        let slowest = |voters: &[BTreeSet<u64>]| slowest_of_quorum(voters, 1, &peers);
+        assert_eq!(slowest(&[(1..=5).collect()]), Some(view(7)));
+        assert_eq!(slowest(&[(1..=7).collect()]), Some(view(1_000)));
+        assert_eq!(slowest(&[(1..=8).collect()]), None);
+        // During a membership change, both sets of voters need a majority.
+        let joint = [(1..=5).collect(), [1, 3].into()];
+        assert_eq!(slowest(&joint), Some(view(1_000)));
     }
 }

@@ -72,6 +72,11 @@ impl Probes {
         }
     }
 
+    /// Returns the shortest possible failure timeout.
+    pub(crate) const fn timeout_min(&self) -> Duration {
+        self.timeout_min
+    }
+
     /// Returns the longest failure timeout of any peer.
     pub(crate) fn longest_timeout(&self) -> Duration {
         let peers = lock(&self.peers);

@@ -22,8 +22,8 @@ use crate::group::local_raft::{LocalRaft, matched, since_acked};
 use crate::lock::lock;
 use crate::shard_hash;
 use crate::timing::{
-    Campaign, Follower, Following, HEARTBEAT_INTERVAL, Leading, PeerProbe, Replication, Role,
-    Surroundings, Tenure, URGENT_FOR, is_quorum,
+    Campaign, FOLLOWER_TIMER_MAX, Follower, Following, HEARTBEAT_INTERVAL, Leading, PeerProbe,
+    Replication, Role, Surroundings, Tenure, URGENT_FOR, is_quorum, slowest_of_quorum,
 };
 
 /// The last log index, the last applied index, the time of the last request, and the number of
@@ -125,7 +125,8 @@ impl Task {
         let members = membership.nodes().map(|(id, _)| raft.ids.number(id));
         self.probe(members.chain(leader).filter(|&it| it != raft.origin.me()));
         let voters = raft.voter_sets(server.membership_config.membership());
-        let is_new = self.seen.replace((vote, server.state)) != Some((vote, server.state));
+        let seen = self.seen.replace((vote, server.state));
+        let is_new = seen != Some((vote, server.state));
         if is_new {
             self.leading = None;
             *lock(&self.timers.transferring_since) = None;
@@ -143,8 +144,9 @@ impl Task {
             let facts = self.surroundings(raft, &voters, leader, tenure);
             // Give a running election time to finish. Without other voters, only this node runs any.
             if is_new && leader.is_none() && is_contested(&server, &voters) {
-                let timeout = self.timers.probes.longest_timeout();
-                self.following.defer(now + timeout, facts);
+                let is_new_vote = seen.is_some_and(|(seen, _)| seen != vote);
+                self.following
+                    .defer(now, is_new_vote && !server.vote.is_committed());
             }
             (self.follow(now, facts), Role::Member { vote })
         };
@@ -260,15 +262,13 @@ impl Task {
         let committed = &raft.server_now.borrow_watched().committed_membership_config;
         let is_voter = all.contains(&me) || committed.voter_ids().any(|id| id == *raft.node_id());
         let may_campaign = is_voter && timers.fixed.enable_elect && raft.restrictions.campaigns();
+        let slowest = slowest_of_quorum(voters, me, &present);
         Surroundings {
             tenure,
             can_win: may_campaign && is_quorum(voters, |it| it == me || present.contains_key(&it)),
             rank: u32::try_from(rank).unwrap_or(u32::MAX),
-            round_trip: present
-                .values()
-                .map(|it| it.round_trip)
-                .max()
-                .unwrap_or_default(),
+            round_trip: slowest.map_or(Duration::ZERO, |it| it.round_trip),
+            timeout: slowest.map_or_else(|| timers.probes.timeout_min(), |it| it.timeout),
             urgent: used.is_some_and(|at| at.elapsed() < URGENT_FOR),
             random: chance::random(),
         }
@@ -283,7 +283,7 @@ impl Task {
         };
         Next {
             action,
-            at,
+            at: at.map(|at| at.min(now + FOLLOWER_TIMER_MAX)),
             wakes_on_use,
         }
     }

@@ -311,11 +311,12 @@ impl Node {
             can_win: present().next().is_some(),
             rank: rivals.map(|_| 1).sum(),
             round_trip: Duration::ZERO,
+            timeout: TIMEOUT,
             urgent: true,
             random: 0,
         };
         if is_new && self.leader().is_none() {
-            self.following.defer(now + TIMEOUT, facts);
+            self.following.defer(now, !self.vote.committed);
         }
         let (timer, campaigns) = match self.following.step(now, facts, || now) {
             Campaign::Wait(at) => (at, false),
