@@ -55,8 +55,8 @@ pub enum ClusterError {
         uid: u128,
     },
     /// This node has restarted with stored data, but its transport has no
-    /// [persisted incarnation](quicraft_transport::Incarnation::persisted). It therefore has no
-    /// record of the groups that it left, and could lead one of them with an incomplete log.
+    /// [persisted incarnation](quicraft_transport::Incarnation::persisted).
+    #[deprecated(note = "never returned: such a node starts, and logs a warning")]
     #[error(
         "node {node} has stored data, but its transport has no data directory; pass \
          Incarnation::persisted(directory) to the transport's builder"

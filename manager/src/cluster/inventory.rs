@@ -3,6 +3,9 @@
 //! At startup, a node opens every group that it stores, regardless of its recorded role, because
 //! the group may still rely on the node's vote. A node that has deleted a group's data must not be
 //! treated as if it still had that data (see [`Returned`](crate::group::Returned)).
+//!
+//! A transport without a data directory cannot store the record. After a restart, nothing would
+//! show that a log is incomplete, so such a node keeps the data of the groups that it leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -33,6 +36,8 @@ pub(super) struct Inventory {
     complete: bool,
     /// If the record was lost, the deleted groups that have been accounted for since.
     swept: Option<Mutex<BTreeSet<u64>>>,
+    /// The groups that this incarnation has left without deleting their data, by ID.
+    retained: Mutex<BTreeMap<u64, GroupName>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,7 +113,32 @@ impl Inventory {
             written: tokio::sync::Mutex::new(text),
             complete,
             swept: was_lost.then(Mutex::default),
+            retained: Mutex::default(),
         })
+    }
+
+    /// Returns whether the record survives a restart.
+    pub(super) fn is_durable(&self) -> bool {
+        self.handle.epoch() != 0
+    }
+
+    /// Records that this node no longer opens a group, but still has its data.
+    pub(super) fn retain(&self, id: u64, name: GroupName) {
+        lock(&self.retained).insert(id, name);
+        self.record().stored.remove(&id);
+    }
+
+    /// Returns those of the `deleted` groups whose data this node has [retained](Self::retain). Each
+    /// group is returned only once.
+    pub(super) fn release(&self, deleted: &BTreeSet<u64>) -> BTreeMap<u64, GroupName> {
+        let mut retained = lock(&self.retained);
+        let all = std::mem::take(&mut *retained).into_iter();
+        let (released, others): (BTreeMap<_, _>, _) = all.partition(|(id, _)| deleted.contains(id));
+        *retained = others;
+        if let Some(mut swept) = self.swept.as_ref().map(lock) {
+            swept.extend(released.keys());
+        }
+        released
     }
 
     /// Returns whether this node left `group` at an earlier time.

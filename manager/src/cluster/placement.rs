@@ -114,6 +114,9 @@ impl Placement {
     /// cluster has deleted, and groups that this node left before a restart without deleting their
     /// data.
     fn delete_unneeded(&self, state: &MetaState) {
+        for (id, name) in self.inventory.release(&state.retired) {
+            self.replicas.delete(name, id);
+        }
         // The cluster state keeps only the ID of a deleted group.
         if let Ok(name) = GroupName::single("deleted") {
             for id in self.inventory.forgotten(&state.retired) {

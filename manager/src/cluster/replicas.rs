@@ -225,7 +225,7 @@ impl Replicas {
             if !this.cluster.has_role(&name, id) {
                 this.stop(&name, id).await;
                 if this.may_delete(&name, id).await {
-                    this.destroy(&name, id).await;
+                    this.destroy_or_retain(&name, id).await;
                 }
             }
             this.deleting
@@ -302,6 +302,23 @@ impl Replicas {
                 node = cluster.me(), group = %name, %error, "a group failed while shutting down"
             );
         }
+    }
+
+    /// Deletes a group's data, unless the group still exists and this node could forget that it has
+    /// left. The node would then vote with an empty or partial log after a restart.
+    async fn destroy_or_retain(&self, name: &GroupName, id: u64) {
+        let cluster = &self.cluster;
+        if self.inventory.is_durable() || cluster.meta.state().retired.contains(&id) {
+            return self.destroy(name, id).await;
+        }
+        tracing::warn!(
+            target: "quicraft::cluster",
+            node = cluster.me(), group = %name,
+            "keeping the data of a group that this node has left, because its transport has no \
+             data directory; pass Incarnation::persisted(directory) to the transport's builder"
+        );
+        self.inventory.retain(id, name.clone());
+        cluster.set_problem(name, None);
     }
 
     /// Asks the application to delete a group's data, and retries until the deletion succeeds.

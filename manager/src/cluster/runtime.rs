@@ -47,9 +47,14 @@ impl ClusterRuntime {
         factory: Arc<dyn GroupFactory>,
         startup: MetaStartup,
     ) -> Result<Arc<Self>, ClusterError> {
-        // Without a directory, nothing records which logs are incomplete after a restart.
         if !startup.blank && manager.transport().epoch() == 0 {
-            return Err(ClusterError::NotPersisted { node: spec.me });
+            tracing::warn!(
+                target: "quicraft::cluster",
+                node = spec.me,
+                "this node has stored data, but its transport has no data directory, so peers \
+                 cannot detect a restore of an older copy, and the node keeps the data of groups \
+                 that it leaves; pass Incarnation::persisted(directory) to the transport's builder"
+            );
         }
         let inventory = Inventory::open(manager.transport(), startup.blank);
         let inventory = Arc::new(inventory.map_err(ClusterError::GroupNotes)?);

@@ -214,6 +214,11 @@ pub trait GroupFactory: Send + Sync + 'static {
     /// Deletes this node's data for a group that it no longer belongs to. The group has already
     /// been shut down. Deleting data that does not exist must succeed.
     ///
+    /// A node without a [persisted incarnation](quicraft_transport::Incarnation::persisted) cannot
+    /// record that it has deleted a group's log and vote. Such a node only shuts its replica down
+    /// when it leaves a group, and may open the replica again later. It calls this method once the
+    /// cluster has deleted the group.
+    ///
     /// A node that has lost its incarnation's directory no longer knows which groups it stores. It
     /// calls this method for every group that the cluster has deleted, with the name `deleted`.
     ///

@@ -37,8 +37,10 @@ impl RaftManager {
     ///
     /// `group` describes the meta group, and `meta` is the handle that its state machine updates.
     /// Both must reflect what is on disk. A node that has lost its disk gets an error, and neither
-    /// bootstraps nor votes. A node whose storage survives a restart needs a
-    /// [persisted incarnation](quicraft_transport::Incarnation::persisted).
+    /// bootstraps nor votes. A node whose storage survives a restart should have a
+    /// [persisted incarnation](quicraft_transport::Incarnation::persisted). Without one, the node
+    /// logs a warning when it restarts, and [keeps the data](GroupFactory::destroy) of groups that
+    /// it leaves.
     ///
     /// From then on, the transport's roster follows the cluster's membership, and nodes that are
     /// not in the cluster are withdrawn from it. A second call on the same manager has no effect,
