@@ -1,9 +1,12 @@
 //! Tests of the HTTP API with a real client.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::http::Request;
+use futures_util::FutureExt as _;
 use openraft::RaftMetrics;
 use quicraft_examples::kv::http::{Network, router, serve};
 use quicraft_examples::kv::shard::group_of;
@@ -11,6 +14,7 @@ use quicraft_examples::kv::store::limits::{KEY_BYTES, VALUE_BYTES};
 use quicraft_examples::kv::{
     Config, KvGroup, KvHost, LinkStatus, NetworkStatus, Settings, StoreOptions, TypeConfig,
 };
+use quicraft_manager::GroupOperations as _;
 use quicraft_transport::openraft_010::FileSnapshots;
 use redb::backends::InMemoryBackend;
 use reqwest::header::RETRY_AFTER;
@@ -20,6 +24,7 @@ use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tower_service::Service as _;
 
 use crate::entries::{CLUSTER, folder_of};
 use crate::network::Wires;
@@ -525,5 +530,35 @@ async fn one_request_too_many_is_refused() {
     for one in hanging {
         one.abort();
     }
+    Front::stop_both(one, two).await;
+}
+
+/// The request is not polled between its confirmation and its lookup, as on a busy machine.
+#[tokio::test]
+async fn a_confirmed_read_is_redirected_if_its_replica_is_erased_first() {
+    let wires = Wires::new(2);
+    let (one, two) = Front::two(&wires, 3_000, 120_000).await;
+    let written = one.ask(Method::PUT, "/kv/key", "value").await;
+    assert_eq!(written.status(), StatusCode::OK);
+    let group = two.host.group(group_of(b"key", GROUPS)).unwrap();
+    let deadline = tokio::time::Instant::now() + LONG;
+    while group.transfer(2, deadline).await.is_err() {
+        assert!(tokio::time::Instant::now() < deadline);
+    }
+    assert_eq!(two.get("/kv/key").await.status(), StatusCode::OK);
+
+    let mut service = router(Arc::clone(&two.host), Box::new(OnePeer));
+    let request = Request::get("/kv/key").body(Body::empty()).unwrap();
+    let mut slow = pin!(service.call(request));
+    assert!(slow.as_mut().now_or_never().is_none());
+    // The leader confirms reads in order, so this confirms the first read too.
+    assert_eq!(two.get("/kv/key").await.status(), StatusCode::OK);
+    let place = one.client.post(format!("{}/admin/place", one.url));
+    let place = place.json(&serde_json::json!({ "node": 2, "role": "none" }));
+    assert_eq!(place.send().await.unwrap().status(), StatusCode::OK);
+    let erased = two.get("/kv/key?consistency=local").await;
+    assert_eq!(erased.status(), StatusCode::NOT_FOUND);
+
+    assert_eq!(slow.await.unwrap().status(), StatusCode::TEMPORARY_REDIRECT);
     Front::stop_both(one, two).await;
 }

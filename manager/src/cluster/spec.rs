@@ -212,7 +212,9 @@ pub trait GroupFactory: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(), FactoryError>>;
 
     /// Deletes this node's data for a group that it no longer belongs to. The group has already
-    /// been shut down. Deleting data that does not exist must succeed.
+    /// been shut down, but a read that was confirmed earlier may still reach the data (see
+    /// [`Group::check_running`](crate::Group::check_running)). Deleting data that does not exist
+    /// must succeed.
     ///
     /// A node without a [persisted incarnation](quicraft_transport::Incarnation::persisted) cannot
     /// record that it has deleted a group's log and vote. Such a node only shuts its replica down

@@ -330,6 +330,10 @@ where
     /// call. Returns a log index that the state machine has applied. This works on every node that
     /// hosts the group, whether or not the node is the leader.
     ///
+    /// The node may leave the group and delete its data at any time after this call. If you read
+    /// data that [`GroupFactory::destroy`](crate::GroupFactory::destroy) deletes, call
+    /// [`Group::check_running`] afterwards. [`Group::query`] needs no such check.
+    ///
     /// [`ReadPolicy::LeaseRead`] saves the leader a round trip. With it, the guarantee holds only
     /// if the nodes' clocks run at the same rate and no election is forced ([`GroupAction::Elect`])
     /// while there is a leader.
@@ -366,6 +370,25 @@ where
                 Err(client.origin.no_leader(Some(asked), wait, last))
             }
             Err(WaitError::ShuttingDown) => Err(self.read_error(raft.stop_reason())),
+        }
+    }
+
+    /// Checks that this replica has not been shut down. Call this after [`Group::read`] and after
+    /// reading the application's data, and discard the data if the check fails.
+    ///
+    /// The manager shuts a replica down before it has the replica's data deleted, and a handle never
+    /// runs again. A successful check therefore proves that the data was intact until now, however
+    /// long the read took.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RequestError::Stopped`] if the replica has been shut down. Retry the read on
+    /// another node.
+    pub fn check_running(&self) -> Result<(), RequestError> {
+        let origin = &self.inner.client.origin;
+        match origin.is_closed() {
+            true => Err(origin.stopped()),
+            false => Ok(()),
         }
     }
 

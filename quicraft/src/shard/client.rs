@@ -93,6 +93,12 @@ impl Client {
         .boxed()
     }
 
+    /// Checks that `replica` still runs, which proves that its files have not been deleted.
+    pub(super) fn check_running(&self, replica: &Replica) -> Result<(), Error> {
+        let running = replica.group.check_running();
+        running.map_err(|error| self.without_effect(error))
+    }
+
     async fn open_session(&self, deadline: Instant) -> Result<ClientSession<Types>, Error> {
         let limits = self.scope.node.host().settings.sessions;
         let opened = match self.wait_for(deadline, || self.route()).await? {

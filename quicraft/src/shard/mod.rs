@@ -147,7 +147,8 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// nodes.
     ///
     /// `read` runs on the caller's task. Other reads can run concurrently, but the shard's commands
-    /// wait until it returns, so keep it short.
+    /// wait until it returns, so keep it short. If this node leaves the shard during the call,
+    /// `read` may find the state's files deleted. Its result is then discarded.
     ///
     /// # Errors
     ///
@@ -164,6 +165,7 @@ impl<S: StreamingStateMachine> Shard<S> {
         let Ok(value) = timeout_at(deadline, reading).await else {
             return Err(self.client.not_open());
         };
+        self.client.check_running(&replica)?;
         let value = value.map_err(|source| Problem::ShardFailed {
             shard: self.name().clone(),
             source: Box::new(source),

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use futures_util::FutureExt as _;
 use quicraft::ErrorKind;
-use quicraft::manager::GroupAction;
 use quicraft::manager::zones::Zone;
+use quicraft::manager::{ChangeOptions, GroupAction, GroupSelection};
 use quicraft::testing::TestCluster;
 use tokio::time::{Instant, timeout};
 
@@ -37,6 +38,31 @@ async fn streaming_state_reaches_a_new_node_and_survives_its_restart() {
         assert!(loaded >= 900_000 && bytes == expected, "{loaded}");
         cluster.restart(2).await.unwrap();
     }
+    cluster.shutdown().await.unwrap();
+}
+
+/// The read is not polled between its confirmation and its closure, as on a busy machine. The
+/// runtime has one thread, so that the read cannot complete in its first poll.
+#[tokio::test]
+async fn confirmed_read_fails_if_its_replica_is_deleted_first() {
+    let cluster = TestCluster::start(1, |node| node.shards::<FileState>("file", 1)).await;
+    let mut cluster = cluster.unwrap();
+    cluster.add_node().await.unwrap();
+    let shard = cluster.node(1).shards::<FileState>("file").unwrap();
+    let shard = shard.for_key("").with_timeout(PATIENCE);
+    assert_eq!(shard.propose((7, 1)).await.unwrap(), 1);
+
+    let mut slow = Box::pin(shard.read(|state| state.path.exists()));
+    assert!(slow.as_mut().now_or_never().is_none());
+    // The leader confirms reads in order, so this confirms the first read too.
+    let path = shard.read(|state| state.path.clone()).await.unwrap();
+    let options = ChangeOptions::until(Instant::now() + PATIENCE);
+    let manager = cluster.node(2).manager();
+    let groups = GroupSelection::Some([shard.name().clone()].into());
+    manager.place(1, groups, None, &options).await.unwrap();
+    assert!(!path.exists());
+
+    assert_error(&slow.await.unwrap_err(), ErrorKind::Unavailable, "file/0");
     cluster.shutdown().await.unwrap();
 }
 

@@ -245,16 +245,24 @@ async fn value_under(
     headers: &HeaderMap,
 ) -> Result<Response, Refusal> {
     let (key, group) = locate(front, key)?;
-    if is_linearizable(uri)? {
+    let value = if is_linearizable(uri)? {
         let deadline = deadline_of(headers, front.host.config().request_timeout)?;
+        let elsewhere =
+            || elsewhere::redirect(&front.host, group, uri).ok_or_else(|| closed(group));
         let Some(open) = front.host.group(group) else {
-            let elsewhere = elsewhere::redirect(&front.host, group, uri);
-            return elsewhere.ok_or_else(|| closed(group));
+            return elsewhere();
         };
         let read = open.read(ReadPolicy::ReadIndex, deadline).await;
         read.map_err(|error| Refusal::request(group, &error))?;
-    }
-    let value = front.host.store().get(group, key).await;
+        let value = front.host.store().get(group, key).await;
+        // This node may have left the group and erased its keys since the read was confirmed.
+        if open.check_running().is_err() {
+            return elsewhere();
+        }
+        value
+    } else {
+        front.host.store().get(group, key).await
+    };
     let failed = |error: super::store::StoreError| {
         Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).of(group)
     };
