@@ -152,6 +152,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
                 return false;
             }
             let problem = match self.ask_floor().await {
+                // The node has taken part in the group's first election in the meantime.
+                _ if !returned.is_unknown() => break,
                 Ok(point) if !returned.stores_floor() => {
                     returned.told(&point);
                     continue;
@@ -166,15 +168,6 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> CatchUp<C, SM> {
                     }
                     Err(why) => format!("its rejoin point cannot be stored: {why}"),
                 },
-                // A group's initial voters have no leader to ask until they have voted.
-                Err(_)
-                    if !returned.certain
-                        && cluster.has_role(name, id)
-                        && !cluster.spec.takes_over(name, id) =>
-                {
-                    returned.is_new();
-                    continue;
-                }
                 Err(why) => {
                     format!("no leader has sent it the log position that it must reach: {why}")
                 }

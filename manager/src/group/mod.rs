@@ -232,7 +232,7 @@ where
         let node = handle.node_id();
         let me = ids.try_raft(node);
         let me = me.ok_or_else(|| failed(format!("`NodeIds` has no Raft ID for node {node}")))?;
-        let rejoin = Returned::of(in_cluster.left, &mut spec.log).await;
+        let rejoin = Returned::of(in_cluster.left, in_cluster.taken_over, &mut spec.log).await;
         let restore = || Returned::after_restore(handle.restore_state());
         let restrictions = Arc::new(Restrictions {
             rejoin: rejoin.map_err(|error| failed(error.to_string()))?,

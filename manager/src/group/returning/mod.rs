@@ -4,6 +4,11 @@
 //! The rule also covers a node that was restored from an older copy of its data, which has lost
 //! part of its log rather than all of it. The two cases have separate floors, because a floor that
 //! was stored in the copy says nothing about the entries that the node acknowledged later.
+//!
+//! A node with an empty log and an incomplete record cannot tell whether it is new or has lost
+//! data, so the rule applies to it too. If it is one of the group's initial voters, however, there
+//! is no leader to ask until it has voted. A vote request for the group's first election lifts the
+//! rule. A leader's silence does not, because its response may only be late.
 
 mod rule;
 
@@ -67,8 +72,8 @@ impl<C: RaftTypeConfig> Restrictions<C> {
 /// Restricts a node that has rejoined a group, until it has caught up with the log.
 pub(crate) struct Returned<C: RaftTypeConfig> {
     standing: Mutex<StandingOf<C>>,
-    /// Whether the node is known for certain to have been in the group before.
-    pub(crate) certain: bool,
+    /// Whether the node may be an initial voter that has never taken part in the group.
+    may_be_new: bool,
     /// The transport's restore state, if this restriction is for a node restored from an older copy
     /// of its data. The restriction then applies only while that state is `Behind`.
     restore: Option<watch::Receiver<RestoreState>>,
@@ -76,23 +81,25 @@ pub(crate) struct Returned<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Returned<C> {
     /// Returns the restrictions for a node that is rejoining a group. Returns `None` if the
-    /// departure record `left` and the stored log show that the node is not rejoining.
+    /// departure record `left` and the stored log show that the node is not rejoining. A group that
+    /// was `taken_over` held its first election before the cluster existed.
     pub(super) async fn of<L: RaftLogStorage<C>>(
         left: Left,
+        taken_over: bool,
         log: &mut L,
     ) -> Result<Option<Self>, io::Error> {
         if left == Left::Never {
             return Ok(None);
         }
         let last = log.get_log_state().await?.last_log_id;
-        let (kept, certain) = match left {
-            Left::Noted(floor) => (floor, true),
+        let (kept, may_be_new) = match left {
+            Left::Noted(floor) => (floor, false),
             Left::Never | Left::Perhaps => {
                 let vote = log.get_log_reader().await.read_vote().await?;
                 if last.is_some() || vote.is_some() {
                     return Ok(None);
                 }
-                (String::new(), false)
+                (String::new(), !taken_over)
             }
         };
         let floor = if kept.is_empty() {
@@ -107,7 +114,7 @@ impl<C: RaftTypeConfig> Returned<C> {
         };
         Ok(Some(Self {
             standing: Mutex::new(Standing::at_start(Some(floor), last.as_ref())),
-            certain,
+            may_be_new,
             restore: None,
         }))
     }
@@ -117,7 +124,7 @@ impl<C: RaftTypeConfig> Returned<C> {
     pub(crate) const fn after_restore(state: watch::Receiver<RestoreState>) -> Self {
         Self {
             standing: Mutex::new(Standing::Unknown),
-            certain: true,
+            may_be_new: false,
             restore: Some(state),
         }
     }
@@ -162,9 +169,14 @@ impl<C: RaftTypeConfig> Returned<C> {
         standing.campaigns()
     }
 
-    /// Lifts all restrictions, because the node turned out never to have been in the group.
-    pub(crate) fn is_new(&self) {
-        *lock(&self.standing) = Standing::Whole;
+    /// Lifts all restrictions if the node may be new, and a candidate whose log ends with `last`
+    /// campaigns in the group's first election. Such a log has only the initial membership.
+    fn meet_candidate(&self, last: Option<&LogIdOf<C>>) {
+        let mut standing = lock(&self.standing);
+        let is_first = last.is_some_and(|last| last.index() == 0);
+        if self.may_be_new && is_first && *standing == Standing::Unknown {
+            *standing = Standing::Whole;
+        }
     }
 
     fn standing(&self) -> StandingOf<C> {
@@ -208,6 +220,9 @@ impl<C: RaftTypeConfig> RaftGuard<C> for Restrictions<C> {
     }
 
     fn candidate(&self, last_log_id: Option<&LogIdOf<C>>) -> Result<(), Refusal> {
+        if let Some(rejoin) = &self.rejoin {
+            rejoin.meet_candidate(last_log_id);
+        }
         let votes = self.each().all(|it| it.standing().votes_for(last_log_id));
         refused(
             votes,
