@@ -64,8 +64,8 @@ pub struct RaftManagerConfig {
     /// attempt starts. Other nodes are added concurrently. Defaults to 60 s.
     ///
     /// This timeout also applies to the application's [`GroupFactory`](crate::GroupFactory). A
-    /// slower call to destroy a group is retried. A slower call to open a group continues, but no
-    /// longer counts towards the concurrency limit.
+    /// slower call continues, and is reported as a problem of the group. A slower call to open a
+    /// group no longer counts towards the concurrency limit.
     pub change_timeout: Duration,
     /// How long a group's bootstrap node waits for voters that have not registered yet. Voters that
     /// register later are added to the running group. If the bootstrap node itself has not

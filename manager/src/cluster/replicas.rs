@@ -322,16 +322,25 @@ impl Replicas {
     }
 
     /// Asks the application to delete a group's data, and retries until the deletion succeeds.
+    ///
+    /// A slow call is never abandoned. Its blocking work would continue, and could delete the data
+    /// of a replica that is opened after a retry has succeeded.
     async fn destroy(&self, name: &GroupName, id: u64) {
         let cluster = &self.cluster;
+        let report =
+            |why: String| cluster.set_problem(name, Some(cluster.factory_error(name, why)));
+        let limit = cluster.config().change_timeout;
         loop {
-            let destroyed = self.factory.destroy(name.clone(), GroupId::new(id));
-            let why = match timeout(cluster.config().change_timeout, destroyed).await {
-                Ok(Ok(())) => break,
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "deleting its data timed out".to_owned(),
+            let mut destroying = self.factory.destroy(name.clone(), GroupId::new(id));
+            let destroyed = match timeout(limit, &mut destroying).await {
+                Ok(destroyed) => destroyed,
+                Err(_) => {
+                    report(format!("it is still deleting its data after {limit:?}"));
+                    destroying.await
+                }
             };
-            cluster.set_problem(name, Some(cluster.factory_error(name, why)));
+            let Err(error) = destroyed else { break };
+            report(error.to_string());
             cluster.pause().await;
         }
         // If this fails, the next incarnation deletes the group again.

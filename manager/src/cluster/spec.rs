@@ -224,8 +224,7 @@ pub trait GroupFactory: Send + Sync + 'static {
     /// A node that has lost its incarnation's directory no longer knows which groups it stores. It
     /// calls this method for every group that the cluster has deleted, with the name `deleted`.
     ///
-    /// The future is dropped if it takes longer than
-    /// [`RaftManagerConfig::change_timeout`](crate::RaftManagerConfig::change_timeout). A failed or
+    /// There is no timeout, and the future is dropped only when the manager shuts down. A failed or
     /// dropped call is retried, even after a restart, and no group with the same name is opened on
     /// this node until it succeeds.
     fn destroy(&self, name: GroupName, id: GroupId)

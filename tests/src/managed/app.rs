@@ -48,6 +48,7 @@ pub struct Opened {
     pub(super) groups: Arc<Mutex<BTreeMap<GroupName, Hosted>>>,
     refused: Arc<Mutex<BTreeSet<GroupName>>>,
     delays: Arc<Mutex<BTreeMap<GroupName, Duration>>>,
+    deletion_delay: Arc<Mutex<Option<Duration>>>,
 }
 
 impl Opened {
@@ -74,6 +75,12 @@ impl Opened {
     /// Makes opening `group` on this node take `delay`.
     pub fn delay(&self, group: &GroupName, delay: Duration) {
         lock(&self.delays).insert(group.clone(), delay);
+    }
+
+    /// Makes the next deletion on this node take `delay`. Like blocking work, it continues if the
+    /// manager stops waiting for it.
+    pub fn delay_next_deletion(&self, delay: Duration) {
+        *lock(&self.deletion_delay) = Some(delay);
     }
 }
 
@@ -224,6 +231,14 @@ impl GroupFactory for TestApp {
         lock(&self.opened.groups).remove(&name);
         if lock(&self.opened.refused).contains(&name) {
             return async move { Err(format!("{name} fails on purpose").into()) }.boxed();
+        }
+        if let Some(delay) = lock(&self.opened.deletion_delay).take() {
+            let disks = self.disks.clone();
+            let deleting = tokio::spawn(async move {
+                sleep(delay).await;
+                disks.delete(id);
+            });
+            return async { Ok(deleting.await?) }.boxed();
         }
         self.disks.delete(id);
         async { Ok(()) }.boxed()
