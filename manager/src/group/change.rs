@@ -7,7 +7,10 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::metrics::RaftMetrics;
 use openraft::raft::Precondition;
+use openraft::raft::linearizable_read::ReadLogId;
 use openraft::storage::RaftStateMachine;
+use openraft::type_config::alias::VoteOf;
+use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{ChangeMembers, RaftTypeConfig, ReadPolicy};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -103,7 +106,8 @@ where
         } else {
             // There is nothing to change. Confirm that this node is still the leader, because a
             // partitioned leader may see an outdated membership.
-            reader.read_point(ReadPolicy::ReadIndex).await?;
+            let point = reader.read_point(ReadPolicy::ReadIndex).await?;
+            confirms::<C>(&point, &metrics.vote)?;
         }
         let now = changed.as_ref();
         let now = now.unwrap_or_else(|| metrics.membership_config.membership());
@@ -150,6 +154,16 @@ where
             entries => GroupStep::AwaitLag { entries },
         }
     }
+}
+
+/// Checks that `point` confirms the leadership under which a membership was seen, which is `seen`.
+/// This thread may have been paused for so long that the node was replaced and elected again.
+fn confirms<C: RaftTypeConfig>(point: &ReadLogId<C>, seen: &VoteOf<C>) -> Result<(), MemberError> {
+    if *point.committed_leader_id() == seen.leader_id().to_committed() {
+        return Ok(());
+    }
+    let text = "it was elected again while it planned the step";
+    Err(MemberError::NotNow(text.to_owned()))
 }
 
 /// Returns the openraft membership change that performs `step`, together with a flag that says

@@ -361,7 +361,8 @@ where
         let wait = deadline.saturating_duration_since(Instant::now());
         let applied = Metric::Applied(Some(point.log_id().clone()));
         match raft.wait(Some(wait)).ge(applied, "a read").await {
-            Ok(_) => Ok(point.index()),
+            // A later leader may have replaced the read point's entry with fewer entries.
+            Ok(now) => Ok(point.index().min(now.last_applied.index().unwrap_or(0))),
             Err(WaitError::Timeout(..)) => {
                 let applied = raft.now.borrow_watched().last_applied.index();
                 let (applied, needed) = (applied.unwrap_or(0), point.index());
