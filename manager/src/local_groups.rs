@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use quicraft_transport::{Registration, TransportHandle};
 
-use crate::forward::GroupClient;
+use crate::forward::{Concerns, GroupClient};
 use crate::group_table::GroupTable;
 use crate::lock::lock;
 use crate::timing::{PROBES, Probes, Timing};
@@ -18,6 +18,7 @@ pub(crate) struct LocalGroups {
     pub(crate) config: Arc<RaftManagerConfig>,
     pub(crate) table: GroupTable,
     pub(crate) watcher: Watcher,
+    pub(crate) concerns: Concerns,
     /// The probes of adaptive timing, which peers can reach until the manager shuts down.
     probes: Mutex<Option<(Arc<Probes>, Registration)>>,
 }
@@ -39,6 +40,7 @@ impl LocalGroups {
             transport,
             config: Arc::new(config),
             table: GroupTable::default(),
+            concerns: Concerns::default(),
         })
     }
 

@@ -167,7 +167,7 @@ pub(crate) enum Problem {
     NotOpen {
         shard: GroupName,
         waited: Duration,
-        reason: &'static str,
+        reason: String,
     },
     #[error("shard {shard} has stopped on this node")]
     ShardFailed {

@@ -64,7 +64,7 @@ impl Directory {
             let serves = !client.origin.is_closed() && client.origin.accepts().is_ok();
             (client.id() == id && serves).then_some(client)
         };
-        let origin = Origin::new(name, id, handle, config);
+        let origin = Origin::new(name, id, handle, config, self.local.concerns.clone());
         let slot = Weak::clone(&self.slot);
         let removed = move || {
             let cluster = slot.upgrade().and_then(|slot| slot.progress());

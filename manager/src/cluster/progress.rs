@@ -124,6 +124,14 @@ impl Progress {
         }
     }
 
+    /// Returns the peers that keep this node from joining a cluster, each with the reason.
+    pub(crate) fn awaited_peers(&self) -> BTreeMap<u64, String> {
+        match &*self.phase.borrow() {
+            Phase::Asking(peers) => peers.clone(),
+            Phase::Running | Phase::Failed(_) => BTreeMap::new(),
+        }
+    }
+
     /// Returns whether this node has learned that it was removed.
     pub(super) fn is_removed(&self) -> bool {
         matches!(

@@ -128,6 +128,7 @@ impl GroupClient {
             origin.stopped()
         } else {
             let last = last.unwrap_or_else(|| "no leader is known".to_owned());
+            let last = origin.with_unreachable(last, guide.others());
             origin.no_leader(guide.leader(), started.elapsed(), last)
         };
         Err(reported(question.method, error, lost))

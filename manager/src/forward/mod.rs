@@ -28,6 +28,6 @@ pub use request::{Proposed, RequestOptions};
 pub(crate) use command::{Checked, answer_bytes_max, fits_log};
 pub(crate) use guide::{Guide, Members};
 pub(crate) use member_error::MemberError;
-pub(crate) use origin::{Origin, reaches};
+pub(crate) use origin::{Concerns, Origin, link_problem, reaches};
 pub(crate) use request::{ProposeHere, Written};
 pub(crate) use wire::{Answer, encoded, method, policy_byte};

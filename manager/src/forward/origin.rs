@@ -1,16 +1,17 @@
 //! Limits the requests that this node makes to a group, and builds the errors for those requests.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quicraft_transport::connection_state::Backoff;
-use quicraft_transport::{GroupId, NodeId, TransportHandle};
+use quicraft_transport::{GroupId, LinkState, NodeId, TransportHandle};
 use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 use tokio::time::{Instant, timeout_at};
 
 use super::MemberError;
 use crate::config::RaftManagerConfig;
+use crate::lock::lock;
 use crate::watch::CommandMeter;
 use crate::{GroupName, NodeAt, OperationError, RequestError};
 
@@ -18,6 +19,36 @@ use crate::{GroupName, NodeAt, OperationError, RequestError};
 pub(crate) fn reaches(handle: &TransportHandle, node: u64) -> bool {
     let id = NodeId::new(node);
     id.is_ok_and(|id| id == handle.node_id() || handle.peer(id).is_linked())
+}
+
+/// Describes why `node` does not respond, including any refusal of this node.
+pub(crate) fn link_problem(transport: &TransportHandle, node: u64) -> String {
+    match NodeId::new(node).map(|node| transport.peer(node).status().state) {
+        Ok(LinkState::Down(cause) | LinkState::Parked(cause)) => cause,
+        _ => "it does not respond".to_owned(),
+    }
+}
+
+/// The maximum number of unreachable peers that one error names. This covers a group of five.
+const PEERS_NAMED_MAX: usize = 4;
+
+/// The problems in the node's latest health report, as text for the errors of its requests. The text
+/// is empty on a healthy node. Clones share the same text.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Concerns(Arc<Mutex<String>>);
+
+impl Concerns {
+    pub(crate) fn set(&self, text: String) {
+        *lock(&self.0) = text;
+    }
+
+    /// Returns `text`, followed by the problems.
+    fn after(&self, text: String) -> String {
+        match lock(&self.0).as_str() {
+            "" => text,
+            concerns => format!("{text}; this node reports that {concerns}"),
+        }
+    }
 }
 
 /// The state shared by all requests that this node makes to one group. The node does not have to
@@ -34,8 +65,7 @@ pub(crate) struct Origin {
     refusing: AtomicBool,
     /// Whether this node was removed from its cluster, so that no peer responds to it.
     removed: AtomicBool,
-    /// Whether the health report shows a lasting loss of quorum in this group.
-    pub(crate) lacks_quorum: AtomicBool,
+    concerns: Concerns,
 }
 
 impl Origin {
@@ -44,13 +74,14 @@ impl Origin {
         id: GroupId,
         handle: TransportHandle,
         config: Arc<RaftManagerConfig>,
+        concerns: Concerns,
     ) -> Self {
         Self {
             requests: Semaphore::new(config.requests_max),
             meter: CommandMeter::new(&name),
             refusing: AtomicBool::new(false),
             removed: AtomicBool::new(false),
-            lacks_quorum: AtomicBool::new(false),
+            concerns,
             name,
             id,
             handle,
@@ -141,19 +172,24 @@ impl Origin {
         &self,
         leader: Option<u64>,
         waited: Duration,
-        mut last: String,
+        last: String,
     ) -> RequestError {
-        if self.lacks_quorum.load(Ordering::Relaxed) {
-            last.push_str(
-                "; if a majority of the voters is lost for good, see docs/runbook/lost-majority.md",
-            );
-        }
         RequestError::NoLeader {
             group: self.name.clone(),
             leader: leader.map(|node| self.node_at(node)),
             waited,
-            last,
+            last: self.concerns.after(last),
         }
+    }
+
+    /// Returns `text`, followed by those of `voters` to which there is no link, each with the cause.
+    /// The health report lists them only after its grace period, and they are not repeated then.
+    pub(super) fn with_unreachable(&self, text: String, voters: Vec<u64>) -> String {
+        let concerns = lock(&self.concerns.0).clone();
+        let down = voters.into_iter().filter(|&it| !reaches(&self.handle, it));
+        let causes = down.map(|it| format!("; node {it}: {}", link_problem(&self.handle, it)));
+        let causes = causes.filter(|cause| !concerns.contains(cause));
+        causes.take(PEERS_NAMED_MAX).fold(text, |all, it| all + &it)
     }
 
     /// Converts the error from one attempt into the error that the application sees. `asked` is the
@@ -171,7 +207,7 @@ impl Origin {
             other => RequestError::Unknown {
                 group,
                 asked,
-                reason: other.to_string(),
+                reason: self.concerns.after(other.to_string()),
             },
         }
     }

@@ -50,7 +50,7 @@ pub use action::{ActionOutcome, GroupAction};
 pub use operations::{GroupOperations, GroupStatus};
 
 use crate::config::RaftManagerConfig;
-use crate::forward::{GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
+use crate::forward::{Concerns, GroupClient, Origin, ProposeHere, Proposed, RequestOptions};
 use crate::health::LogSizes;
 use crate::raft_config::staggered;
 use crate::timing::Probes;
@@ -213,6 +213,7 @@ where
         ids: NodeIds<C::NodeId>,
         in_cluster: InCluster,
         probes: Option<Arc<Probes>>,
+        concerns: Concerns,
     ) -> Result<Self, StartGroupError>
     where
         C::Node: ClusterNode,
@@ -220,7 +221,7 @@ where
         S: SnapshotIo<Data = SM::SnapshotData> + Clone,
     {
         let id = spec.id;
-        let origin = Arc::new(Origin::new(spec.name, id, handle.clone(), config));
+        let origin = Arc::new(Origin::new(spec.name, id, handle.clone(), config, concerns));
         let failed = |reason: String| StartGroupError::Raft {
             group: origin.name.clone(),
             reason,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quicraft_transport::{GroupId, LinkState, NodeId, TransportHandle};
+use quicraft_transport::{GroupId, TransportHandle};
 use tokio::time::Instant;
 
 use super::DiskWatch;
@@ -14,6 +14,7 @@ use super::limits::{FORMATION_INTERVAL, PROBE_INTERVAL};
 use super::probe::{self, PeerReport, Response};
 use super::report::{Health, LowDiskSpace, Reason};
 use crate::cluster::Directory;
+use crate::forward::link_problem;
 use crate::local_groups::LocalGroups;
 use crate::lock::lock;
 use crate::many::{Scan, scan_interval};
@@ -262,12 +263,9 @@ impl State {
     /// Stores a new report, and reflects it in the gauges, the events and the errors of requests.
     fn publish(&mut self, local: &LocalGroups, groups: Assessment, health: &Health) {
         self.gauges.set(health, groups.asleep);
-        for (names, lacks_quorum) in [(&self.groups.no_quorum, false), (&groups.no_quorum, true)] {
-            for (_, client) in names.iter().flat_map(|name| local.hosted(name)) {
-                let origin = &client.origin;
-                origin.lacks_quorum.store(lacks_quorum, Ordering::Relaxed);
-            }
-        }
+        // A node that is starting quotes the errors of its own requests, so those must not quote it.
+        let concerns: Vec<_> = health.concerns().map(Reason::to_string).collect();
+        local.concerns.set(concerns.join("; and "));
         let labels = |health: &Health| health.concerns().map(Reason::label).collect::<Vec<_>>();
         let is_stopping = health.reasons.contains(&Reason::Stopping);
         if labels(health) != labels(&self.health) && !is_stopping {
@@ -297,7 +295,11 @@ fn membership(directory: &Directory, running: usize) -> Option<Reason> {
         (FormationState::Failed(cause), _) => Some(excluded(cause)),
         (_, Some(NodeStanding::Removed)) => Some(excluded("it was removed".to_owned())),
         (_, Some(NodeStanding::Leaving)) => Some(excluded("it is being removed".to_owned())),
-        (FormationState::Pending(cause), _) => Some(starting(cause)),
+        (FormationState::Pending(cause), _) => {
+            let peers = cluster.awaited_peers().into_iter();
+            let peers = peers.map(|(node, why)| format!("; node {node}: {why}"));
+            Some(starting(peers.fold(cause, |all, peer| all + &peer)))
+        }
         (FormationState::Done, _) => None,
     }
 }
@@ -316,12 +318,4 @@ fn pending_groups(directory: &Directory, count: usize) -> BTreeMap<GroupName, St
         }
     });
     pending.take(count).collect()
-}
-
-/// Describes why `node` does not respond, including any refusal of this node.
-fn link_problem(transport: &TransportHandle, node: u64) -> String {
-    match NodeId::new(node).map(|node| transport.peer(node).status().state) {
-        Ok(LinkState::Down(cause) | LinkState::Parked(cause)) => cause,
-        _ => "it does not respond".to_owned(),
-    }
 }

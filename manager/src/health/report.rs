@@ -192,8 +192,9 @@ impl fmt::Display for Reason {
                     write!(f, "; node {node}: {cause}")?;
                 }
                 f.write_str(
-                    "; if a majority of the voters is lost for good, see \
-                     docs/runbook/lost-majority.md",
+                    "; check that the voters run, that UDP reaches them and that they accept this \
+                     node (docs/runbook/not-ready.md); as a last resort, if a majority of them is \
+                     lost for good, see docs/runbook/lost-majority.md, which can lose writes",
                 )
             }
             Self::CatchingUp { groups } => {

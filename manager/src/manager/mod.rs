@@ -223,8 +223,9 @@ impl RaftManager {
             .as_ref()
             .map(|it| it.in_cluster(&spec.name, spec.id));
         let in_cluster = in_cluster.unwrap_or(InCluster::NO);
-        let probes = local.probes();
-        let group = Group::start(transport, config, spec, ids, in_cluster, probes).await?;
+        let (probes, concerns) = (local.probes(), local.concerns.clone());
+        let group =
+            Group::start(transport, config, spec, ids, in_cluster, probes, concerns).await?;
         let operations: Arc<dyn GroupOperations> = Arc::new(group.clone());
         let watched = Arc::downgrade(&operations);
         if let Err(stopping) = reservation.fill((operations, group.inner.client.clone())) {

@@ -156,8 +156,8 @@ impl Client {
             (Local::Ended(error), _) => return error,
             (Local::Running(_), _) => "it has no leader or is busy; check that most nodes are up",
             _ if cluster.uid == 0 => {
-                "this node has not joined a cluster yet; start all members of a new cluster, or \
-                 call add_node on a member of an existing one"
+                "this node has not joined a cluster yet; start all members of a new cluster and let \
+                 UDP pass between them, or call add_node on a member of an existing one"
             }
             (_, None) => "the cluster does not have it; call create_shards",
             (_, Some(group)) if group.role(self.scope.node.id()).is_none() => {
@@ -165,10 +165,12 @@ impl Client {
             }
             (_, Some(_)) => "this node is still opening it",
         };
+        let health = self.scope.node.health();
+        let problems = health.reasons.iter().filter(|it| it.affects_readiness());
         Error::from(Problem::NotOpen {
             shard: self.slot().name.clone(),
             waited: self.timeout,
-            reason,
+            reason: problems.fold(reason.to_owned(), |all, it| format!("{all}; {it}")),
         })
     }
 

@@ -106,6 +106,12 @@ async fn request_before_the_cluster_has_formed_says_what_is_missing() {
     let error = node.wait_until_ready(Duration::ZERO).await.unwrap_err();
     assert_error(&error, ErrorKind::Unavailable, "node 2");
     assert!(!node.health().is_ready());
+    // The cause is known once the first attempt to reach the peer has failed.
+    let named = async {
+        let error = async || shard.propose("a".to_owned()).await.unwrap_err();
+        while !error().await.to_string().contains("; node 2: ") {}
+    };
+    tokio::time::timeout(crate::PATIENCE, named).await.unwrap();
     node.shutdown().await.unwrap();
 }
 

@@ -92,6 +92,9 @@ async fn lose_the_majority(timing: Timing) {
     let group = cluster.node(2).opened.get(&orders(0)).expect("open").group;
     let read = group.read(ReadPolicy::ReadIndex, Instant::now() + 500 * MS);
     let error = read.await.expect_err("no quorum").to_string();
+    let parts = ["; node 3: ", "; node 5: ", "not-ready.md", "last resort"];
+    let places = parts.map(|part| error.rfind(part).expect(&error));
+    assert!(places.is_sorted(), "{error}");
     assert!(error.contains("docs/runbook/lost-majority.md"), "{error}");
 
     cluster.begin(3).await;
@@ -228,4 +231,20 @@ async fn node_with_a_stalled_disk_gives_up_its_leaderships_and_later_fails_liven
     assert!(!health(&cluster, 1).is_live());
     drop(operation);
     assert_eq!(health(&cluster, 1).reasons, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeout_names_unreachable_voters_before_the_health_report_does() {
+    let mut spec = ManagedSpec::new(1..=3, 1);
+    spec.manager.health_grace = LIMIT;
+    let mut cluster = ManagedCluster::formed(spec).await;
+    (2..=3).for_each(|node| cluster.crash(node));
+    let alone = |it: &ManagedCluster| (2..=3).all(|node| it.node(1).link(node).links == 0);
+    cluster.until(LIMIT, "the links are down", alone).await;
+    let group = cluster.node(1).opened.get(&orders(0)).expect("open").group;
+    let read = group.read(ReadPolicy::ReadIndex, Instant::now() + 500 * MS);
+    let error = read.await.expect_err("no quorum").to_string();
+    let names = |node| error.contains(&format!("; node {node}: "));
+    assert!(names(2) && names(3), "{error}");
+    assert!(!error.contains("lost-majority"), "{error}");
 }
