@@ -116,7 +116,8 @@ impl NodeBuilder {
     /// Sets the local address of the UDP socket.
     ///
     /// By default, the node listens on all interfaces, on the port of its own member address. If
-    /// that address is a loopback address, the node listens only there.
+    /// that address is a loopback address, the node listens only there. The socket handles both
+    /// IPv6 and IPv4 if a member has a host name or an IPv6 address, and the system supports that.
     pub const fn bind(mut self, address: SocketAddr) -> Self {
         self.bind = Some(address);
         self

@@ -5,6 +5,7 @@ mod builder;
 mod credentials;
 mod directory;
 mod lifecycle;
+mod socket;
 mod start;
 
 use std::fmt;

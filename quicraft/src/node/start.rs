@@ -1,19 +1,17 @@
 //! Starts the parts of a node in order: the socket, the storage, the transport and the shards.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use quicraft_identity::{CredentialFiles, CredentialSettings, CredentialStore};
 use quicraft_manager::{
-    ClusterError, ClusterSpec, Meta, MetaTypes, NewGroup, NodeRecord, RaftManager, SessionLimits,
-    StoredGroup,
+    ClusterError, ClusterSpec, Meta, MetaTypes, NewGroup, RaftManager, SessionLimits, StoredGroup,
 };
 use quicraft_storage::Storage;
 use quicraft_transport::{Incarnation, Transport, TransportBuilder};
 
-use super::{Node, NodeBuilder};
+use super::{Node, NodeBuilder, socket};
 use crate::Error;
 use crate::error::Problem;
 use crate::shard::{Factory, Families, Host};
@@ -57,10 +55,7 @@ impl NodeBuilder {
     pub fn start(self) -> BoxFuture<'static, Result<Node, Error>> {
         async move {
             let checked = self.check().await?;
-            let me = checked.cluster.me;
-            let address = self.bind.unwrap_or_else(|| bind_address(me, &self.members));
-            let socket = UdpSocket::bind(address);
-            let socket = socket.map_err(|source| Problem::Bind { address, source })?;
+            let socket = socket::bind(self.bind, checked.cluster.me, &self.members)?;
             self.start_checked(checked, |it| it.udp_socket(socket))
                 .await
         }
@@ -200,39 +195,4 @@ async fn join(
     }
     node.supervise(async move { machine.failed().await });
     Ok(node)
-}
-
-/// Returns the default address for the socket of the node `me`.
-fn bind_address(me: u64, members: &[NodeRecord]) -> SocketAddr {
-    let addresses = || members.iter().flat_map(NodeRecord::peer_addresses);
-    let own = members.iter().filter(|member| member.node == me);
-    let own = own.flat_map(NodeRecord::peer_addresses).next();
-    let own_ip = own
-        .as_ref()
-        .and_then(|own| own.host().parse::<IpAddr>().ok());
-    let ip = match own_ip {
-        Some(ip) if ip.is_loopback() => ip,
-        _ if addresses().any(|it| it.host().contains(':')) => Ipv6Addr::UNSPECIFIED.into(),
-        _ => Ipv4Addr::UNSPECIFIED.into(),
-    };
-    SocketAddr::new(ip, own.map_or(0, |own| own.port()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn default_socket_follows_the_member_addresses() {
-        for (own, peer, expected) in [
-            ("a:7001", "b:7002", "0.0.0.0:7001"),
-            ("10.0.0.1:7001", "10.0.0.2:7001", "0.0.0.0:7001"),
-            ("127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7001"),
-            ("[::1]:7001", "[::1]:7002", "[::1]:7001"),
-            ("a:7001", "[fd00::2]:7002", "[::]:7001"),
-        ] {
-            let members = [NodeRecord::new(2, [peer]), NodeRecord::new(1, [own])];
-            assert_eq!(bind_address(1, &members).to_string(), expected);
-        }
-    }
 }
