@@ -17,6 +17,7 @@ pub mod host;
 pub mod http;
 pub(crate) mod links;
 mod lock;
+mod log_queue;
 pub mod metrics;
 pub mod node;
 mod panics;

@@ -10,11 +10,16 @@ use std::thread;
 /// Installs a panic hook that logs each panic as an error, with the node ID, thread, message and
 /// location. The previous hook is still called, so that the panic is visible even if a log filter
 /// discards the error.
-pub(super) fn log_panics(node: u64) {
+///
+/// That hook writes directly to standard error, and would block if nobody reads it. It is therefore
+/// skipped if `drain`, which waits for the log to be written, returns `false`.
+pub(super) fn log_panics(node: u64, drain: impl Fn() -> bool + Send + Sync + 'static) {
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         log(node, info);
-        before(info);
+        if drain() {
+            before(info);
+        }
     }));
 }
 
@@ -72,7 +77,7 @@ mod tests {
             .finish();
         tracing::subscriber::with_default(subscriber, || {
             let before = panic::take_hook();
-            log_panics(7);
+            log_panics(7, || true);
             panic::catch_unwind(panics).unwrap_err();
             panic::set_hook(before);
         });

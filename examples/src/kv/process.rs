@@ -8,16 +8,19 @@ use std::error::Error;
 use std::io::Read as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::config::Settings;
 use super::config::{Config, ConfigError};
+use super::log_queue::LogQueue;
 use super::metrics;
 use super::node::{Node, NodeError};
 use super::panics::log_panics;
@@ -106,25 +109,32 @@ pub fn run(args: NodeArgs) -> ExitCode {
 
 /// Like [`run`], but runs the node implementation `N`.
 pub fn run_as<N: Runs>(args: NodeArgs) -> ExitCode {
-    start_log();
-    metrics::start();
-    match serve::<N>(args) {
-        Ok(()) => ExitCode::SUCCESS,
+    let log = match LogQueue::start(std::io::stderr()) {
+        Ok(log) => log,
         Err(error) => {
-            eprintln!("{}", one_line(&error));
-            match error {
-                ProcessError::Node(error) if error.is_address_in_use() => {
-                    ExitCode::from(ADDRESS_IN_USE)
-                }
-                _ => ExitCode::FAILURE,
-            }
+            eprintln!("{}", one_line(&ProcessError::System(error)));
+            return ExitCode::FAILURE;
         }
+    };
+    start_log(Arc::clone(&log));
+    metrics::start();
+    let served = serve::<N>(args, &log);
+    if let Err(error) = &served {
+        log.push(format!("{}\n", one_line(error)).as_bytes());
+    }
+    log.drain();
+    match served {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(ProcessError::Node(error)) if error.is_address_in_use() => {
+            ExitCode::from(ADDRESS_IN_USE)
+        }
+        Err(_) => ExitCode::FAILURE,
     }
 }
 
-/// Sets up logging to standard error, filtered by `RUST_LOG`. With the default filter, a node that
+/// Sets up logging to `output`, filtered by `RUST_LOG`. With the default filter, a node that
 /// fails to start logs nothing, so its one-line error message is the only output.
-pub(super) fn start_log() {
+pub(super) fn start_log(output: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
     let chosen = std::env::var("RUST_LOG")
         .ok()
         .filter(|text| !text.is_empty());
@@ -135,17 +145,18 @@ pub(super) fn start_log() {
             .with_target("openraft", Level::ERROR)
     });
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(output)
         .with_ansi(false);
     // This fails only in tests, whose own subscriber works just as well.
     let subscriber = tracing_subscriber::registry().with(lines).with(filter);
     drop(subscriber.try_init());
 }
 
-fn serve<N: Runs>(args: NodeArgs) -> Result<(), ProcessError> {
+fn serve<N: Runs>(args: NodeArgs, log: &Arc<LogQueue>) -> Result<(), ProcessError> {
     let until_stdin_ends = args.until_stdin_ends;
     let config = args.into_config()?;
-    log_panics(config.node);
+    let log = Arc::clone(log);
+    log_panics(config.node, move || log.drain());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
