@@ -42,13 +42,23 @@ CLUSTER := cargo run --quiet --release --locked -p quicraft-examples --bin kv-cl
 soak: ## Load five nodes for MINUTES (default 30) with mild faults; report to target/soak.
 	$(CLUSTER) soak --minutes $(MINUTES) --seed $(SEED) --json
 
-FROM ?= 25a1ee9 b5741c3
+FROM ?= 25a1ee9 b5741c3 8b4b7db
 
-upgrade: ## Upgrade a cluster under load from each release in FROM, and roll one node back.
-	for release in $(FROM); do $(CLUSTER) upgrade --from $$release --json || exit 1; done
+# The releases share one build directory. It starts as a copy of ours, so that the dependencies that
+# have not changed are compiled only once.
+upgrade: ## Upgrade clusters of kv and of the README's program under load from each release in FROM.
+	cargo build --quiet --release --locked -p quicraft-examples --bin kv-cluster
+	[ -d target/upgrade/build ] || { mkdir -p target/upgrade/build && \
+		cp -a "$${CARGO_TARGET_DIR:-target}/release" target/upgrade/build/; }
+	for release in $(FROM); do \
+		$(CLUSTER) upgrade --from $$release --json && \
+			tests/released/readme upgrade $$release || exit 1; \
+	done
 
 released-api: ## Compile the examples of each release in FROM against this code, and run some.
-	for release in $(FROM); do tests/released/run $$release || exit 1; done
+	for release in $(FROM); do \
+		tests/released/run $$release && tests/released/readme compile $$release || exit 1; \
+	done
 
 readme: ## Run the README's example as three processes, and kill them (part of verify).
 	tests/readme/run locked
