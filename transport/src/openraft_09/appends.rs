@@ -9,8 +9,8 @@
 //! openraft does continuously. Dropping the client resets its stream.
 //!
 //! openraft attributes such a response to the retry rather than to the original request. The time
-//! that it records is therefore too late, by less than the one-way network delay. openraft 0.9 uses
-//! that time only for a metric.
+//! that it records is therefore too late, by as long as the response was delayed. openraft 0.9 uses
+//! that time only for a metric, and confirms reads with separate heartbeats.
 
 use std::pin::pin;
 
