@@ -10,6 +10,7 @@
 
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftStateMachine;
+use openraft::type_config::alias::VoteOf;
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{Raft, RaftTypeConfig};
 use tokio::sync::watch;
@@ -72,14 +73,18 @@ where
     if !vote.is_committed() || vote.leader_id().node_id() == raft.node_id() {
         return;
     }
-    let heartbeat = AppendEntriesRequest {
+    // This is rejected if a newer leader has appeared meanwhile, but that leader has its own lease.
+    drop(raft.append_entries(empty_heartbeat(vote)).await);
+}
+
+/// Returns a heartbeat that renews the lease of the leader in `vote`, and has no other effect.
+pub(super) const fn empty_heartbeat<C: RaftTypeConfig>(vote: VoteOf<C>) -> AppendEntriesRequest<C> {
+    AppendEntriesRequest {
         vote,
         prev_log_id: None,
         leader_commit: None,
         entries: Vec::new(),
-    };
-    // This is rejected if a newer leader has appeared meanwhile, but that leader has its own lease.
-    drop(raft.append_entries(heartbeat).await);
+    }
 }
 
 #[cfg(test)]

@@ -235,7 +235,17 @@ where
             let metrics = metrics.borrow_watched();
             request.is_applied(&metrics.vote, &metrics.last_applied)
         };
+        // The leader counts this response as an acknowledgement, which confirms reads and extends
+        // its lease. The metrics may be outdated, and reading them grants no lease.
+        let applied = applied && self.accepts_leader(request.vote.clone()).await?;
         self.dispatcher.offer(context, request, applied).await
+    }
+
+    /// Passes an empty heartbeat from the leader in `vote` to the `Raft`, and returns whether the
+    /// `Raft` has accepted it.
+    async fn accepts_leader(&self, vote: VoteOf<C>) -> Result<bool, Refusal> {
+        let response = self.raft.append_entries(lease::empty_heartbeat(vote)).await;
+        Ok(outcome_of::<C>(response.map_err(stopped)?, None, None).is_ok())
     }
 
     /// Protocol rule R11: receives and installs a snapshot, or the remainder of one.

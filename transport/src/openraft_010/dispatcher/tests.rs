@@ -727,6 +727,25 @@ async fn interrupted_snapshot_resumes_at_the_kept_offset() {
     }
 }
 
+/// Protocol rule R14: the leader counts the response "applied" as an acknowledgement, so it must
+/// renew the lease as a heartbeat does.
+#[tokio::test(start_paused = true)]
+async fn offer_of_an_applied_snapshot_acknowledges_the_leader() {
+    let (follower, vote) = (Follower::start().await, leader_vote(3, 1));
+    let (head, body) = snapshot(vote, b"one");
+    follower.snapshot(1, head, body).await.unwrap();
+    let lease = Duration::from_millis(follower.raft.config().election_timeout_max);
+    tokio::time::sleep(2 * lease).await;
+    let reply = follower.offer(1, question(vote, 3, false)).await;
+    assert_eq!(reply.unwrap(), SnapshotOfferReply::Applied(vote));
+
+    let request = VoteRequest::new(VoteOf::<TestConfig>::new(9, 3), last());
+    let (method, body) = encode_vote::<TestConfig>(request, TransferClaim::None, Some(5));
+    let reply = follower.call(3, method, body.unwrap()).await.unwrap();
+    let reply = VoteReply::<TestConfig>::decode(&reply).unwrap();
+    assert!(!reply.vote_granted);
+}
+
 /// Protocol rule R14: the receiver refuses to resume a transfer at an offset if it does not have
 /// the data before that offset.
 #[tokio::test(start_paused = true)]
