@@ -5,6 +5,9 @@
 //! that operators on both sides can see why a link was closed. The text sent with a code reveals no
 //! further details. Only these codes can be treated as fatal, because anyone on the network path
 //! can forge a TLS alert or a QUIC transport error.
+//!
+//! A code that a wrong address can explain is never fatal. Addresses get reused and DNS lags, so
+//! the next lookup may already lead to the right node.
 
 use std::fmt;
 
@@ -81,7 +84,7 @@ close_codes! {
     VersionMismatch = 0x112, Fatal, "VERSION_MISMATCH";
     /// The peer belongs to a cluster with a different name, or to a separately bootstrapped cluster
     /// with the same name.
-    WrongCluster = 0x113, Fatal, "WRONG_CLUSTER";
+    WrongCluster = 0x113, RetryAfter, "WRONG_CLUSTER";
     /// The node that answered is not the node that was dialled.
     WrongTarget = 0x114, RetryAfter, "WRONG_TARGET";
     /// The node ID in the handshake does not match the certificate.
@@ -106,8 +109,9 @@ close_codes! {
     DuplicateNode = 0x130, RetryAfter, "DUPLICATE_NODE";
     /// The peer has already seen a newer incarnation (a later start) of this node.
     StaleIncarnation = 0x131, Fatal, "STALE_INCARNATION";
-    /// The peer presented the local node's own identity.
-    SelfId = 0x132, Fatal, "SELF_ID";
+    /// The peer presented the local node's own identity. Usually the node has dialled itself,
+    /// because another node's name still resolves to this node's address.
+    SelfId = 0x132, RetryAfter, "SELF_ID";
     /// The peer is still deciding whether to admit another connection that uses this node's ID. Try
     /// again later.
     Busy = 0x133, RetryAfter, "BUSY";
@@ -189,5 +193,8 @@ mod tests {
         // A lagging node may not know a new member yet, and a duplicate may go away.
         assert_eq!(CloseCode::NotMember.class(), CloseClass::RetryAfter);
         assert_eq!(CloseCode::DuplicateNode.class(), CloseClass::RetryAfter);
+        // The next lookup may return the right address.
+        assert_eq!(CloseCode::SelfId.class(), CloseClass::RetryAfter);
+        assert_eq!(CloseCode::WrongCluster.class(), CloseClass::RetryAfter);
     }
 }

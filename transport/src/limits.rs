@@ -358,13 +358,13 @@ pub const RESOLVE_LIMIT: Duration = Duration::from_secs(2);
 /// The delay before redialling a peer that sent a fatal close code.
 pub const PARKED_RETRY: Duration = Duration::from_secs(300);
 
-/// Maximum delay before redialling after a TLS alert or a QUIC transport error. The delay is
-/// limited because anyone on the network path can forge these errors. The same limit applies to a
-/// retry delay that a peer requests.
+/// Maximum retry delay that a peer can request. The delay is limited because anyone on the network
+/// path can forge a close during the handshake.
 pub const FORGEABLE_RETRY: Duration = Duration::from_secs(30);
 
-/// The delay before redialling when a peer's close code asks for a later retry but gives no
-/// duration.
+/// The delay before redialling after a refusal that is not fatal, unless the peer requests another
+/// delay. It also applies to refused certificates, TLS alerts and QUIC transport errors, all of
+/// which an outdated address can cause.
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Maximum number of events buffered for a slow subscriber. Older events are dropped, and the

@@ -186,7 +186,7 @@ impl Shell {
             0 => DialError::Retry,
             1 => DialError::Superseded,
             2 => DialError::RetryAfter(Duration::from_secs(u64::from(input.below(31)))),
-            3 => DialError::Forgeable,
+            3 => DialError::RetryAfter(Duration::from_secs(1)),
             _ => DialError::Fatal(CloseCode::Removed),
         };
         self.feed(ConnectionEvent::DialEnded(DialEnd::Failed(setback)));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quicraft_tests::sim::{Callers, Families, HOLE, LIMIT, MS, SimCluster, SimSpec};
 use quicraft_tests::switch::{address, address_v6, host};
+use quicraft_transport::limits::RETRY_AFTER;
 use quicraft_transport::{Event, LinkState, PeerAddress, TransportConfig};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -64,6 +65,34 @@ async fn a_node_that_restarts_elsewhere_is_found_by_its_name() {
         let limit = found_within(&cluster.spec().transport);
         assert!(took < limit, "node {id} after {took:?}");
     }
+}
+
+/// Two containers restart at each other's address, and their names follow three seconds later.
+/// Protocol rule C2: each node dials itself until then, and looks the name up again soon.
+#[tokio::test(start_paused = true)]
+async fn nodes_that_swap_addresses_connect_soon_after_their_names_follow() {
+    let spec = SimSpec {
+        named: true,
+        ..SimSpec::new(2, 0, ROUND_TRIP)
+    };
+    let mut cluster = SimCluster::start_unlinked(spec).await;
+    cluster.linked().await;
+    let moves = [(1, address(2)), (2, address(1))];
+    for (id, _) in moves {
+        cluster.crash(id).await;
+    }
+    for (id, to) in moves {
+        cluster.restart_at(id, to).await;
+    }
+    sleep(Duration::from_secs(3)).await;
+    for (id, to) in moves {
+        let refusal = cluster.node(id).link(3 - id).last_refusal;
+        assert_eq!(refusal.map(|it| it.reason), Some("SELF_ID"), "node {id}");
+        let name = quicraft_tests::sim::name_of(id).0;
+        cluster.names.set(&name, vec![to]);
+    }
+    let took = found(&cluster, 1).await;
+    assert!(took < RETRY_AFTER + 10 * ROUND_TRIP, "{took:?}");
 }
 
 /// An operator or a state machine updates the roster with the new address.

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{ConnectionAction, ConnectionStateMachine, DialEnd, DialError, Ending};
 use crate::admission::ConnectionId;
 use crate::close::{CloseClass, CloseCode};
-use crate::limits::{FORGEABLE_RETRY, RETRY_AFTER};
+use crate::limits::RETRY_AFTER;
 
 /// The state of this node's link to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -156,11 +156,6 @@ impl ConnectionStateMachine {
                 self.state = ConnectionState::Grace { due };
             }
             DialError::RetryAfter(wait) => self.down(wait, now, random),
-            DialError::Forgeable => {
-                let wait = self.backoff.next_wait(random);
-                let due = now + FORGEABLE_RETRY.min(wait * 60);
-                self.state = ConnectionState::Down { due };
-            }
             DialError::Fatal(code) => self.park(code, now),
         }
     }

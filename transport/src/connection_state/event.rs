@@ -81,10 +81,9 @@ pub enum DialError {
     /// The peer refused the dial because another connection between the two nodes takes priority.
     /// If that other connection is still alive, this node will soon see its handshake.
     Superseded,
-    /// The peer asked this node to wait for the given duration before dialling again.
+    /// One side refused the other for a reason that may pass. The next dial is due after the given
+    /// duration.
     RetryAfter(Duration),
-    /// TLS or QUIC rejected the connection. Anyone on the path can forge such an error.
-    Forgeable,
     /// The peer sent a fatal close code, so dialling again cannot help.
     Fatal(CloseCode),
 }

@@ -258,15 +258,10 @@ fn losing_an_unneeded_link_leaves_the_peer_idle() {
 }
 
 #[test]
-fn superseded_and_forgeable_failures_delay_the_next_dial() {
-    for (setback, wait) in [
-        (DialError::Superseded, BACKOFF_MIN),
-        (DialError::Forgeable, BACKOFF_MIN * 60),
-    ] {
-        let mut sample = Sample::admitted(true, true);
-        sample.fail(setback);
-        assert_eq!(sample.waits(wait), [ConnectionAction::Dial], "{setback:?}");
-    }
+fn superseded_dial_delays_the_next_dial() {
+    let mut sample = Sample::admitted(true, true);
+    sample.fail(DialError::Superseded);
+    assert_eq!(sample.waits(BACKOFF_MIN), [ConnectionAction::Dial]);
 }
 
 #[test]

@@ -227,7 +227,7 @@ async fn is_refused_in_tls(error: &'static CertificateError) {
         "{what}: the refusal is not authenticated"
     );
     // The node retries by itself.
-    assert!(dials_within(&refusing, 31 * SECOND).await, "{what}");
+    assert!(dials_within(&refusing, 2 * SECOND).await, "{what}");
 }
 
 /// The errors with which a verifier can reject a certificate.
@@ -278,7 +278,7 @@ async fn is_forged(closing: Closing) {
     let link = judge.node().link(CLAIMED);
     assert_eq!(link.last_refusal, None, "{what}: it was not the peer");
     assert!(
-        timeout(31 * SECOND, forger.seen()).await.is_ok(),
+        timeout(2 * SECOND, forger.seen()).await.is_ok(),
         "{what}: dialled again"
     );
 }

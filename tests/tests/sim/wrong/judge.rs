@@ -21,7 +21,7 @@ use super::impostor::Refused;
 pub(super) const CLAIMED: u64 = 2;
 
 /// The longest retry delay after a forgeable failure or a local refusal.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Judge {
     pub(super) cluster: SimCluster,

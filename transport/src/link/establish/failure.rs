@@ -1,11 +1,12 @@
 //! The ways in which a dial or handshake can fail, and how each failure affects the next dial.
 //!
-//! Only an authenticated close code is treated as fatal, which makes this node redial the peer only
-//! rarely. An error that anyone on the network path can forge is never treated as fatal.
+//! Only an authenticated close code from the node that was dialled is treated as fatal, which makes
+//! this node redial the peer only rarely. An error that anyone on the network path can forge is
+//! never treated as fatal, and neither is a refusal by another node at the peer's address.
 
 use std::time::Duration;
 
-use quicraft_identity::{CertificateRefusal, RefusalNote};
+use quicraft_identity::{CertificateRefusal, NodeId, RefusalNote};
 use quinn::{ConnectionError, TransportErrorCode};
 
 use crate::admission::AdmissionRefusal;
@@ -74,7 +75,9 @@ impl HandshakeFailure {
         let (code, retry_after) = match self {
             Self::Refused(refusal) => (refusal.code, refusal.retry_after),
             Self::ByPeer { code, retry_after } => (*code, *retry_after),
-            Self::Certificate(_) | Self::Lost { refused: true, .. } => return DialError::Forgeable,
+            Self::Certificate(_) | Self::Lost { refused: true, .. } => {
+                return DialError::RetryAfter(RETRY_AFTER);
+            }
             _ => return DialError::Retry,
         };
         match code.class() {
@@ -108,6 +111,21 @@ impl HandshakeFailure {
                 Self::forged(format!(
                     "closed by the peer: {code}, before TLS was confirmed"
                 ))
+            }
+            other => other,
+        }
+    }
+
+    /// Returns this failure, but turns a fatal close code into a local `WRONG_TARGET` refusal if
+    /// the node that sent it (`responder`) is not the node that was dialled (`wanted`).
+    pub(crate) fn unless_misdialled(self, wanted: NodeId, responder: NodeId) -> Self {
+        match self {
+            Self::ByPeer { code, .. }
+                if code.class() == CloseClass::Fatal && responder != wanted =>
+            {
+                let detail =
+                    format!("dialled node {wanted}, but node {responder} answered with {code}");
+                refusal(CloseCode::WrongTarget, detail)
             }
             other => other,
         }
@@ -203,6 +221,8 @@ mod tests {
     use bytes::Bytes;
     use quinn::{ApplicationClose, ConnectionClose};
 
+    const RETRY_SOON: DialError = DialError::RetryAfter(RETRY_AFTER);
+
     fn refused_by_transport(error_code: TransportErrorCode) -> DialError {
         let close = ConnectionClose {
             error_code,
@@ -226,19 +246,19 @@ mod tests {
     /// Protocol rule C3: an error that anyone on the network path can forge is never treated as
     /// fatal.
     #[test]
-    fn transport_errors_are_at_most_forgeable() {
+    fn transport_errors_are_never_fatal() {
         let refused = refused_by_transport(TransportErrorCode::CONNECTION_REFUSED);
         assert_eq!(refused, DialError::Retry);
         let stopped = refused_by_transport(TransportErrorCode::APPLICATION_ERROR);
         assert_eq!(stopped, DialError::Retry);
         let alert = refused_by_transport(TransportErrorCode::crypto(49));
-        assert_eq!(alert, DialError::Forgeable);
+        assert_eq!(alert, RETRY_SOON);
         let violation = refused_by_transport(TransportErrorCode::PROTOCOL_VIOLATION);
-        assert_eq!(violation, DialError::Forgeable);
+        assert_eq!(violation, RETRY_SOON);
         let lost = |error| HandshakeFailure::ended(&error).dial_error();
         assert_eq!(lost(ConnectionError::Reset), DialError::Retry);
         assert_eq!(lost(ConnectionError::TimedOut), DialError::Retry);
-        assert_eq!(lost(ConnectionError::VersionMismatch), DialError::Forgeable);
+        assert_eq!(lost(ConnectionError::VersionMismatch), RETRY_SOON);
     }
 
     #[test]
@@ -261,15 +281,31 @@ mod tests {
         };
         let fatal = DialError::Fatal(CloseCode::Removed);
         assert_eq!(after(CloseCode::Removed, true), fatal);
-        assert_eq!(after(CloseCode::Removed, false), DialError::Forgeable);
+        assert_eq!(after(CloseCode::Removed, false), RETRY_SOON);
         assert_eq!(after(CloseCode::Superseded, false), DialError::Superseded);
+    }
+
+    /// Protocol rule C3: a close code is treated as fatal only if the dialled node sent it.
+    #[test]
+    fn fatal_code_from_another_node_does_not_park_the_peer() {
+        let code = CloseCode::VersionMismatch;
+        let from = |responder| {
+            let (wanted, responder) = (NodeId::new(2).unwrap(), NodeId::new(responder).unwrap());
+            HandshakeFailure::ended(&closed(code, "")).unless_misdialled(wanted, responder)
+        };
+        assert_eq!(from(2).dial_error(), DialError::Fatal(code));
+        assert_eq!(from(3).dial_error(), RETRY_SOON);
+        assert_eq!(
+            from(3).to_string(),
+            "refused: WRONG_TARGET: dialled node 2, but node 3 answered with VERSION_MISMATCH"
+        );
     }
 
     #[test]
     fn failures_during_tls_never_park_the_peer() {
         let in_tls = |error| HandshakeFailure::in_tls(&error, &RefusalNote::new());
         let code = in_tls(closed(CloseCode::Removed, ""));
-        assert_eq!(code.dial_error(), DialError::Forgeable);
+        assert_eq!(code.dial_error(), RETRY_SOON);
         let alert =
             |alert| ConnectionError::TransportError(TransportErrorCode::crypto(alert).into());
         let none = in_tls(alert(CERTIFICATE_REQUIRED)).to_string();

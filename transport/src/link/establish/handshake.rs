@@ -60,11 +60,12 @@ pub(crate) async fn dial_side(
     generation: u64,
 ) -> Result<(), HandshakeFailure> {
     let quic = unproven.quic.clone();
+    let responder = unproven.certificate.identity().node();
     let mut stream = None;
     let result = dial_messages(peer, unproven, generation, &mut stream).await;
     let result = result.map_err(|failure| failure.unless_forged(&quic));
     close_refused(&quic, &result, stream);
-    result
+    result.map_err(|failure| failure.unless_misdialled(peer.id(), responder))
 }
 
 async fn dial_messages(
