@@ -1,20 +1,27 @@
-//! Keeps the transport's roster in sync with the applied state of the meta group. Until that state
-//! is up to date, the roster also holds the configured members as seeds.
+//! Keeps the transport's roster in sync with the applied state of the meta group, and helps a node
+//! whose state is outdated to reach the current members.
 //!
-//! A restarting node replays the history of the meta group, and an old member list could lock out
-//! the peers that can bring the node up to date. Nodes are therefore only added to the roster,
-//! never removed, until this node has caught up. A new node has caught up once it has applied its
-//! own registration, and a restarted node once it has applied its last stored entry.
+//! The stored state may be arbitrarily old, and an old member list could lock out the peers that
+//! can bring the node up to date. What the roster takes from the state depends on what is known:
 //!
-//! A node that has no link to the leader of the meta group asks its known peers for the list of
-//! admitted nodes.
+//! - A node that the state lists is always added.
+//! - A node that the state lists as removed is banned once the state has been *replayed*. A new
+//!   node must have applied its own registration, and a restarted node its last stored entry.
+//!   Removal is permanent, so no later state can contradict it.
+//! - A node that the state does not list may have joined since. It is withdrawn only after a
+//!   linearizable read has confirmed that the cluster does not have it.
+//!
+//! A node that has no link to the leader of the meta group also admits its configured members, and
+//! the nodes that its known peers list. It never admits a node on that node's own word.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::join;
 use quicraft_transport::{LinkState, NodeId, RosterEntry};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::watch;
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::own_address::FormerAddresses;
 use super::{Cluster, MetaGroup};
@@ -29,26 +36,21 @@ enum Admit {
     /// The node was removed from the cluster. Every connection attempt from it is refused with that
     /// reason.
     Removed(u64),
-    /// The node is in the roster but not in the cluster.
-    Unknown(u64),
 }
 
-/// Returns the updates that make the roster match `state`. `known` lists the nodes that are in the
-/// roster now.
+/// Returns the updates that make the roster match `state`.
 ///
-/// If `current` is `false`, the state may be stale and the updates only add nodes. The peers that a
-/// stale state would drop may be the only peers that have a newer state.
-fn admissions(state: &MetaState, me: u64, known: &[u64], current: bool) -> Vec<Admit> {
+/// If `replayed` is `false`, the updates only add nodes. The peers that an old state would drop may
+/// be the only peers that have a newer state.
+fn admissions(state: &MetaState, me: u64, replayed: bool) -> Vec<Admit> {
     let nodes = state.nodes.values().filter(|it| it.record.node != me);
     let listed = nodes.filter_map(|entry| match entry.standing {
         NodeStanding::Joining | NodeStanding::Member | NodeStanding::Leaving => {
             Some(Admit::In(entry.record.clone()))
         }
-        NodeStanding::Removed => current.then_some(Admit::Removed(entry.record.node)),
+        NodeStanding::Removed => replayed.then_some(Admit::Removed(entry.record.node)),
     });
-    let others = known.iter().copied().filter(|&node| current && node != me);
-    let unknown = others.filter(|node| !state.nodes.contains_key(node));
-    listed.chain(unknown.map(Admit::Unknown)).collect()
+    listed.collect()
 }
 
 /// The source of a node's address.
@@ -93,54 +95,119 @@ impl Applied {
 pub(crate) struct RosterSync {
     cluster: Arc<Cluster>,
     pub(super) former: FormerAddresses,
-    /// Whether this node has applied the meta group's log at least up to its own admission to the
-    /// cluster. Until then, the local meta state may be missing some nodes.
-    current: AtomicBool,
+    /// Whether this node has applied its stored log, its own registration, and everything that a
+    /// peer has reported. The cluster may still have a newer state.
+    replayed: AtomicBool,
+    /// Whether a linearizable read has brought the meta state up to date since this node started.
+    confirmed: AtomicBool,
 }
 
 impl RosterSync {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         Self {
             former: FormerAddresses::open(cluster.transport()),
-            current: AtomicBool::new(false),
+            replayed: AtomicBool::new(false),
+            confirmed: AtomicBool::new(false),
             cluster,
         }
     }
 
-    /// Updates the roster from the meta state until the cluster stops.
-    ///
-    /// A node that was offline, or that was configured with only some members, may not know the
-    /// current leader and would refuse the leader's connection. A node that has no link to a leader
-    /// therefore asks its known peers for the list of nodes.
-    pub(super) async fn run(self: Arc<Self>, group: Arc<dyn MetaGroup>, mut floor: u64) {
+    /// Updates the roster until the cluster stops. `floor` is the index up to which the meta
+    /// group's log must be applied before the state counts as replayed.
+    pub(super) async fn run(self: Arc<Self>, group: Arc<dyn MetaGroup>, floor: u64) {
+        let floor = watch::Sender::new(floor);
+        // Both run in one task, so that a withdrawal cannot undo an insertion from a newer state.
+        tokio::select! {
+            biased;
+            () = self.follow(&*group, floor.subscribe()) => {}
+            _ = self.refresh(&*group, &floor) => {}
+        }
+    }
+
+    /// Applies every change of the local meta state to the roster.
+    async fn follow(&self, group: &dyn MetaGroup, mut floor: watch::Receiver<u64>) {
         let mut changes = self.cluster.meta.changes();
         let mut applied = Applied::default();
-        let mut current = false;
-        let mut asks = interval(self.cluster.config().ask_timeout);
-        asks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut replayed = false;
+        let mut retries = self.ticks();
         loop {
             let state = Arc::clone(&changes.borrow_and_update());
             if state.uid != 0 {
                 self.adopt_uid(state.uid);
-                self.admit(&state, current, &mut applied);
+                self.admit(&state, replayed, &mut applied);
             }
-            self.current
-                .store(current && state.uid != 0, Ordering::Release);
+            self.replayed
+                .store(replayed && state.uid != 0, Ordering::Release);
             drop(state);
+            let index = *floor.borrow();
             tokio::select! {
+                biased;
+                Ok(()) = floor.changed() => replayed = false,
+                () = group.applied(index), if !replayed => replayed = true,
                 changed = changes.changed() => if changed.is_err() { return; },
-                () = group.applied(floor), if !current => current = true,
-                _ = asks.tick() => if let Some(newer) = self.ask_neighbours(&*group).await {
-                    (floor, current) = (newer, false);
-                },
+                _ = retries.tick() => {}
             }
         }
+    }
+
+    /// Looks for members that the local meta state may be missing, and withdraws nodes that turn out
+    /// not to be members. This sends nothing while the roster matches a confirmed state and the
+    /// leader is reachable.
+    async fn refresh(&self, group: &dyn MetaGroup, floor: &watch::Sender<u64>) -> ! {
+        let mut ticks = self.ticks();
+        let mut read_failed = false;
+        loop {
+            ticks.tick().await;
+            let is_cut_off = read_failed || !group.leader().is_some_and(|it| self.reaches(it));
+            if is_cut_off {
+                let state = self.cluster.meta.state();
+                self.seed_if(|node| !state.nodes.contains_key(&node));
+            }
+            let asking = async {
+                if is_cut_off && let Some(newer) = self.ask_neighbours(group).await {
+                    floor.send_replace(newer);
+                }
+            };
+            let (confirmed, ()) = join(self.confirm(group), asking).await;
+            read_failed = !confirmed;
+        }
+    }
+
+    /// Reads the current meta state, and withdraws the nodes that it does not list. Skips the read
+    /// if nothing depends on it. Returns `false` if the read fails.
+    async fn confirm(&self, group: &dyn MetaGroup) -> bool {
+        let cluster = &self.cluster;
+        let roster = cluster.transport().roster();
+        let is_unlisted = |node: &NodeId| {
+            node.get() != cluster.me() && !cluster.meta.state().nodes.contains_key(&node.get())
+        };
+        // A node that is added to the roster during the read may be newer than the read.
+        let unlisted: Vec<_> = roster.members().into_iter().filter(is_unlisted).collect();
+        if unlisted.is_empty() && self.confirmed.load(Ordering::Acquire) {
+            return true;
+        }
+        let deadline = cluster.ask_deadline();
+        let bootstrapped = cluster.wait_until(deadline, |state| state.uid != 0);
+        if bootstrapped.await.is_none() || group.read(deadline).await.is_err() {
+            return false;
+        }
+        for node in unlisted.into_iter().filter(is_unlisted) {
+            roster.withdraw(node);
+        }
+        self.confirmed.store(true, Ordering::Release);
+        true
+    }
+
+    fn ticks(&self) -> Interval {
+        let mut ticks = interval(self.cluster.config().ask_timeout);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticks
     }
 
     /// Returns the lowest release number that any admitted node runs. Returns `None` while the
     /// local meta state may be missing some nodes.
     pub(crate) fn lowest_release(&self) -> Option<u64> {
-        if !self.is_current() {
+        if !(self.is_replayed() && self.confirmed.load(Ordering::Acquire)) {
             return None;
         }
         let state = self.cluster.meta.state();
@@ -162,16 +229,12 @@ impl RosterSync {
         })
     }
 
-    /// Asks the known peers for their node lists, unless this node can reach the leader of the meta
-    /// group.
+    /// Asks the known peers for their node lists.
     ///
     /// If a peer has a newer meta state, adds that peer's nodes to the roster and returns the log
     /// index that this node must apply to catch up.
     async fn ask_neighbours(&self, group: &dyn MetaGroup) -> Option<u64> {
         let cluster = &self.cluster;
-        if group.leader().is_some_and(|leader| self.reaches(leader)) {
-            return None;
-        }
         let peers = cluster.transport().roster().members().into_iter();
         let asked = peers.map(NodeId::get);
         let responses =
@@ -187,8 +250,8 @@ impl RosterSync {
         Some(newest.floor)
     }
 
-    fn is_current(&self) -> bool {
-        self.current.load(Ordering::Acquire)
+    fn is_replayed(&self) -> bool {
+        self.replayed.load(Ordering::Acquire)
     }
 
     fn reaches(&self, node: u64) -> bool {
@@ -199,8 +262,13 @@ impl RosterSync {
     /// Adds the configured members to the roster, so that this node accepts and dials them before
     /// it has a meta state.
     pub(super) fn seed(&self) {
+        self.seed_if(|_| true);
+    }
+
+    /// Adds the configured members whose IDs satisfy `wanted`, unless the roster has them.
+    fn seed_if(&self, wanted: impl Fn(u64) -> bool) {
         let cluster = &self.cluster;
-        for member in &cluster.spec.members {
+        for member in cluster.spec.members.iter().filter(|it| wanted(it.node)) {
             let known = NodeId::new(member.node).map(|id| cluster.transport().roster().get(id));
             if member.node == cluster.me() || known.is_ok_and(|known| known.is_some()) {
                 continue;
@@ -222,11 +290,10 @@ impl RosterSync {
         }
     }
 
-    fn admit(&self, state: &MetaState, current: bool, applied: &mut Applied) {
+    fn admit(&self, state: &MetaState, replayed: bool, applied: &mut Applied) {
         let roster = self.cluster.transport().roster();
-        let moved = applied.moved(state, current);
-        let known: Vec<_> = roster.members().into_iter().map(NodeId::get).collect();
-        for step in admissions(state, self.cluster.me(), &known, current) {
+        let moved = applied.moved(state, replayed);
+        for step in admissions(state, self.cluster.me(), replayed) {
             match step {
                 Admit::In(record) if moved.contains(&record.node) => {
                     self.insert(&record, Source::Current);
@@ -235,11 +302,6 @@ impl RosterSync {
                 Admit::Removed(node) => {
                     if let (Ok(id), true) = (NodeId::new(node), applied.removed.insert(node)) {
                         roster.remove(id);
-                    }
-                }
-                Admit::Unknown(node) => {
-                    if let Ok(id) = NodeId::new(node) {
-                        roster.withdraw(id);
                     }
                 }
             }
@@ -251,7 +313,7 @@ impl RosterSync {
         let roster = cluster.transport().roster();
         let addresses = match source {
             Source::Current => record.peer_addresses(),
-            Source::Stored => self.former.dialable(cluster, record, self.is_current()),
+            Source::Stored => self.former.dialable(cluster, record, self.is_replayed()),
         };
         let Ok(node) = NodeId::new(record.node) else {
             return;
@@ -300,14 +362,14 @@ mod tests {
         state
     }
 
-    fn steps(current: bool) -> Vec<Admit> {
+    fn steps(replayed: bool) -> Vec<Admit> {
         let state = state(&[
             (1, NodeStanding::Member),
             (2, NodeStanding::Leaving),
             (3, NodeStanding::Removed),
             (4, NodeStanding::Joining),
         ]);
-        admissions(&state, 1, &[2, 3, 9], current)
+        admissions(&state, 1, replayed)
     }
 
     fn node(id: u64) -> Admit {
@@ -315,8 +377,8 @@ mod tests {
     }
 
     #[test]
-    fn current_state_admits_and_removes_nodes() {
-        let expected = [node(2), Admit::Removed(3), node(4), Admit::Unknown(9)];
+    fn replayed_state_admits_and_removes_nodes() {
+        let expected = [node(2), Admit::Removed(3), node(4)];
         assert_eq!(steps(true), expected);
     }
 
