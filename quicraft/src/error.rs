@@ -179,6 +179,15 @@ pub(crate) enum Problem {
         shard: GroupName,
         source: CodecError,
     },
+    #[error(
+        "shard {shard}: the command has {size} bytes with its field names, but the limit for a log \
+         entry is {limit} bytes; split it into smaller commands"
+    )]
+    TooLarge {
+        shard: GroupName,
+        size: usize,
+        limit: usize,
+    },
     #[error("shard {shard} applied the command, but its response cannot be returned: {reason}")]
     NoResponse { shard: GroupName, reason: String },
     #[error("shard {shard} has forgotten this node's session, and may have applied the command")]
@@ -209,7 +218,9 @@ impl From<Problem> for Error {
             | Problem::OtherCount { .. } => ErrorKind::Config,
             Problem::NotOpen { .. } => ErrorKind::Unavailable,
             Problem::ShardFailed { .. } => ErrorKind::ShardFailed,
-            Problem::Unencodable { .. } | Problem::NotConfirmed => ErrorKind::Rejected,
+            Problem::Unencodable { .. } | Problem::TooLarge { .. } | Problem::NotConfirmed => {
+                ErrorKind::Rejected
+            }
             Problem::NoResponse { .. } | Problem::SessionExpired { .. } => {
                 ErrorKind::OutcomeUnknown
             }

@@ -10,8 +10,9 @@ use serde::de::DeserializeOwned;
 /// A replicated state that fits in memory. Every shard starts from the default value.
 ///
 /// Snapshots are made with serde. The state must round-trip through serde_json, except that maps
-/// may have keys of any type. In particular, it must not contain `Some(None)` or `Some(())`. A
-/// snapshot that would not restore the same state is [refused](crate::Node::snapshot_errors).
+/// may have keys of any type. In particular, it must not contain `Some(None)` or `Some(())`,
+/// or be nested more than 136 levels deep. A snapshot that would not restore the same state is
+/// [refused](crate::Node::snapshot_errors).
 ///
 /// A shard's commands wait while its state is serialized into memory, but not while the snapshot is
 /// verified and written. If a shard holds more than about 50 MB, use more shards or implement

@@ -134,7 +134,7 @@ fn encode<T: Serialize + DeserializeOwned>(
     into: &mut BytesMut,
 ) -> Result<T, MemberError> {
     let limit = command_bytes_max(config, encoder.form());
-    let encoded = encoder.encode(command, limit, into);
+    let encoded = encoder.limiting_depth().encode(command, limit, into);
     let (_, decoded) = encoded.map_err(|error| match error {
         CodecError::TooLong { size, .. } => MemberError::TooLarge { size, limit },
         error => MemberError::Unsendable(error.in_full()),

@@ -115,7 +115,9 @@ impl<T: Serialize + DeserializeOwned> Answer<T> {
             return self.encode();
         };
         let mut bytes = BytesMut::from(&[DONE][..]);
-        encoder.encode(result, bytes_max, &mut bytes)?;
+        encoder
+            .limiting_depth()
+            .encode(result, bytes_max, &mut bytes)?;
         Ok(bytes.freeze())
     }
 }

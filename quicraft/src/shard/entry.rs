@@ -9,7 +9,7 @@ use std::fmt;
 use bincode::config::standard;
 use bytes::BytesMut;
 use quicraft_manager::CommandId;
-use quicraft_transport::openraft_010::{CodecError, ValueForm, decode_value};
+use quicraft_transport::openraft_010::{CodecError, ValueEncoder, ValueForm, decode_value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -105,12 +105,40 @@ pub(crate) enum Response {
     Skipped,
 }
 
+/// Encodes a new command with its field names, so that later releases can decode it. `bytes_max`
+/// is the size above which a more compact encoding is tried. The result may still be larger.
+pub(crate) fn encode_command<T: Serialize + DeserializeOwned>(
+    command: &T,
+    bytes_max: usize,
+) -> Result<Payload, CodecError> {
+    encode(
+        ValueForm::Named.encoder().keeping_names(),
+        command,
+        bytes_max,
+    )
+}
+
+/// Encodes a response. Every release must store the same responses in the session table, so a
+/// response that has no encoding with field names is encoded without them.
+pub(crate) fn encode_response<T: Serialize + DeserializeOwned>(
+    response: &T,
+) -> Result<Payload, CodecError> {
+    encode(
+        ValueForm::Named.encoder().limiting_depth(),
+        response,
+        usize::MAX,
+    )
+}
+
 /// Encodes an application's value, and checks that it decodes to the same value.
-pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Payload, CodecError> {
-    let (encoder, mut bytes) = (ValueForm::Named.encoder(), BUFFER.take());
+fn encode<T: Serialize + DeserializeOwned>(
+    encoder: ValueEncoder,
+    value: &T,
+    bytes_max: usize,
+) -> Result<Payload, CodecError> {
+    let mut bytes = BUFFER.take();
     bytes.reserve(2 * INLINE_BYTES);
-    // With a size limit, the encoder could choose an encoding without field names.
-    encoder.encode(value, usize::MAX, &mut bytes)?;
+    encoder.encode(value, bytes_max, &mut bytes)?;
     let Some(inline) = Payload::inline(&[&bytes]) else {
         return Ok(Payload::Shared(bytes.freeze()));
     };
@@ -119,7 +147,7 @@ pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Paylo
     Ok(inline)
 }
 
-/// Decodes the result of [`encode`].
+/// Decodes a command or a response.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_value(ValueForm::Named, bytes)
 }

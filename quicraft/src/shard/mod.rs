@@ -15,12 +15,14 @@ use std::time::Duration;
 
 use quicraft_manager::GroupName;
 use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::openraft_010::CodecError;
 use tokio::time::{Instant, timeout_at};
 
 use self::client::{Client, Scope};
 pub(crate) use self::entry::Types;
 pub(crate) use self::family::{Declaration, Family};
 pub(crate) use self::host::{Factory, Families, Host};
+use self::payload::Payload;
 pub(crate) use self::slot::Local;
 pub(crate) use self::state::Settings;
 use crate::error::Problem;
@@ -28,6 +30,9 @@ use crate::{Error, Node, StreamingStateMachine};
 
 /// The default timeout of a proposal or a read. It covers several failovers on a slow network.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The most bytes that the session's header and the manager's reserve add to a command in the log.
+const HEADERS_BYTES_MAX: usize = 170;
 
 /// A named set of shards that hold states of the type `S`, from [`Node::shards`]. May be cloned
 /// cheaply.
@@ -116,8 +121,10 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// If the leader fails, the command is sent to the next leader until the timeout expires. It is
     /// applied only once, however often it is sent.
     ///
-    /// An encoded command or response must fit in a
-    /// [frame](quicraft_transport::TransportConfig::frame_bytes_max). A node may have
+    /// A command may be nested 136 levels deep. With its field names and up to 170 bytes of headers,
+    /// it must fit in a [log entry](quicraft_transport::TransportConfig::entry_bytes_max) of 4 MiB.
+    /// A response must fit in a [frame](quicraft_transport::TransportConfig::frame_bytes_max) of
+    /// 8 MiB. A node may have
     /// [4,096 requests](quicraft_manager::RaftManagerConfig::requests_max) in flight per shard.
     ///
     /// # Errors
@@ -129,10 +136,7 @@ impl<S: StreamingStateMachine> Shard<S> {
     /// If the future is dropped, the command is applied at most once.
     pub async fn propose(&self, command: S::Command) -> Result<S::Response, Error> {
         let shard = || self.name().clone();
-        let encoded = entry::encode(&command).map_err(|source| Problem::Unencodable {
-            shard: shard(),
-            source,
-        })?;
+        let encoded = self.encode(&command)?;
         drop(command);
         let response = self.client.propose(&encoded).await?;
         let response = entry::decode(&response).map_err(|error| Problem::NoResponse {
@@ -140,6 +144,22 @@ impl<S: StreamingStateMachine> Shard<S> {
             reason: error.in_full(),
         });
         Ok(response?)
+    }
+
+    fn encode(&self, command: &S::Command) -> Result<Payload, Error> {
+        let limit = self.client.scope.node.transport().config().entry_bytes_max;
+        let shard = || self.name().clone();
+        let size = match entry::encode_command(command, limit.saturating_sub(HEADERS_BYTES_MAX)) {
+            Ok(encoded) if encoded.len() <= limit => return Ok(encoded),
+            Ok(encoded) => encoded.len(),
+            Err(CodecError::TooLong { size, .. }) => size,
+            Err(source) => {
+                let shard = shard();
+                return Err(Problem::Unencodable { shard, source }.into());
+            }
+        };
+        let shard = shard();
+        Err(Problem::TooLarge { shard, size, limit }.into())
     }
 
     /// Calls `read` with this node's copy of the state, once that copy reflects every command that

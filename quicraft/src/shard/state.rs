@@ -13,7 +13,7 @@ use quicraft_storage::{Checkpoint, State};
 use quicraft_transport::openraft_010::LargeValue;
 use tokio::sync::watch;
 
-use super::entry::{Command, Response, decode, encode};
+use super::entry::{Command, Response, decode, encode_response};
 use crate::StreamingStateMachine;
 
 /// A [`StreamingStateMachine`] of any type, with encoded commands and responses.
@@ -34,7 +34,7 @@ impl<S: StreamingStateMachine> Application for Typed<S> {
                 "{error}; run a release of the application that knows this command"
             ))
         })?;
-        Ok(match encode(&self.0.apply(command)?) {
+        Ok(match encode_response(&self.0.apply(command)?) {
             Ok(bytes) => Response::Value(bytes),
             Err(error) => Response::Unencodable(error.in_full()),
         })
@@ -234,7 +234,7 @@ mod tests {
             opened: 0,
             sequence,
         };
-        let command = Command::new(id, oldest, &encode(&10_u64).unwrap());
+        let command = Command::new(id, oldest, &encode_response(&10_u64).unwrap());
         match state.apply(1, command).unwrap() {
             Response::Value(bytes) => Some(decode(&bytes).unwrap()),
             _ => None,

@@ -6,6 +6,7 @@ mod administration;
 mod configuration;
 mod failures;
 mod file_state;
+mod limits;
 mod requests;
 
 use std::collections::BTreeMap;

@@ -21,12 +21,18 @@ pub const CODEC_INPUT_BYTES_MAX: usize = 16 << 20;
 pub const CODEC_CLAIM_FACTOR: usize = 16;
 
 /// Maximum nesting depth of an application value that is encoded with field names. A value that is
-/// nested more deeply is sent without field names, and the application itself must then limit the
-/// depth.
+/// nested more deeply is sent without field names, unless the encoder was told to keep them.
 ///
 /// This is serde_json's recursion limit plus 8 levels for the wrappers that openraft and this crate
 /// add. Each level uses a stack frame, so without a limit a peer could overflow the stack.
 pub const VALUE_DEPTH_MAX: usize = 136;
+
+/// Maximum recursion depth when a new command, response or snapshot is serialized. A deeper value is
+/// refused before it can overflow the stack.
+///
+/// Unlike [`VALUE_DEPTH_MAX`], this limit also counts each `Some` and each newtype struct. An
+/// unoptimised build reaches it well within tokio's stack size of 2 MiB.
+pub const SERIALIZE_DEPTH_MAX: usize = 1_024;
 
 /// Maximum number of entries in one append frame. Longer requests are split into several frames.
 ///

@@ -78,6 +78,12 @@ pub enum CodecError {
         /// The maximum size in bytes.
         limit: usize,
     },
+    /// The value is nested too deeply.
+    #[error("the value is nested more than {limit} levels deep; use a flatter type")]
+    TooDeep {
+        /// The maximum number of levels.
+        limit: usize,
+    },
     /// Serializing the value failed.
     #[error("the value could not be encoded")]
     Encode(#[source] Box<dyn Error + Send + Sync>),

@@ -4,12 +4,16 @@
 //! exactly what an encoding loses. The digest covers `Option` nesting, the width of numbers, and
 //! the names of types, variants and fields. It ignores the order of maps and sequences, because a
 //! deserialized hash map or set iterates in a different order.
+//!
+//! The digest is computed before a value is encoded, so it also limits the depth of the recursion.
 
+use std::fmt::Display;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 
-use serde::de::value::Error;
 use serde::ser::{self, Serialize};
+
+use super::super::codec::CodecError;
 
 /// The seeds for all digests. Each process chooses them randomly, so that an attacker cannot
 /// construct two different values with the same digest.
@@ -17,9 +21,44 @@ static SEEDS: LazyLock<[u64; 2]> =
     LazyLock::new(|| [0_u8, 1].map(|index| RandomState::new().hash_one(index)));
 
 /// Computes a hash of everything that `value` serializes, which allows comparing values that do not
-/// implement `PartialEq`. Returns `None` if serialization fails.
-pub(super) fn digest<T: Serialize + ?Sized>(value: &T) -> Option<u64> {
-    value.serialize(Digester(*SEEDS)).ok()
+/// implement `PartialEq`. Fails if serialization fails, or recurses more than `depth_max` levels.
+#[inline]
+pub(super) fn digest<T: Serialize + ?Sized>(
+    value: &T,
+    depth_max: usize,
+) -> Result<u64, CodecError> {
+    let digested = value.serialize(Digester::new(depth_max));
+    digested.map_err(|error| error.into_codec_error(depth_max))
+}
+
+/// Returns whether `value`, which has just been decoded, has the digest `expected`.
+#[inline]
+pub(super) fn has_digest<T: Serialize + ?Sized>(value: &T, expected: u64) -> bool {
+    value.serialize(Digester::new(usize::MAX)).ok() == Some(expected)
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("the value is nested too deeply")]
+    TooDeep,
+    #[error("{0}")]
+    Custom(Box<str>),
+}
+
+impl Error {
+    #[cold]
+    fn into_codec_error(self, limit: usize) -> CodecError {
+        match self {
+            Self::TooDeep => CodecError::TooDeep { limit },
+            Self::Custom(_) => CodecError::Encode(Box::new(self)),
+        }
+    }
+}
+
+impl ser::Error for Error {
+    fn custom<T: Display>(message: T) -> Self {
+        Self::Custom(message.to_string().into())
+    }
 }
 
 /// The serde data type of a value. It is included in the digest, so that values such as `1_u8` and
@@ -52,17 +91,36 @@ enum Kind {
     Variant,
 }
 
-/// A serializer that computes the digest of a value instead of encoding it. The array holds the
-/// random seeds of the hash function.
+/// A serializer that computes the digest of a value instead of encoding it.
 #[derive(Clone, Copy, Debug)]
-struct Digester([u64; 2]);
+struct Digester {
+    seeds: &'static [u64; 2],
+    /// The number of levels that may still be nested in the current value.
+    levels_left: usize,
+}
 
 impl Digester {
+    #[inline]
+    fn new(levels_left: usize) -> Self {
+        let seeds = &SEEDS;
+        Self { seeds, levels_left }
+    }
+
+    /// Returns the digest of a value that is nested in the current one.
+    #[inline]
+    fn nested<T: Serialize + ?Sized>(mut self, value: &T) -> Result<u64, Error> {
+        if self.levels_left == 0 {
+            return Err(Error::TooDeep);
+        }
+        self.levels_left -= 1;
+        value.serialize(self)
+    }
+
     /// Combines two digests. The order of the arguments matters.
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
     const fn mix(self, one: u64, other: u64) -> u64 {
-        let product = (one ^ self.0[0]) as u128 * (other ^ self.0[1]) as u128;
+        let product = (one ^ self.seeds[0]) as u128 * (other ^ self.seeds[1]) as u128;
         (product as u64) ^ ((product >> 64) as u64)
     }
 
@@ -123,7 +181,7 @@ struct Parts {
 
 impl Parts {
     fn add<T: Serialize + ?Sized>(&mut self, part: &T) -> Result<(), Error> {
-        let part = self.digester.mix(self.key, part.serialize(self.digester)?);
+        let part = self.digester.mix(self.key, self.digester.nested(part)?);
         self.hash = if self.ordered {
             self.digester.mix(self.hash, part)
         } else {
@@ -188,7 +246,7 @@ impl ser::Serializer for Digester {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
-        Ok(self.leaf(Kind::Some, value.serialize(self)?))
+        Ok(self.leaf(Kind::Some, self.nested(value)?))
     }
 
     #[inline]
@@ -216,7 +274,7 @@ impl ser::Serializer for Digester {
         name: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        Ok(self.mix(self.name(name), value.serialize(self)?))
+        Ok(self.mix(self.name(name), self.nested(value)?))
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -226,7 +284,7 @@ impl ser::Serializer for Digester {
         variant: &'static str,
         value: &T,
     ) -> Result<u64, Error> {
-        Ok(self.mix(self.variant(name, variant), value.serialize(self)?))
+        Ok(self.mix(self.variant(name, variant), self.nested(value)?))
     }
 
     #[inline]
@@ -335,7 +393,7 @@ impl ser::SerializeMap for Parts {
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
-        self.key = key.serialize(self.digester)?;
+        self.key = self.digester.nested(key)?;
         Ok(())
     }
 

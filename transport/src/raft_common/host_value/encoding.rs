@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::super::codec::{Codec as _, CodecError, RaftCodec};
 use super::super::limits::CODEC_INPUT_BYTES_MAX;
-use super::digest::digest;
+use super::digest::has_digest;
 use super::tree::Tree;
 use super::{Encoded, named};
 
@@ -61,21 +61,24 @@ impl Encoding {
     }
 
     /// Appends the encoding of `value` to `into`, and checks that it decodes to the same value.
-    /// Returns the encoded size and the decoded value. On failure, nothing is appended.
+    /// `original` is the value's digest. Returns the encoded size and the decoded value. On failure,
+    /// nothing is appended.
     pub(super) fn encode_exactly<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
+        original: u64,
         into: &mut BytesMut,
     ) -> Encoded<T> {
         let start = into.len();
         let encoded = self.encode(value, into).and_then(|()| {
             let bytes = &into[start..];
             let reason = match self.decode::<T>(bytes) {
-                Ok(read) if digest(value).is_some_and(|it| digest(&read) == Some(it)) => {
+                Ok(read) if has_digest(&read, original) => {
                     return Ok((bytes.len(), read));
                 }
                 Ok(_) => "it decodes to a different value".to_owned(),
                 Err(error @ CodecError::TooLong { .. }) => return Err(error),
+                Err(error) if named::is_too_deep(&error) => return Err(named::TOO_DEEP),
                 Err(error) => error.in_full(),
             };
             Err(CodecError::Misread { reason })

@@ -9,7 +9,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::super::codec::CodecError;
-use super::digest::digest;
+use super::super::limits::SERIALIZE_DEPTH_MAX;
+use super::digest::{digest, has_digest};
 use super::named;
 
 /// A value of any size that has been encoded as MessagePack with field names, but not verified yet.
@@ -18,7 +19,7 @@ use super::named;
 /// after the caller has released its lock on the value.
 pub struct LargeValue<T> {
     bytes: BytesMut,
-    digest: Option<u64>,
+    digest: u64,
     value: PhantomData<fn() -> T>,
 }
 
@@ -33,13 +34,15 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     ///
     /// # Errors
     ///
-    /// Returns [`CodecError::Encode`] if serialization fails.
+    /// Returns [`CodecError::Encode`] if serialization fails, and [`CodecError::TooDeep`] if it
+    /// could overflow the stack.
     pub fn encode(value: &T) -> Result<Self, CodecError> {
+        let digest = digest(value, SERIALIZE_DEPTH_MAX).map_err(named::with_depth_limit)?;
         let mut bytes = BytesMut::new();
         named::encode(value, BytesMode::Normal, &mut bytes)?;
         Ok(Self {
             bytes,
-            digest: digest(value),
+            digest,
             value: PhantomData,
         })
     }
@@ -49,12 +52,14 @@ impl<T: Serialize + DeserializeOwned> LargeValue<T> {
     /// # Errors
     ///
     /// Returns [`CodecError::Misread`] if they do not. For example, `Some(None)` decodes as `None`.
+    /// Returns [`CodecError::TooDeep`] if the value is nested more than 136 levels deep.
     pub fn verify(self) -> Result<Bytes, CodecError> {
         let reason = match Self::decode(&self.bytes) {
-            Ok(value) if self.digest.is_some() && digest(&value) == self.digest => {
+            Ok(value) if has_digest(&value, self.digest) => {
                 return Ok(self.bytes.freeze());
             }
             Ok(_) => "it decodes to a different value".to_owned(),
+            Err(error) if named::is_too_deep(&error) => return Err(named::TOO_DEEP),
             Err(error) => error.in_full(),
         };
         let reason = format!("{reason}; use a type that round-trips through serde_json");

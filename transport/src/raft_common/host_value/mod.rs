@@ -9,6 +9,9 @@
 //! turns bytes into a string only if they are valid UTF-8. Every value is therefore decoded once
 //! after it is encoded, and compared with the original. If they differ, the next [`Encoding`] is
 //! tried.
+//!
+//! A new value can be refused, but a value that is already in a log must be stored and replicated
+//! whatever it looks like. The limits on new values are therefore options of [`ValueEncoder`].
 
 mod digest;
 mod encoding;
@@ -20,9 +23,11 @@ use bytes::{BufMut as _, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::digest::digest;
 use self::encoding::Encoding;
 pub use self::large::LargeValue;
 use super::codec::CodecError;
+use super::limits::SERIALIZE_DEPTH_MAX;
 use crate::TransportHandle;
 use crate::frame::PROTOCOL_VERSION;
 use crate::link::Peer;
@@ -84,6 +89,10 @@ pub struct ValueEncoder {
     /// Whether the receiver supports the JSON and `Tree` encodings. They are used for values that
     /// would not round-trip through MessagePack.
     has_all_types: bool,
+    /// Whether values that recurse more than [`SERIALIZE_DEPTH_MAX`] levels are refused.
+    limits_depth: bool,
+    /// Whether values that need [`Encoding::Positional`] as a fallback are refused.
+    keeps_names: bool,
 }
 
 /// The result of encoding a value. It holds the encoded size in bytes, excluding the tag byte, and
@@ -96,7 +105,26 @@ impl ValueEncoder {
         Self {
             form,
             has_all_types: matches!(form, ValueForm::Named) && version >= ALL_TYPES_SINCE,
+            limits_depth: false,
+            keeps_names: false,
         }
+    }
+
+    /// Makes the encoder refuse a value that recurses more than 1,024 levels, instead of risking a
+    /// stack overflow. Use this for values that are not in a log yet.
+    #[must_use]
+    pub const fn limiting_depth(mut self) -> Self {
+        self.limits_depth = true;
+        self
+    }
+
+    /// Makes an encoder for [`ValueForm::Named`] refuse a value that it could only encode without
+    /// field names, such as a value that is nested more than 136 levels deep. A later version of
+    /// the type could not decode such a value. This implies [`Self::limiting_depth`].
+    #[must_use]
+    pub const fn keeping_names(mut self) -> Self {
+        self.keeps_names = true;
+        self.limiting_depth()
     }
 
     /// Creates an encoder for the protocol version of the current or most recent link to `peer`. If
@@ -134,34 +162,47 @@ impl ValueEncoder {
     ///
     /// # Errors
     ///
-    /// Returns [`CodecError::Misread`] if the receiver would not decode the same value, and
-    /// [`CodecError::TooLong`] if the value is too large to decode at all. On failure, `into` keeps
-    /// its original length.
+    /// Returns [`CodecError::Misread`] if the receiver would not decode the same value,
+    /// [`CodecError::TooLong`] if the value is too large to decode at all, and
+    /// [`CodecError::TooDeep`] if it is nested too deeply. On failure, `into` keeps its original
+    /// length.
     pub fn encode<T: Serialize + DeserializeOwned>(
         self,
         value: &T,
         bytes_max: usize,
         into: &mut BytesMut,
     ) -> Result<(usize, T), CodecError> {
+        let depth_max = match self.limits_depth {
+            true => SERIALIZE_DEPTH_MAX,
+            false => usize::MAX,
+        };
+        let original = match digest(value, depth_max) {
+            Ok(digest) => digest,
+            Err(error) if self.keeps_names => return Err(named::with_depth_limit(error)),
+            Err(error) => return Err(error),
+        };
         let start = into.len();
         if self.form == ValueForm::Positional {
-            let encoded = Encoding::Positional.encode_exactly(value, into);
+            let encoded = Encoding::Positional.encode_exactly(value, original, into);
             return encoded.map_err(|error| self.with_advice(error));
         }
-        let mut best = encode_tagged(Encoding::MessagePack, value, into);
+        let mut best = encode_tagged(Encoding::MessagePack, value, original, into);
         for encoding in Encoding::FALLBACKS {
             let size = match &best {
                 Ok((size, _)) if *size <= bytes_max => break,
                 Ok((size, _)) | Err(CodecError::TooLong { size, .. }) => Some(*size),
                 Err(_) => None,
             };
-            // These two support more types, but do not make a value smaller.
+            // These two support more types, but do not make a value smaller or shallower.
             let is_for_types = matches!(encoding, Encoding::Json | Encoding::Tree);
-            if is_for_types && (size.is_some() || !self.has_all_types) {
+            let is_too_deep = matches!(best, Err(CodecError::TooDeep { .. }));
+            if is_for_types && (size.is_some() || is_too_deep || !self.has_all_types)
+                || encoding == Encoding::Positional && self.keeps_names
+            {
                 continue;
             }
             let mut bytes = BytesMut::new();
-            if let Ok(encoded) = encode_tagged(encoding, value, &mut bytes)
+            if let Ok(encoded) = encode_tagged(encoding, value, original, &mut bytes)
                 && size.is_none_or(|size| encoded.0 < size)
             {
                 into.truncate(start);
@@ -190,11 +231,12 @@ impl ValueEncoder {
 fn encode_tagged<T: Serialize + DeserializeOwned>(
     encoding: Encoding,
     value: &T,
+    original: u64,
     into: &mut BytesMut,
 ) -> Encoded<T> {
     let start = into.len();
     into.put_u8(encoding.tag());
-    let encoded = encoding.encode_exactly(value, into);
+    let encoded = encoding.encode_exactly(value, original, into);
     encoded.inspect_err(|_| into.truncate(start))
 }
 

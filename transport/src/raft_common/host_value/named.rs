@@ -84,6 +84,25 @@ impl From<ShapeError> for CodecError {
     }
 }
 
+/// The error for a value that is too deep to be encoded with field names.
+pub(super) const TOO_DEEP: CodecError = CodecError::TooDeep {
+    limit: VALUE_DEPTH_MAX,
+};
+
+/// Returns whether [`decode`] failed because its input is nested too deeply.
+pub(super) fn is_too_deep(error: &CodecError) -> bool {
+    matches!(error, CodecError::Decode(source) if source.downcast_ref() == Some(&ShapeError::Deep))
+}
+
+/// Makes a [`CodecError::TooDeep`] state the limit for values with field names, which is the lowest.
+#[cold]
+pub(super) fn with_depth_limit(error: CodecError) -> CodecError {
+    match error {
+        CodecError::TooDeep { .. } => TOO_DEEP,
+        error => error,
+    }
+}
+
 /// Validates the structure of `bytes`.
 ///
 /// The input must be exactly one value, at most [`VALUE_DEPTH_MAX`] levels deep, with at least one

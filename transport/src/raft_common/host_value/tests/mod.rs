@@ -1,6 +1,7 @@
 //! Tests the encodings with many kinds of types.
 
 mod fallbacks;
+mod limits;
 mod shapes;
 
 use std::collections::{BTreeMap, HashMap, HashSet};

@@ -182,7 +182,8 @@ proptest! {
     fn damaged_encoding_never_panics(value in shape(), at: prop::sample::Index, byte: u8) {
         for encoding in Encoding::FALLBACKS {
             let mut bytes = BytesMut::new();
-            if encode_tagged(encoding, &value, &mut bytes).is_ok() {
+            let original = digest(&value, usize::MAX).unwrap();
+            if encode_tagged(encoding, &value, original, &mut bytes).is_ok() {
                 *at.get_mut(&mut bytes[..]) = byte;
                 drop(decode_value::<Shape>(ValueForm::Named, &bytes));
             }

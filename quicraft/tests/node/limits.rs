@@ -1,0 +1,94 @@
+//! Commands, responses and states that are too large or too deep.
+
+use quicraft::testing::TestCluster;
+use quicraft::{ErrorKind, StateMachine};
+use serde::{Deserialize, Serialize, Serializer};
+use tokio::time::Instant;
+
+use crate::{PATIENCE, assert_error};
+
+/// Serializes as sequences that are nested to the given depth. Unlike a real tree, it can be
+/// dropped at any depth.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(from = "Vec<Self>")]
+struct Tree(usize);
+
+impl Serialize for Tree {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.checked_sub(1).map(Self))
+    }
+}
+
+impl From<Vec<Self>> for Tree {
+    fn from(children: Vec<Self>) -> Self {
+        Self(children.first().map_or(0, |child| child.0 + 1))
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Reading {
+    a_name_that_is_much_longer_than_its_value_so_that_few_readings_fill_a_command: u8,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Grow(usize),
+    Set(Tree),
+    Import(Vec<Reading>),
+}
+
+impl StateMachine for Tree {
+    type Command = Command;
+    type Response = Self;
+
+    fn apply(&mut self, command: Command) -> Self {
+        match command {
+            Command::Grow(levels) => self.0 += levels,
+            Command::Set(tree) => *self = tree,
+            Command::Import(_) => {}
+        }
+        *self
+    }
+}
+
+async fn cluster() -> TestCluster {
+    let cluster = TestCluster::start(1, |node| node.shards::<Tree>("tree", 1));
+    cluster.await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_that_would_lose_its_field_names_is_rejected_with_the_limit() {
+    let cluster = cluster().await;
+    let shard = cluster.node(1).shards::<Tree>("tree").unwrap().for_key("");
+    // The variant is the first level.
+    shard.propose(Command::Set(Tree(135))).await.unwrap();
+    let reading = Reading {
+        a_name_that_is_much_longer_than_its_value_so_that_few_readings_fill_a_command: 1,
+    };
+    for (command, limit) in [
+        (Command::Set(Tree(136)), "136 levels"),
+        (Command::Set(Tree(1_000_000)), "136 levels"),
+        // Even the decoder's limit of 16 MiB is too low for this command.
+        (Command::Import(vec![reading; 210_000]), "4194304 bytes"),
+    ] {
+        let error = shard.propose(command).await.unwrap_err();
+        assert_error(&error, ErrorKind::Rejected, limit);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deep_state_and_response_are_refused_without_overflowing_the_stack() {
+    let mut cluster = cluster().await;
+    let node = cluster.node(1);
+    let shard = node.shards::<Tree>("tree").unwrap().for_key("");
+    let deadline = Instant::now() + PATIENCE;
+    while node.snapshot_errors().is_empty() {
+        assert!(Instant::now() < deadline, "no snapshot has failed");
+        let error = shard.propose(Command::Grow(1_000_000)).await.unwrap_err();
+        assert_error(&error, ErrorKind::OutcomeUnknown, "1024 levels");
+    }
+    assert_error(&node.snapshot_errors()[0], ErrorKind::Storage, "136 levels");
+    assert_eq!(shard.propose(Command::Set(Tree(1))).await.unwrap().0, 1);
+    cluster.stop(1).await.unwrap();
+}
