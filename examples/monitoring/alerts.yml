@@ -44,6 +44,15 @@ groups:
           summary: "{{ $labels.instance }} will soon refuse new data: {{ $value | humanize1024 }}B are free."
           runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
 
+      - alert: QuicraftSnapshotFailed
+        expr: quicraft_health_reason{reason="snapshot_failed"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A group on {{ $labels.instance }} cannot build a snapshot, so its log keeps growing."
+          runbook_url: https://github.com/quicraft/quicraft/blob/main/docs/operating.md#when-an-alert-fires
+
       # The window bridges the restarts that a failed liveness probe causes.
       - alert: QuicraftDiskStalled
         expr: max_over_time(quicraft_health_reason{reason="disk_stalled"}[2m]) == 1

@@ -308,6 +308,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quicraft_health_reason{instance="a",reason="snapshot_failed"}'
+        values: 0 1x10
+    alert_rule_test:
+      - alertname: QuicraftSnapshotFailed
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: QuicraftSnapshotFailed
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { instance: a, reason: snapshot_failed, severity: warning }
+            exp_annotations:
+              summary: "A group on a cannot build a snapshot, so its log keeps growing."
+              runbook_url: *runbook
+
+  - interval: 1m
+    input_series:
       - series: 'quicraft_health_reason{instance="a",reason="low_disk_space"}'
         values: 0 1x10
     alert_rule_test:

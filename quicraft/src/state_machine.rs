@@ -80,7 +80,7 @@ pub trait StreamingStateMachine: Sized + Send + Sync + 'static {
     fn checkpoint(&self) -> io::Result<Self::Checkpoint>;
 
     /// Writes a checkpoint to `output`, which is buffered, while the shard applies further
-    /// commands.
+    /// commands. If a write to `output` fails, the snapshot is discarded whatever this returns.
     ///
     /// # Errors
     ///

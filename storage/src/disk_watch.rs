@@ -9,6 +9,7 @@ use std::{fmt, io};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::SnapshotErrors;
 use crate::limits::{FILL_RATE_MAX, RESERVE_BYTES, SPACE_INTERVAL_MAX, SPACE_INTERVAL_MIN};
 use crate::lock::lock;
 
@@ -42,6 +43,7 @@ struct Shared {
     measure: Box<dyn Fn() -> io::Result<DiskSpace> + Send + Sync>,
     buffers: Mutex<Vec<Box<dyn Fn() -> u64 + Send>>>,
     is_low: watch::Sender<bool>,
+    snapshot_errors: SnapshotErrors,
     state: Mutex<State>,
 }
 
@@ -125,6 +127,7 @@ impl DiskWatch {
             measure: Box::new(measure),
             buffers: Mutex::default(),
             is_low: watch::Sender::new(false),
+            snapshot_errors: SnapshotErrors::default(),
             state: Mutex::default(),
         }))
     }
@@ -132,6 +135,12 @@ impl DiskWatch {
     /// Returns the directory that is being watched.
     pub fn path(&self) -> &Path {
         &self.0.path
+    }
+
+    /// Returns the errors of the [state machines](crate::Machine) that cannot write a snapshot to
+    /// this disk.
+    pub fn snapshot_errors(&self) -> &SnapshotErrors {
+        &self.0.snapshot_errors
     }
 
     /// Counts a write buffer against the free space. `bytes` returns the disk space that the

@@ -13,6 +13,17 @@ use crate::log_store::LogStoreError;
 pub(crate) const REPLACE: &str =
     "replace this node with one that has a new node ID and an empty directory (replace_node)";
 
+/// The source of the I/O error for a snapshot file that is damaged. It describes the damage.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}: {REPLACE}")]
+pub(crate) struct Damage(pub(crate) String);
+
+impl Damage {
+    pub(crate) fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
 /// An error from a node's storage or from one of its state machines.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -79,7 +90,7 @@ impl StorageError {
     }
 
     /// Returns the error message, followed by the messages of all its sources.
-    pub(crate) fn in_full(&self) -> String {
+    pub fn in_full(&self) -> String {
         let first = std::error::Error::source(self);
         let sources = std::iter::successors(first, |&source| source.source());
         sources.fold(self.to_string(), |text, source| format!("{text}: {source}"))

@@ -63,6 +63,7 @@ pub mod log_store;
 mod machine;
 mod runner;
 mod snapshot;
+mod snapshot_errors;
 mod storage;
 
 pub use disk_watch::{DiskLevel, DiskOperation, DiskSpace, DiskWatch, SpaceClaim};
@@ -70,4 +71,5 @@ pub use error::StorageError;
 pub use log_sizes::LogSizes;
 pub use machine::{Checkpoint, Machine, State};
 pub use snapshot::{IncomingSnapshot, SnapshotData, Snapshots};
+pub use snapshot_errors::SnapshotErrors;
 pub use storage::Storage;

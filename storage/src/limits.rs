@@ -23,3 +23,7 @@ pub const SNAPSHOT_SYNC_BYTES: u64 = 16 << 20;
 
 /// The maximum number of entries that a state machine applies before it lets reads run: 256.
 pub const APPLY_ENTRIES_MAX: usize = 256;
+
+/// The pause after a failed attempt to replace a snapshot that cannot be read: 5 s. Without it, a
+/// follower that needs the snapshot would keep the leader serializing its state.
+pub const REBUILD_PAUSE: Duration = Duration::from_secs(5);

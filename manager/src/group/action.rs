@@ -66,7 +66,7 @@ pub(super) async fn run<C: RaftTypeConfig, SM: RaftStateMachine<C>>(
     deadline: Instant,
 ) -> Result<ActionOutcome, MemberError> {
     match action {
-        GroupAction::Snapshot => build_snapshot(raft).await,
+        GroupAction::Snapshot => raft.unless_snapshot_fails(build_snapshot(raft)).await,
         GroupAction::Purge { upto } => purge(raft, upto).await,
         GroupAction::Elect => elect(raft).await,
         GroupAction::StepDown => step_down(raft, deadline).await,

@@ -16,6 +16,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::{LogIdOf, VoteOf, WatchReceiverOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{LogIdOptionExt as _, Raft, RaftTypeConfig, ServerState};
+use quicraft_storage::SnapshotErrors;
 use quicraft_transport::openraft_010::compat::{MembershipTypes, StandardMembership};
 use quicraft_transport::openraft_010::{NodeIds, RaftGuard};
 use quicraft_transport::{NodeId, Refusal};
@@ -38,6 +39,8 @@ pub(crate) struct LocalRaft<C: RaftTypeConfig, SM: RaftStateMachine<C>> {
     pub(crate) origin: Arc<Origin>,
     pub(crate) restrictions: Arc<Restrictions<C>>,
     pub(super) timers: Timers,
+    /// The errors of the state machines on this group's disk, if the application has named it.
+    pub(super) snapshot_errors: Option<SnapshotErrors>,
 }
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
@@ -133,6 +136,23 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> LocalRaft<C, SM> {
         match &now.running_state {
             Err(error) if !holds(&now) => Err(error.clone().into()),
             _ => Ok(now),
+        }
+    }
+
+    /// Runs `work`, unless a snapshot fails first. openraft does not report such a failure, so
+    /// `work` would otherwise wait for the snapshot forever.
+    pub(super) async fn unless_snapshot_fails<T>(
+        &self,
+        work: impl Future<Output = Result<T, MemberError>>,
+    ) -> Result<T, MemberError> {
+        let Some(errors) = &self.snapshot_errors else {
+            return work.await;
+        };
+        let failure = errors.next(self.origin.id);
+        tokio::select! {
+            biased;
+            result = work => result,
+            error = failure => Err(MemberError::Failed(error.in_full())),
         }
     }
 

@@ -248,6 +248,7 @@ where
         let log = machine.wrap(spec.log);
         let built = Raft::build(me, Arc::new(settings), factory, log, spec.machine).await;
         let raft = built.map_err(|error| failed(error.to_string()))?;
+        let disk = spec.log_sizes.as_deref().map(LogSizes::disk);
         let raft = Arc::new(LocalRaft {
             now: raft.metrics(),
             server_now: raft.server_metrics(),
@@ -257,6 +258,7 @@ where
             origin: Arc::clone(&origin),
             restrictions,
             timers,
+            snapshot_errors: disk.map(|disk| disk.snapshot_errors().clone()),
         });
         machine.attach(&raft);
         let open_snapshot = snapshot::opener(spec.snapshots.clone());

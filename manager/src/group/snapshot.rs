@@ -48,17 +48,24 @@ where
     SM: RaftStateMachine<C>,
     S: SnapshotIo<Data = SM::SnapshotData>,
 {
+    let raft = &group.inner.raft;
+    // A read would wait for a leader first, although this replica can never catch up with it.
+    let running = raft.now.borrow_watched().running_state.clone();
+    running.map_err(|error| error.to_string())?;
     let read = group.read(ReadPolicy::ReadIndex, Instant::now() + LEADER_WAIT);
     let needed = Some(read.await?);
-    let raft = &group.inner.raft;
     let is_built = move |metrics: &RaftMetrics<C>| metrics.snapshot.index() >= needed;
-    while !is_built(&raft.now.borrow_watched()) {
-        let requested = raft.trigger().snapshot().await;
-        requested.map_err(|error| error.to_string())?;
-        // If the Raft has stopped, the next request fails.
-        let wait = raft.wait(Some(SNAPSHOT_RETRY));
-        drop(wait.metrics(is_built, "a snapshot for a backup").await);
-    }
+    let build = async {
+        while !is_built(&raft.now.borrow_watched()) {
+            raft.trigger().snapshot().await?;
+            // If the Raft has stopped, the next request fails.
+            let wait = raft.wait(Some(SNAPSHOT_RETRY));
+            drop(wait.metrics(is_built, "a snapshot for a backup").await);
+        }
+        Ok(())
+    };
+    let built = raft.unless_snapshot_fails(build).await;
+    built.map_err(|error| error.to_string())?;
     let snapshot = raft.get_snapshot().await;
     let snapshot = snapshot.map_err(|error| error.to_string())?;
     let snapshot = snapshot.filter(|it| it.meta.last_log_id.index() >= needed);

@@ -156,6 +156,21 @@ impl Monitor {
         self.assess()
     }
 
+    /// Returns the reason that lists the running groups whose latest snapshot has failed.
+    fn failed_snapshots(&self) -> Option<Reason> {
+        let of_disk = |disk: &DiskWatch| disk.snapshot_errors().all();
+        let errors: BTreeMap<_, _> = lock(&self.state).disks.iter().flat_map(of_disk).collect();
+        if errors.is_empty() {
+            return None;
+        }
+        let running = self.local().running().into_iter();
+        let failed = running.filter_map(|it| Some((it.name().clone(), errors.get(&it.id())?)));
+        let failed: BTreeMap<_, _> = failed.collect();
+        let error = failed.values().next()?.in_full();
+        let groups = failed.into_keys().collect();
+        Some(Reason::SnapshotFailed { groups, error })
+    }
+
     /// Builds a new report, and updates the gauges and the log from it.
     pub(super) fn assess(&self) -> Health {
         let (local, table) = (self.local(), &self.local().table);
@@ -164,7 +179,7 @@ impl Monitor {
         let groups = table.active_and(awake.into_iter().map(GroupId::new));
         let samples = groups.into_iter().map(|group| group.sample());
         let samples: Vec<_> = samples.filter(|sample| !sample.closing).collect();
-        let counts = table.counts();
+        let (counts, failed_snapshots) = (table.counts(), self.failed_snapshots());
         let of_node = match table.is_stopping() {
             true => Some(Reason::Stopping),
             false => membership(&self.directory, samples.len() + counts.resting),
@@ -205,6 +220,7 @@ impl Monitor {
             of_node => {
                 reasons.extend(of_node);
                 reasons.extend(state.reasons_of(&groups, &local.transport));
+                reasons.extend(failed_snapshots);
             }
         }
         let low = state.low_on_space(self.me);

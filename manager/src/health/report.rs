@@ -101,6 +101,14 @@ pub enum Reason {
         /// The free space at which writes resume, in bytes.
         needed: u64,
     },
+    /// The latest snapshot of some groups has failed. Those groups keep serving, but their logs
+    /// grow, and this node cannot back them up.
+    SnapshotFailed {
+        /// The groups whose snapshots have failed.
+        groups: Vec<GroupName>,
+        /// The error of the first group.
+        error: String,
+    },
     /// Other nodes have too little free space, so their groups refuse new data.
     PeersLowOnSpace {
         /// The IDs of those nodes, sorted.
@@ -127,7 +135,7 @@ impl Reason {
     }
 
     /// Every value that [`Reason::label`] returns.
-    pub(super) const LABELS: [&str; 9] = [
+    pub(super) const LABELS: [&str; 10] = [
         "starting",
         "stopping",
         "excluded",
@@ -137,6 +145,7 @@ impl Reason {
         "disk_stalled",
         "low_disk_space",
         "peers_low_on_space",
+        "snapshot_failed",
     ];
 
     /// Returns a short, stable name for use in metrics and logs.
@@ -151,6 +160,7 @@ impl Reason {
             Self::DiskStalled { .. } => 6,
             Self::LowDiskSpace { .. } => 7,
             Self::PeersLowOnSpace { .. } => 8,
+            Self::SnapshotFailed { .. } => 9,
         }]
     }
 
@@ -158,7 +168,7 @@ impl Reason {
     pub const fn affects_readiness(&self) -> bool {
         !matches!(
             self,
-            Self::LowDiskSpace { .. } | Self::PeersLowOnSpace { .. }
+            Self::LowDiskSpace { .. } | Self::PeersLowOnSpace { .. } | Self::SnapshotFailed { .. }
         )
     }
 
@@ -218,6 +228,11 @@ impl fmt::Display for Reason {
                 path.display(),
                 free >> 20,
                 needed.div_ceil(1 << 20)
+            ),
+            Self::SnapshotFailed { groups, error } => write!(
+                f,
+                "{} cannot build a snapshot ({error}); the log grows until the cause is fixed",
+                named(groups)
             ),
             Self::PeersLowOnSpace { nodes } => write!(
                 f,

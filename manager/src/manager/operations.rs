@@ -218,8 +218,8 @@ impl RaftManager {
     /// # Errors
     ///
     /// Returns [`BackupError::Cluster`] or [`BackupError::Group`] if a group has no leader for 15
-    /// seconds or its snapshot cannot be read, and [`BackupError::Write`] if `output` fails. The
-    /// output of a failed backup does not pass [verification](crate::backup::verify).
+    /// seconds or no member can build and read its snapshot, and [`BackupError::Write`] if `output`
+    /// fails. The output of a failed backup does not pass [verification](crate::backup::verify).
     ///
     /// # Cancel safety
     ///

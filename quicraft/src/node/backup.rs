@@ -31,7 +31,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns an error if a shard has no leader, or if the file cannot be written.
+    /// Returns an error if a shard has no leader, if no replica of a shard can take a snapshot, or
+    /// if the file cannot be written.
     ///
     /// # Cancel safety
     ///

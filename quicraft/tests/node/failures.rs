@@ -5,6 +5,7 @@ use std::path::Path;
 
 use futures_util::FutureExt as _;
 use quicraft::manager::GroupAction;
+use quicraft::manager::health::Reason;
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, Node, StateMachine};
 use serde::{Deserialize, Serialize};
@@ -68,6 +69,44 @@ async fn state_that_would_change_in_a_snapshot_is_reported_and_kept() {
         assert_eq!(shard.for_key("").read(|it| it.0).await.unwrap(), Some(None));
     }
     cluster.stop(1).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_snapshot_reaches_the_backup_the_operator_and_the_health_report() {
+    let cluster = TestCluster::start(2, |node| node.shards::<Ambiguous>("state", 1)).await;
+    let (mut cluster, directory) = (cluster.unwrap(), tempfile::tempdir().unwrap());
+    let node = cluster.node(1);
+    let shard = node.shards::<Ambiguous>("state").unwrap().for_key("");
+    shard.propose(()).await.unwrap();
+    let backup = timeout(PATIENCE, node.backup(directory.path().join("backup"))).await;
+    let error = backup.unwrap().unwrap_err();
+    assert_error(
+        &error,
+        ErrorKind::Unavailable,
+        "decodes to a different value",
+    );
+    assert_error(&error, ErrorKind::Unavailable, "node 2");
+
+    let deadline = Instant::now() + PATIENCE;
+    let group = node.manager().operations(shard.name()).unwrap();
+    let error = group
+        .act(GroupAction::Snapshot, deadline)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("a different value"), "{error}");
+
+    let mut events = node.manager().events();
+    let is_reported = |reason: &Reason| match reason {
+        Reason::SnapshotFailed { groups, .. } => groups[0] == *shard.name(),
+        _ => false,
+    };
+    while !node.health().reasons.iter().any(is_reported) {
+        drop(timeout(PATIENCE, events.recv()).await.unwrap());
+    }
+    assert!(node.health().is_live());
+    for id in 1..=2 {
+        cluster.stop(id).await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,14 +179,22 @@ async fn node_with_damaged_files_serves_nothing_from_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_snapshot_is_not_sent_to_a_new_node() {
+async fn damaged_snapshot_is_rebuilt_for_a_new_node() {
     let mut cluster = cluster(1).await;
+    let first = |node: &Node| node.shards::<Counters>("counters").unwrap().get(0).unwrap();
     let leader = cluster.node(1).clone();
+    first(&leader).propose("a".to_owned()).await.unwrap();
     snapshot_and_purge(&leader).await;
     flip_a_bit(&cluster.directory(1).join("raft"));
     tokio::select! {
-        added = cluster.add_node() => panic!("the damage was not noticed: {added:?}"),
-        error = leader.failed() => assert_error(&error, ErrorKind::ShardFailed, "wrong checksum"),
+        added = timeout(PATIENCE, cluster.add_node()) => assert_eq!(added.unwrap().unwrap(), 2),
+        error = leader.failed() => panic!("{error:?}"),
+    }
+    // The leader can start again only if its own file was replaced.
+    cluster.restart(1).await.unwrap();
+    for node in cluster.nodes() {
+        let shard = first(node).with_timeout(PATIENCE);
+        assert_eq!(shard.read(|it| it.0["a"]).await.unwrap(), 1);
     }
     cluster.shutdown().await.unwrap();
 }

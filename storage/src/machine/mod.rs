@@ -1,16 +1,16 @@
 //! An openraft state machine that works with any [`State`], and keeps its snapshots on disk.
 
+mod build;
 mod state;
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
 use bytes::BytesMut;
 use futures_util::{Stream, StreamExt as _};
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
+use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::type_config::alias::{
     DefaultEntryOf, EntryPayloadOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf,
 };
@@ -39,8 +39,10 @@ struct Shared<C: RaftTypeConfig, S> {
     snapshots: Snapshots,
     /// Held while a snapshot is built or installed, so that an older one never replaces a newer one.
     snapshot_turn: Arc<tokio::sync::Mutex<()>>,
-    snapshot_bytes: AtomicU64,
-    snapshot_error: Mutex<Option<StorageError>>,
+    /// The size of the current snapshot, if there is one.
+    snapshot_bytes: Mutex<Option<u64>>,
+    /// Held while an unreadable snapshot is replaced, and during the pause after a failure.
+    rebuild_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The state, together with the position in the log that it reflects.
@@ -77,10 +79,11 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             failure: SetOnce::new(),
             snapshots,
             snapshot_turn: Arc::default(),
-            snapshot_bytes: AtomicU64::new(0),
-            snapshot_error: Mutex::new(None),
+            snapshot_bytes: Mutex::new(None),
+            rebuild_turn: Arc::default(),
         }));
-        let Some((position, contents)) = machine.current().await? else {
+        let unreadable = StorageError::io("read", machine.0.snapshots.path());
+        let Some((position, contents)) = machine.current().await.map_err(unreadable)? else {
             return Ok((machine, None));
         };
         let covered = position.last_log_id.index();
@@ -116,13 +119,13 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
 
     /// Returns the size in bytes of the current snapshot, or 0 if there is none.
     pub fn snapshot_bytes(&self) -> u64 {
-        self.0.snapshot_bytes.load(Ordering::Relaxed)
+        lock(&self.0.snapshot_bytes).unwrap_or(0)
     }
 
     /// Returns the reason why the latest attempt to build a snapshot failed, or `None` if it
     /// succeeded. The group keeps running after such a failure, but its log keeps growing.
     pub fn snapshot_error(&self) -> Option<StorageError> {
-        lock(&self.0.snapshot_error).clone()
+        self.0.snapshots.error()
     }
 
     /// Returns the error that stopped the state machine, if it has [failed](Self::failed).
@@ -149,15 +152,12 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         error
     }
 
-    async fn current(&self) -> Result<Option<(SnapshotMetaOf<C>, Contents)>, StorageError> {
-        let current = self.0.snapshots.current().await.and_then(|current| {
-            let Some((contents, metadata)) = current else {
-                return Ok(None);
-            };
-            let position = decode_value(ValueForm::Named, &metadata).map_err(io::Error::other)?;
-            Ok(Some((position, contents)))
-        });
-        current.map_err(StorageError::io("read", self.0.snapshots.path()))
+    async fn current(&self) -> io::Result<Option<(SnapshotMetaOf<C>, Contents)>> {
+        let Some((contents, metadata)) = self.0.snapshots.current().await? else {
+            return Ok(None);
+        };
+        let position = decode_value(ValueForm::Named, &metadata).map_err(io::Error::other)?;
+        Ok(Some((position, contents)))
     }
 
     /// Replaces the state with a snapshot. `source` runs on a thread that may block, and must pass
@@ -174,7 +174,7 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             let mut load = |contents: &Contents| {
                 let mut input = contents.reader();
                 applied.state.restore(&mut input)?;
-                bytes.store(contents.length(), Ordering::Relaxed);
+                *lock(bytes) = Some(contents.length());
                 // The state machine may have ignored an error, or stopped reading early.
                 io::copy(&mut input, &mut io::sink()).map(drop)
             };
@@ -187,26 +187,6 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
         };
         let restored = self.0.snapshots.runner().run(restore).await;
         restored.map_err(StorageError::io("load", path))?
-    }
-
-    async fn build(&self) -> io::Result<SnapshotOf<C, SnapshotData>> {
-        let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
-        let mut draft = self.0.snapshots.draft(self.snapshot_bytes()).await?;
-        let applied = Arc::clone(&self.0.applied).read_owned().await;
-        self.check()?;
-        let (this, runner) = (self.clone(), self.0.snapshots.runner());
-        let capture = move || Ok((applied.position.clone(), applied.state.checkpoint()?));
-        let (meta, checkpoint) = runner.run(capture).await?;
-        let write = move || {
-            let _turn = turn;
-            checkpoint(draft.data())?;
-            let contents = draft.commit(&encode::<C>(&meta)?, |_| Ok(()))?;
-            let bytes = &this.0.snapshot_bytes;
-            bytes.store(contents.length(), Ordering::Relaxed);
-            let snapshot = SnapshotData::stored(contents);
-            Ok(Snapshot { meta, snapshot })
-        };
-        runner.run(write).await
     }
 }
 
@@ -305,36 +285,27 @@ where
         let installed = self.restore(meta.clone(), move |load| {
             draft.commit(&metadata, load).map(drop)
         });
-        Ok(installed.await?)
+        installed.await?;
+        self.0.snapshots.set_error(None);
+        Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<C, SnapshotData>>> {
-        Ok(self.current().await?.map(|(meta, contents)| Snapshot {
-            meta,
-            snapshot: SnapshotData::stored(contents),
-        }))
-    }
-}
-
-impl<C: RaftTypeConfig, S: State> RaftSnapshotBuilder<C> for Machine<C, S> {
-    type SnapshotData = SnapshotData;
-
-    /// Builds a snapshot. If that fails, this method returns a snapshot without any entries, which
-    /// openraft ignores. An error would stop the group, although its log is intact.
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, SnapshotData>> {
-        let built = self.build().await;
-        let built = built.map_err(StorageError::io("write", self.0.snapshots.path()));
-        *lock(&self.0.snapshot_error) = built.as_ref().err().cloned();
-        Ok(built.unwrap_or_else(|error| {
-            tracing::error!(
-                target: "quicraft::storage",
-                group = self.0.group.get(), error = error.in_full(),
-                "cannot build a snapshot; the group keeps running, but its log keeps growing"
-            );
-            Snapshot {
-                meta: SnapshotMetaOf::<C>::default(),
-                snapshot: SnapshotData::NONE,
+        let error = match self.current().await {
+            Ok(Some((meta, contents))) => {
+                let snapshot = SnapshotData::stored(contents, self.on_unreadable());
+                return Ok(Some(Snapshot { meta, snapshot }));
             }
-        }))
+            Ok(None) if lock(&self.0.snapshot_bytes).is_none() => return Ok(None),
+            Ok(None) => {
+                let message = format!("{} is missing", self.0.snapshots.path().display());
+                io::Error::new(io::ErrorKind::NotFound, message)
+            }
+            Err(error) => error,
+        };
+        // openraft would stop the group after an error, although the state in memory is intact.
+        let meta = self.0.applied.read().await.position.clone();
+        let snapshot = SnapshotData::unreadable(&error, &self.on_unreadable());
+        Ok(Some(Snapshot { meta, snapshot }))
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use futures_util::{FutureExt as _, stream};
 use openraft::entry::RaftEntry;
-use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
+use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftSnapshotBuilder as _};
 use openraft::testing::log_id;
 use quicraft_transport::openraft_010::{SnapshotIo as _, SnapshotSink as _};
 use tempfile::TempDir;
@@ -163,6 +163,34 @@ async fn failed_snapshot_is_reported_and_does_not_stop_the_group() {
     group.apply("c").await.unwrap();
     assert_eq!(group.snapshot().await, Some(3));
     assert!(group.machine.snapshot_error().is_none());
+}
+
+#[tokio::test]
+async fn unreadable_snapshot_is_rebuilt_from_memory() {
+    async fn read(machine: &mut Machine<Types, Text>) -> io::Result<String> {
+        let current = machine.get_current_snapshot().await.unwrap().unwrap();
+        let (_, mut input) = machine.snapshots().open(current.snapshot).await?;
+        let mut text = String::new();
+        input.read_to_string(&mut text).await.map(|_| text)
+    }
+    // The offsets are in the header, the data and the trailer. `None` deletes the file.
+    for offset in [Some(0), Some(12), Some(20), None] {
+        let directory = stored().await;
+        let mut group = Group::open(&open(directory.path())).await.unwrap();
+        group.apply("c").await.unwrap();
+        let file = directory.path().join("snapshots/7.snapshot");
+        let mut bytes = std::fs::read(&file).unwrap();
+        std::fs::remove_file(&file).unwrap();
+        if let Some(offset) = offset {
+            bytes[offset] ^= 1;
+            std::fs::write(&file, bytes).unwrap();
+        }
+        let message = read(&mut group.machine).await.unwrap_err().to_string();
+        assert!(message.contains("building a new snapshot"), "{message}");
+        assert!(!message.contains("replace this node"), "{message}");
+        drop(group.machine.0.rebuild_turn.lock().await);
+        assert_eq!(read(&mut group.machine).await.unwrap(), "abc");
+    }
 }
 
 #[tokio::test]

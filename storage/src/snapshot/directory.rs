@@ -12,7 +12,7 @@ use super::file::{Contents, FileWriter};
 use crate::disk::Disk;
 use crate::lock::lock;
 use crate::runner::Runner;
-use crate::{DiskWatch, SpaceClaim};
+use crate::{DiskWatch, SpaceClaim, StorageError};
 
 const COMPLETE: &str = ".snapshot";
 const TEMPORARY: &str = ".tmp";
@@ -80,6 +80,7 @@ impl SnapshotDirectory {
         owners.next += 1;
         let owner = owners.next;
         owners.groups.insert(group, owner);
+        self.watch.snapshot_errors().set(group, None);
         Snapshots {
             directory: Arc::clone(self),
             group,
@@ -117,6 +118,24 @@ impl Snapshots {
 
     pub(crate) fn runner(&self) -> &Runner {
         &self.directory.runner
+    }
+
+    /// Returns the error of the latest attempt to build a snapshot.
+    pub(crate) fn error(&self) -> Option<StorageError> {
+        self.directory.watch.snapshot_errors().get(self.group)
+    }
+
+    /// Records the result of an attempt to build a snapshot, unless the group has been closed.
+    pub(crate) fn set_error(&self, error: Option<StorageError>) {
+        let owners = lock(&self.directory.owners);
+        if self.is_owner(&owners) {
+            let errors = self.directory.watch.snapshot_errors();
+            errors.set(self.group, error);
+        }
+    }
+
+    fn is_owner(&self, owners: &Owners) -> bool {
+        !owners.is_closed && owners.groups.get(&self.group) == Some(&self.owner)
     }
 
     /// Opens the current snapshot, if there is one, and returns its data and its metadata.
@@ -165,7 +184,7 @@ impl Snapshots {
     /// Makes a durable change to the directory, unless another handle has taken over the group.
     fn change(&self, change: impl FnOnce(&dyn Disk) -> io::Result<()>) -> io::Result<()> {
         let (disk, owners) = (&*self.directory.disk, lock(&self.directory.owners));
-        if owners.is_closed || owners.groups.get(&self.group) != Some(&self.owner) {
+        if !self.is_owner(&owners) {
             return Err(io::Error::other("the group has been closed"));
         }
         change(disk)?;

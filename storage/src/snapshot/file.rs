@@ -10,7 +10,7 @@ use quicraft_transport::GroupId;
 use quicraft_transport::openraft_010::limits::CODEC_INPUT_BYTES_MAX;
 
 use crate::disk::DiskFile;
-use crate::error::REPLACE;
+use crate::error::Damage;
 use crate::limits::SNAPSHOT_SYNC_BYTES;
 
 const MAGIC: &[u8; 8] = b"QUICSNAP";
@@ -43,6 +43,9 @@ pub(super) struct FileWriter {
     /// The number of data bytes in the file.
     written: u64,
     block: Vec<u8>,
+    /// The first write error. The state machine may ignore an error, as `BufWriter` does when it is
+    /// dropped, and the snapshot would then lack data.
+    failure: Option<Arc<io::Error>>,
 }
 
 impl FileWriter {
@@ -53,24 +56,32 @@ impl FileWriter {
             path,
             written: 0,
             block: Vec::new(),
+            failure: None,
         })
     }
 
+    /// Writes the buffered block. Once this has failed, it always fails.
     fn write_block(&mut self) -> io::Result<()> {
+        if self.failure.is_none() {
+            self.failure = self.try_write_block().err().map(Arc::new);
+        }
+        match &self.failure {
+            None => Ok(()),
+            Some(error) => Err(io::Error::new(error.kind(), Arc::clone(error))),
+        }
+    }
+
+    fn try_write_block(&mut self) -> io::Result<()> {
         let length = self.block.len();
         if length == 0 {
             return Ok(());
         }
         self.block.extend(block_checksum(self.written, &self.block));
-        let result = self.file.write(offset_after(self.written), &self.block);
-        // The caller may ignore an error and try again.
-        self.block.truncate(length);
-        result?;
-        let written = self.written + length as u64;
-        if written.is_multiple_of(SNAPSHOT_SYNC_BYTES) {
+        self.file.write(offset_after(self.written), &self.block)?;
+        self.written += length as u64;
+        if self.written.is_multiple_of(SNAPSHOT_SYNC_BYTES) {
             self.file.sync()?;
         }
-        self.written = written;
         self.block.clear();
         Ok(())
     }
@@ -95,7 +106,7 @@ impl FileWriter {
 
 impl Write for FileWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.block.len() == BLOCK_BYTES {
+        if self.block.len() >= BLOCK_BYTES {
             self.write_block()?;
         }
         let count = bytes.len().min(BLOCK_BYTES - self.block.len());
@@ -212,8 +223,8 @@ impl Contents {
 
     fn damaged(&self, reason: impl Display) -> io::Error {
         let path = self.path.display();
-        let message = format!("{path} is damaged, because {reason}: {REPLACE}");
-        io::Error::new(io::ErrorKind::InvalidData, message)
+        let damage = Damage(format!("{path} is damaged, because {reason}"));
+        io::Error::new(io::ErrorKind::InvalidData, damage)
     }
 }
 
@@ -239,6 +250,8 @@ impl Read for Reader<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
     use super::*;
     use crate::disk::Disk as _;
     use crate::disk::simulated::Simulated;
@@ -302,6 +315,45 @@ mod tests {
             file.cut(size).unwrap();
             assert!(is_refused(), "{size} bytes");
         }
+    }
+
+    /// A file whose second write fails, as on a disk that is full for a moment.
+    #[derive(Debug)]
+    struct FailsOnce(Arc<dyn DiskFile>, AtomicU64);
+
+    impl DiskFile for FailsOnce {
+        fn size(&self) -> io::Result<u64> {
+            self.0.size()
+        }
+
+        fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+            self.0.read(offset, buffer)
+        }
+
+        fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+            match self.1.fetch_add(1, Ordering::Relaxed) {
+                1 => Err(io::ErrorKind::StorageFull.into()),
+                _ => self.0.write(offset, bytes),
+            }
+        }
+
+        fn cut(&self, size: u64) -> io::Result<()> {
+            self.0.cut(size)
+        }
+
+        fn sync(&self) -> io::Result<()> {
+            self.0.sync()
+        }
+    }
+
+    #[test]
+    fn ignored_write_error_fails_the_whole_snapshot() {
+        let file = FailsOnce(Simulated::default().create("a").unwrap(), AtomicU64::new(0));
+        let mut writer = FileWriter::new(Arc::new(file), "a".into()).unwrap();
+        writer.write_all(&vec![0; 2 * BLOCK_BYTES]).unwrap_err();
+        writer.write_all(b"more").unwrap_err();
+        let error = writer.finish(GROUP, b"meta").unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     }
 
     #[test]

@@ -16,7 +16,7 @@
 //! comes last because a follower learns it only after it has received the data.
 //!
 //! Only the data is sent to other nodes. Every block is verified when it is read, so damaged data
-//! is neither loaded nor sent.
+//! is neither loaded nor sent. A running group replaces a damaged snapshot with a new one.
 
 mod directory;
 mod file;
@@ -25,4 +25,5 @@ mod transfer;
 pub use directory::Snapshots;
 pub(crate) use directory::{Draft, SnapshotDirectory};
 pub(crate) use file::Contents;
+pub(crate) use transfer::OnUnreadable;
 pub use transfer::{IncomingSnapshot, SnapshotData};

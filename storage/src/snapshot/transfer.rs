@@ -1,15 +1,17 @@
 //! Streams snapshots between their files and the transport.
 
-use std::io;
+use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::stream::try_unfold;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use quicraft_transport::openraft_010::{SnapshotIo, SnapshotSink};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
 use super::{Contents, Draft, Snapshots};
+use crate::error::Damage;
 use crate::runner::Runner;
 
 /// The `SnapshotData` of a [`Machine`](crate::Machine). It is a handle to a file.
@@ -18,24 +20,53 @@ pub struct SnapshotData(Option<Source>);
 
 #[derive(Debug)]
 enum Source {
-    Stored(Contents),
+    Stored(Contents, OnUnreadable),
     Received(Draft),
+    /// A snapshot whose file could not be opened.
+    Unreadable(io::Error),
+}
+
+/// A function that starts to replace a group's snapshot. Its argument describes the read error.
+#[derive(Clone)]
+pub(crate) struct OnUnreadable(pub(crate) Arc<dyn Fn(&str) + Send + Sync>);
+
+impl OnUnreadable {
+    /// Calls the function, and returns the error for the reader of the snapshot.
+    fn report(&self, error: &io::Error) -> io::Error {
+        // The usual advice for a damaged file, to replace the node, does not apply here.
+        let reason = Damage::of(error).map_or_else(|| error.to_string(), |it| it.0.clone());
+        self.0(&reason);
+        let message = format!("{reason}; the node is building a new snapshot, so try again");
+        io::Error::new(error.kind(), message)
+    }
+}
+
+impl fmt::Debug for OnUnreadable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OnUnreadable")
+    }
 }
 
 impl SnapshotData {
     /// The data of a snapshot that could not be built.
     pub(crate) const NONE: Self = Self(None);
 
-    pub(crate) const fn stored(contents: Contents) -> Self {
-        Self(Some(Source::Stored(contents)))
+    pub(crate) const fn stored(contents: Contents, on_unreadable: OnUnreadable) -> Self {
+        Self(Some(Source::Stored(contents, on_unreadable)))
+    }
+
+    /// Reports that a snapshot's file cannot be opened, and returns data that fails to be read.
+    pub(crate) fn unreadable(error: &io::Error, on_unreadable: &OnUnreadable) -> Self {
+        Self(Some(Source::Unreadable(on_unreadable.report(error))))
     }
 
     /// Returns the data as a new snapshot of `group`, ready to be committed.
     pub(crate) async fn into_draft(self, group: &Snapshots) -> io::Result<Draft> {
         match self.0.ok_or_else(no_data)? {
             Source::Received(draft) => Ok(draft),
+            Source::Unreadable(error) => Err(error),
             // The application has passed on the snapshot of another state machine.
-            Source::Stored(contents) => {
+            Source::Stored(contents, _) => {
                 let mut draft = group.draft(contents.length()).await?;
                 let copy = move || io::copy(&mut contents.reader(), draft.data()).map(|_| draft);
                 group.runner().run(copy).await
@@ -54,8 +85,10 @@ impl SnapshotIo for Snapshots {
     type Sink = IncomingSnapshot;
 
     async fn open(&self, data: SnapshotData) -> io::Result<(u64, Self::Source)> {
-        let Some(Source::Stored(contents)) = data.0 else {
-            return Err(no_data());
+        let (contents, on_unreadable) = match data.0 {
+            Some(Source::Stored(contents, on_unreadable)) => (contents, on_unreadable),
+            Some(Source::Unreadable(error)) => return Err(error),
+            Some(Source::Received(_)) | None => return Err(no_data()),
         };
         let (length, runner) = (contents.length(), self.runner().clone());
         let blocks = try_unfold(0, move |position| {
@@ -66,7 +99,12 @@ impl SnapshotIo for Snapshots {
                 io::Result::Ok((next > position).then_some((block, next)))
             }
         });
+        let blocks = blocks.map_err(move |error| on_unreadable.report(&error));
         Ok((length, Box::new(StreamReader::new(blocks.boxed().fuse()))))
+    }
+
+    fn replaces_unreadable(&self) -> bool {
+        true
     }
 
     async fn receive(&self, length: u64) -> io::Result<IncomingSnapshot> {

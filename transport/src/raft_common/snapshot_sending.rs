@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::client::Client;
-use super::errors::{CallFailure, RaftCallError};
+use super::errors::{CallFailure, Purpose, RaftCallError, Verdict};
 use super::host_value::ValueEncoder;
 use super::limits::SNAPSHOT_OFFER_INTERVAL;
 use super::line::RaftTypes;
@@ -67,7 +67,14 @@ pub(crate) async fn send_snapshot<C: RaftTypes, S: SnapshotIo, H: Serialize + De
         head,
         stall_limit: client.stall_limit(stalled.max(limit)),
     };
-    sending.send(data).await
+    sending.send(data).await.map_err(|failure| {
+        let is_unreadable = failure.verdict(Purpose::Snapshot) == Verdict::LocalStorage;
+        if is_unreadable && client.snapshots.replaces_unreadable() {
+            RaftCallError::SnapshotUnreadable(client.ends.route, failure.to_string()).into()
+        } else {
+            failure
+        }
+    })
 }
 
 /// Validates a peer's report of how much of a snapshot it already has. `length` is the size of the

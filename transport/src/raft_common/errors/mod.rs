@@ -170,6 +170,9 @@ pub(crate) enum RaftCallError {
         .0.target, .1, .0.group
     )]
     OtherPart(Route, u64),
+    /// The local snapshot could not be read, and the state machine is replacing it.
+    #[error("cannot read the snapshot of group {} for node {}: {}", .0.group, .0.target, .1)]
+    SnapshotUnreadable(Route, String),
     /// A request waited for a link to the peer, but the peer is still unreachable. The `Duration`
     /// is how long the request waited.
     #[cfg_attr(
@@ -194,6 +197,7 @@ impl RaftCallError {
             | Self::EntryTooLarge(..)
             | Self::EntryUndecodable(..)
             | Self::Wire(..)
+            | Self::SnapshotUnreadable(..)
             | Self::StillAway(..) => Verdict::Unreachable,
             // A snapshot source can be read only once, so openraft must retry. The retry starts by
             // asking what the peer has.

@@ -59,11 +59,19 @@ pub trait SnapshotIo: Send + Sync + 'static {
     /// # Errors
     ///
     /// An error from this method or from the source, or a source that ends early, counts as a local
-    /// storage failure. openraft then stops this leader so that another node can take over.
+    /// storage failure. openraft then stops this leader so that another node can take over, unless
+    /// [`SnapshotIo::replaces_unreadable`] returns `true`.
     fn open(
         &self,
         data: Self::Data,
     ) -> impl Future<Output = io::Result<(u64, Self::Source)>> + Send;
+
+    /// Returns whether the state machine builds a new snapshot when its current one cannot be read.
+    /// If so, the leader keeps running after a read error, and retries the transfer after a pause.
+    /// The default implementation returns `false`.
+    fn replaces_unreadable(&self) -> bool {
+        false
+    }
 
     /// Returns the next `length` bytes of `source` as a stream of chunks.
     ///

@@ -1,0 +1,92 @@
+//! Builds the snapshots of a [`Machine`], when openraft asks for one or the current one is damaged.
+
+use std::io;
+use std::sync::Arc;
+
+use openraft::RaftTypeConfig;
+use openraft::storage::{RaftSnapshotBuilder, Snapshot};
+use openraft::type_config::TypeConfigExt as _;
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+
+use super::{Machine, State, encode};
+use crate::limits::REBUILD_PAUSE;
+use crate::lock::lock;
+use crate::snapshot::OnUnreadable;
+use crate::{SnapshotData, StorageError};
+
+impl<C: RaftTypeConfig, S: State> Machine<C, S> {
+    /// Builds a snapshot. Returns `None` if that fails, after recording and logging the error.
+    async fn build(&self) -> Option<SnapshotOf<C, SnapshotData>> {
+        let built = self.write_snapshot().await;
+        let built = built.map_err(StorageError::io("write", self.0.snapshots.path()));
+        if let Err(error) = &built {
+            tracing::error!(
+                target: "quicraft::storage",
+                group = self.0.group.get(), error = error.in_full(),
+                "cannot build a snapshot; the group keeps running, but its log keeps growing"
+            );
+        }
+        self.0.snapshots.set_error(built.as_ref().err().cloned());
+        built.ok()
+    }
+
+    async fn write_snapshot(&self) -> io::Result<SnapshotOf<C, SnapshotData>> {
+        let turn = Arc::clone(&self.0.snapshot_turn).lock_owned().await;
+        let mut draft = self.0.snapshots.draft(self.snapshot_bytes()).await?;
+        let applied = Arc::clone(&self.0.applied).read_owned().await;
+        self.check()?;
+        let (this, runner) = (self.clone(), self.0.snapshots.runner());
+        let capture = move || Ok((applied.position.clone(), applied.state.checkpoint()?));
+        let (meta, checkpoint) = runner.run(capture).await?;
+        let write = move || {
+            let _turn = turn;
+            checkpoint(draft.data())?;
+            let contents = draft.commit(&encode::<C>(&meta)?, |_| Ok(()))?;
+            *lock(&this.0.snapshot_bytes) = Some(contents.length());
+            let snapshot = SnapshotData::stored(contents, this.on_unreadable());
+            Ok(Snapshot { meta, snapshot })
+        };
+        runner.run(write).await
+    }
+
+    /// Returns a function that replaces the snapshot in the background.
+    ///
+    /// openraft does not learn of the new snapshot until it reads the current one again. It only
+    /// requires that snapshot to be at least as recent as the last one that it has built.
+    pub(super) fn on_unreadable(&self) -> OnUnreadable {
+        let shared = Arc::downgrade(&self.0);
+        OnUnreadable(Arc::new(move |error: &str| {
+            let Some(machine) = shared.upgrade().map(Self) else {
+                return;
+            };
+            let Ok(turn) = Arc::clone(&machine.0.rebuild_turn).try_lock_owned() else {
+                return;
+            };
+            tracing::warn!(
+                target: "quicraft::storage", group = machine.0.group.get(), error,
+                "cannot read the snapshot; building a new one from the current state"
+            );
+            drop(C::spawn(async move {
+                let has_failed = machine.build().await.is_none();
+                drop(machine);
+                if has_failed {
+                    tokio::time::sleep(REBUILD_PAUSE).await;
+                }
+                drop(turn);
+            }));
+        }))
+    }
+}
+
+impl<C: RaftTypeConfig, S: State> RaftSnapshotBuilder<C> for Machine<C, S> {
+    type SnapshotData = SnapshotData;
+
+    /// Builds a snapshot. If that fails, this method returns a snapshot without any entries, which
+    /// openraft ignores. An error would stop the group, although its log is intact.
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, SnapshotData>> {
+        Ok(self.build().await.unwrap_or_else(|| Snapshot {
+            meta: SnapshotMetaOf::<C>::default(),
+            snapshot: SnapshotData::NONE,
+        }))
+    }
+}

@@ -1,0 +1,72 @@
+//! Records which groups cannot build a snapshot.
+//!
+//! A failed snapshot does not stop its group, so openraft does not report it. The errors are kept
+//! for the whole disk, so that a health check does not have to visit every idle group.
+
+use std::collections::BTreeMap;
+
+use quicraft_transport::GroupId;
+use tokio::sync::watch;
+
+use crate::StorageError;
+
+/// The error of each group whose latest attempt to build a snapshot has failed, from
+/// [`DiskWatch::snapshot_errors`](crate::DiskWatch::snapshot_errors). May be cloned to obtain
+/// another handle to the same errors.
+#[derive(Clone, Debug, Default)]
+pub struct SnapshotErrors(watch::Sender<Failures>);
+
+#[derive(Debug, Default)]
+struct Failures {
+    /// The number of failures so far, in all groups.
+    count: u64,
+    /// The error of each group, and the value of `count` after that failure.
+    groups: BTreeMap<GroupId, (u64, StorageError)>,
+}
+
+impl SnapshotErrors {
+    /// Returns the error of `group`, or `None` if its latest attempt succeeded.
+    pub fn get(&self, group: GroupId) -> Option<StorageError> {
+        Some(self.0.borrow().groups.get(&group)?.1.clone())
+    }
+
+    /// Returns the errors of all groups.
+    pub fn all(&self) -> BTreeMap<GroupId, StorageError> {
+        let failures = self.0.borrow();
+        let groups = failures.groups.iter();
+        groups.map(|(&id, it)| (id, it.1.clone())).collect()
+    }
+
+    /// Returns a future that waits until a snapshot of `group` fails after this call, and returns
+    /// the error.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future is cancel safe.
+    pub fn next(&self, group: GroupId) -> impl Future<Output = StorageError> + Send + use<> {
+        let (mut changes, known) = (self.0.subscribe(), self.0.borrow().count);
+        async move {
+            while changes.changed().await.is_ok() {
+                if let Some((count, error)) = changes.borrow_and_update().groups.get(&group)
+                    && *count > known
+                {
+                    return error.clone();
+                }
+            }
+            std::future::pending().await
+        }
+    }
+
+    /// Records the result of an attempt. `None` removes the group's error.
+    pub(crate) fn set(&self, group: GroupId, error: Option<StorageError>) {
+        self.0.send_if_modified(|failures| {
+            let Some(error) = error else {
+                failures.groups.remove(&group);
+                return false;
+            };
+            failures.count += 1;
+            failures.groups.insert(group, (failures.count, error));
+            true
+        });
+    }
+}
