@@ -28,7 +28,10 @@ pub enum IncarnationError {
     #[error("the transport has been shut down and can no longer use the directory {0}")]
     ShutDown(PathBuf),
     /// A file has unexpected contents.
-    #[error("the file {path} holds {found:?} instead of {expected}; restore it from a backup")]
+    #[error(
+        "the file {path} holds {found:?} instead of {expected}; replace this node with one that has \
+         a new node ID and an empty directory"
+    )]
     Malformed {
         /// The path of the file.
         path: PathBuf,

@@ -100,7 +100,7 @@ impl Inventory {
         let text = handle.kept(GROUPS).map_err(|error| error.to_string())?;
         let was_lost = text.is_none() && !first;
         let record = text.map_or_else(|| Some(Record::default()), |text| Record::parse(&text));
-        let damaged = || format!("the file {GROUPS} is damaged; restore it from a backup");
+        let damaged = || format!("the file {GROUPS} is damaged; use replace_node");
         let mut record = record.ok_or_else(damaged)?;
         let complete = first || record.is_complete(handle.epoch());
         record.epoch = if complete { handle.epoch() } else { 0 };
