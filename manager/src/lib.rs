@@ -167,7 +167,9 @@ pub use meta::{
 #[cfg(feature = "log-store")]
 pub use quicraft_storage::{self as storage, log_store};
 pub use quicraft_transport::openraft_010::raft_config;
-pub use sessions::{ClientSession, CommandId, Delivery, SessionLimits, SessionTable, StaleCommand};
+pub use sessions::{
+    ClientSession, CommandId, Delivery, Reservation, SessionLimits, SessionTable, StaleCommand,
+};
 pub use shard_family::{InvalidShardCount, NewFamilyError, ShardFamily, ShardOutOfRange};
 pub use shard_hash::shard_hash;
 #[cfg(feature = "log-store")]

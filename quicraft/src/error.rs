@@ -21,7 +21,8 @@ use quicraft_transport::{IncarnationError, StartError};
 #[non_exhaustive]
 pub enum ErrorKind {
     /// **The command may or may not have been applied**, and may still be applied later. If you
-    /// propose it again, it may be applied twice.
+    /// propose it again, it may be applied twice, even if a read has just shown that it is missing.
+    /// Only a [`Proposal`](crate::Proposal) can safely be sent again.
     ///
     /// After every other kind of error, a command has not been applied and never will be.
     OutcomeUnknown,
@@ -192,6 +193,8 @@ pub(crate) enum Problem {
     NoResponse { shard: GroupName, reason: String },
     #[error("shard {shard} has forgotten this node's session, and may have applied the command")]
     SessionExpired { shard: GroupName },
+    #[error("shard {shard} may have applied the command during an earlier attempt")]
+    StillUnknown { shard: GroupName, source: Error },
     #[error("node {node} has been shut down")]
     Stopped { node: u64 },
     #[error("the recovery was not confirmed, so nothing was changed")]
@@ -221,9 +224,9 @@ impl From<Problem> for Error {
             Problem::Unencodable { .. } | Problem::TooLarge { .. } | Problem::NotConfirmed => {
                 ErrorKind::Rejected
             }
-            Problem::NoResponse { .. } | Problem::SessionExpired { .. } => {
-                ErrorKind::OutcomeUnknown
-            }
+            Problem::NoResponse { .. }
+            | Problem::SessionExpired { .. }
+            | Problem::StillUnknown { .. } => ErrorKind::OutcomeUnknown,
             Problem::Stopped { .. } => ErrorKind::Stopped,
             Problem::Io { .. } => ErrorKind::Storage,
         };

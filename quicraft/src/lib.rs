@@ -56,6 +56,7 @@
 //! | [`StreamingStateMachine`] | A state that is too large for memory. |
 //! | [`NodeBuilder`] | Configure and start a node. Restore or recover a stopped one. |
 //! | [`Shards`], [`Shard`] | Map keys to shards, propose commands and read. |
+//! | [`Proposal`] | Send a command again after its outcome was unknown. |
 //! | [`Node`] | Check health, add and remove nodes, set zones and take backups. |
 //! | [`Error`], [`ErrorKind`] | Find out whether a failed command may have been applied. |
 //! | [`Node::manager`], [`Node::transport`] | Use the lower levels directly. |
@@ -75,7 +76,7 @@ pub use error::{Error, ErrorKind};
 #[doc(hidden)]
 pub use node::Simulation;
 pub use node::{Node, NodeBuilder};
-pub use shard::{Shard, Shards};
+pub use shard::{Proposal, Shard, Shards};
 pub use state_machine::{StateMachine, StreamingStateMachine};
 pub use {
     quicraft_identity as certs, quicraft_manager as manager, quicraft_transport as transport,

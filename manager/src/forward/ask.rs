@@ -76,18 +76,19 @@ impl GroupClient {
             Err(error) => Err(error),
         };
         match &answered {
-            Ok((_, response)) if !is_measured(response) => measure.discard(),
+            Ok((_, response, _)) if !is_measured(response) => measure.discard(),
             answered => measure.end(answered.as_ref().err()),
         }
-        answered
+        answered.map(|(node, response, _)| (node, response))
     }
 
     /// Sends a request to the leader, and retries until it is served or the deadline passes. Unlike
-    /// `ask`, this leaves acquiring a permit and recording metrics to the caller.
+    /// `ask`, this leaves acquiring a permit and recording metrics to the caller, and also returns
+    /// whether an earlier attempt may have taken effect.
     pub(super) async fn answered<T: DeserializeOwned>(
         &self,
         question: &Question<'_, impl AskHere<T>>,
-    ) -> Result<(u64, T), RequestError> {
+    ) -> Result<(u64, T, bool), RequestError> {
         let (origin, guide) = (&*self.origin, &*self.guide);
         let started = Instant::now();
         let mut route = Route::new(origin.backoff());
@@ -108,7 +109,7 @@ impl GroupClient {
             let answer = self.attempt(question, node, leader).await;
             guide.note(node, answer.is_ok());
             let error = match answer {
-                Ok(result) => return Ok((node, result)),
+                Ok(result) => return Ok((node, result, lost.is_some())),
                 Err(error) => error,
             };
             route.missed(node, &error);

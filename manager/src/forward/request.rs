@@ -54,6 +54,9 @@ pub struct Proposed<C: RaftTypeConfig> {
     pub response: C::R,
     /// The node ID of the leader that applied the command.
     pub leader: u64,
+    /// Whether an earlier attempt had an unknown outcome, so that the log may contain the command
+    /// more than once. Only an [idempotent](RequestOptions::idempotent) proposal is repeated.
+    pub was_repeated: bool,
 }
 
 /// A command's log ID and the state machine's response.
@@ -82,22 +85,23 @@ impl GroupClient {
         let measure = self.origin.meter.begin(method::PROPOSE);
         let written = self.written::<C, A>(command, options, here.as_ref()).await;
         measure.end(written.as_ref().err());
-        let (leader, (log_id, response)) = written?;
+        let (leader, (log_id, response), was_repeated) = written?;
         Ok(Proposed {
             log_id,
             response,
             leader,
+            was_repeated,
         })
     }
 
-    /// Proposes a command. Returns the ID of the leader that applied the command, and the command's
-    /// result.
+    /// Proposes a command. Returns the ID of the leader that applied the command, the command's
+    /// result, and whether the command was repeated.
     async fn written<C: RaftTypeConfig, A>(
         &self,
         command: C::D,
         options: RequestOptions,
         here: Option<&ProposeHere<impl Fn(&C::D, usize) -> A + Sync>>,
-    ) -> Result<(u64, Written<C>), RequestError>
+    ) -> Result<(u64, Written<C>, bool), RequestError>
     where
         A: Future<Output = Result<Written<C>, MemberError>> + Send,
     {
@@ -112,7 +116,7 @@ impl GroupClient {
         // start.
         if let Some(leader) = leader.filter(|_| !options.idempotent) {
             match (leader.propose)(command, size).await {
-                Ok(written) => return Ok((me, written)),
+                Ok(written) => return Ok((me, written, false)),
                 Err(MemberError::NotLeader(_) | MemberError::NotNow(_)) => {}
                 Err(error) => return Err(origin.error(me, error)),
             }

@@ -2,6 +2,7 @@
 //! retries commands whose outcome is unknown.
 
 use std::fmt;
+use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -10,7 +11,7 @@ use openraft::{RaftTypeConfig, ReadPolicy};
 use quicraft_transport::chance;
 use tokio::time::Instant;
 
-use super::numbers::Numbers;
+use super::numbers::{Number, Numbers};
 use super::{CommandId, SessionLimits};
 use crate::group::Group;
 use crate::{GroupName, Proposed, RemoteGroup, RequestError, RequestOptions};
@@ -48,7 +49,7 @@ pub struct ClientSession<C: RaftTypeConfig> {
     client: u128,
     opened: u64,
     window: u32,
-    numbers: Numbers,
+    numbers: Arc<Numbers>,
     target: Box<dyn Target<C>>,
 }
 
@@ -141,7 +142,8 @@ where
     /// Returns [`RequestError::Overloaded`] if the new command would be [`SessionLimits::window`]
     /// or more sequence numbers ahead of the oldest command in flight. Otherwise returns the errors
     /// of [`Group::propose`]. After [`RequestError::Unknown`], do not propose the same operation
-    /// again: it would get a new ID and could be applied twice.
+    /// again: it would get a new ID and could be applied twice. To be able to retry, use
+    /// [`ClientSession::reserve`] instead.
     ///
     /// # Cancel safety
     ///
@@ -174,6 +176,19 @@ where
         deadline: Instant,
         command: impl FnOnce(CommandId, u64) -> C::D,
     ) -> Result<Proposed<C>, RequestError> {
+        let reservation = self.reserve()?;
+        let command = command(reservation.id(), reservation.oldest());
+        self.send(deadline, command).await
+    }
+
+    /// Reserves the ID of a new command. For as long as the reservation exists, the command can be
+    /// [sent](ClientSession::send) any number of times, and is applied only once.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RequestError::Overloaded`] if the ID would be [`SessionLimits::window`] or more
+    /// sequence numbers ahead of the oldest reservation.
+    pub fn reserve(&self) -> Result<Reservation, RequestError> {
         let Some(number) = self.numbers.take() else {
             return Err(RequestError::Overloaded {
                 group: self.group.clone(),
@@ -185,8 +200,47 @@ where
             opened: self.opened,
             sequence: number.sequence(),
         };
+        Ok(Reservation { id, number })
+    }
+
+    /// Proposes a command that includes the ID of a [`Reservation`], and retries it until the
+    /// deadline. The reservation may come from any session with the same group.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Group::propose`]. They describe only this call, so an earlier call
+    /// may still have applied the command.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the command may be applied. Send it again to get its result.
+    pub fn send(
+        &self,
+        deadline: Instant,
+        command: C::D,
+    ) -> impl Future<Output = Result<Proposed<C>, RequestError>> + Send {
         let options = RequestOptions::until(deadline).idempotent();
-        let proposing = self.target.propose(command(id, number.oldest()), options);
-        proposing.await
+        self.target.propose(command, options)
+    }
+}
+
+/// The ID of one command, from [`ClientSession::reserve`]. The command counts as in flight, and the
+/// group keeps its response, until this value is dropped.
+#[derive(Debug)]
+pub struct Reservation {
+    id: CommandId,
+    number: Number,
+}
+
+impl Reservation {
+    /// Returns the ID to include in the command.
+    pub const fn id(&self) -> CommandId {
+        self.id
+    }
+
+    /// Returns the sequence number of the session's oldest command in flight at the time of the
+    /// reservation. See [`ClientSession::propose_acknowledging`].
+    pub const fn oldest(&self) -> u64 {
+        self.number.oldest()
     }
 }

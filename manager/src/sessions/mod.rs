@@ -52,7 +52,7 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
-pub use client::ClientSession;
+pub use client::{ClientSession, Reservation};
 pub use table::{Delivery, SessionTable, StaleCommand};
 
 /// Identifies one command of one client. It is sent as part of the command.

@@ -1,7 +1,7 @@
 //! Allocates the sequence numbers of a client's in-flight commands.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::lock::lock;
 
@@ -25,27 +25,27 @@ struct State {
 
 /// The sequence number of one command. The command counts as in flight until this value is dropped.
 #[derive(Debug)]
-pub(super) struct Number<'a> {
-    numbers: &'a Numbers,
+pub(super) struct Number {
+    numbers: Arc<Numbers>,
     sequence: u64,
     /// The oldest number that was in flight when this one was allocated, which may be this one.
     oldest: u64,
 }
 
 impl Numbers {
-    pub(super) const fn new(window: u32) -> Self {
-        Self {
+    pub(super) fn new(window: u32) -> Arc<Self> {
+        Arc::new(Self {
             window: window as u64,
             state: Mutex::new(State {
                 oldest: 1,
                 in_flight: VecDeque::new(),
             }),
-        }
+        })
     }
 
     /// Allocates the next sequence number. Returns `None` if that number would be too far ahead of
     /// the oldest command that is still in flight.
-    pub(super) fn take(&self) -> Option<Number<'_>> {
+    pub(super) fn take(self: &Arc<Self>) -> Option<Number> {
         let mut state = self.state();
         let (oldest, ahead) = (state.oldest, state.in_flight.len() as u64);
         if ahead >= self.window {
@@ -53,7 +53,7 @@ impl Numbers {
         }
         state.in_flight.push_back(true);
         Some(Number {
-            numbers: self,
+            numbers: Arc::clone(self),
             sequence: oldest + ahead,
             oldest,
         })
@@ -65,7 +65,7 @@ impl Numbers {
     }
 }
 
-impl Number<'_> {
+impl Number {
     pub(super) const fn sequence(&self) -> u64 {
         self.sequence
     }
@@ -75,7 +75,7 @@ impl Number<'_> {
     }
 }
 
-impl Drop for Number<'_> {
+impl Drop for Number {
     fn drop(&mut self) {
         let mut state = self.numbers.state();
         #[expect(clippy::cast_possible_truncation, reason = "the window is a `u32`")]

@@ -144,6 +144,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets the limits of the session tables of new shards. This method is for Quicraft's own tests
+    /// and is not a stable API.
+    #[doc(hidden)]
+    pub const fn session_limits(mut self, limits: SessionLimits) -> Self {
+        self.settings.sessions = limits;
+        self
+    }
+
     /// Changes the manager's settings, such as the reserve of free disk space.
     pub fn configure_manager(mut self, change: impl FnOnce(&mut RaftManagerConfig)) -> Self {
         change(&mut self.manager);

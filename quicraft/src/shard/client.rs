@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::ReadPolicy;
-use quicraft_manager::{ClientSession, RemoteGroup, RequestError};
+use quicraft_manager::{ClientSession, RemoteGroup, RequestError, Reservation};
 use tokio::time::{Instant, timeout_at};
 
 use super::entry::{Command, Response, Types};
@@ -23,6 +23,17 @@ use crate::{Error, ErrorKind, Node};
 enum Route {
     Local(Arc<Replica>),
     Remote(RemoteGroup<Types>),
+}
+
+/// What is known about one command.
+#[derive(Debug)]
+pub(super) enum Progress {
+    /// No copy of the command has been applied, or ever will be.
+    NotApplied,
+    /// A copy of the command may have been applied, so every other copy must have the same ID.
+    Unknown(Reservation),
+    /// The shard has responded, and would respond in the same way again.
+    Finished,
 }
 
 /// The values that all clients of a set of shards share. Applications create a client for every
@@ -47,39 +58,94 @@ impl Client {
         &self.scope.family.slots[self.number as usize]
     }
 
-    /// Proposes an encoded command, and returns the encoded response.
-    pub(super) fn propose<'a>(&'a self, value: &'a [u8]) -> BoxFuture<'a, Result<Payload, Error>> {
-        let (deadline, shard) = (Instant::now() + self.timeout, &self.slot().name);
+    /// Proposes an encoded command, and returns the encoded response. `progress` is accurate even if
+    /// the future is dropped, so that a later call can continue with the same command.
+    pub(super) fn propose<'a>(
+        &'a self,
+        value: &'a [u8],
+        progress: &'a mut Progress,
+    ) -> BoxFuture<'a, Result<Payload, Error>> {
+        let deadline = Instant::now() + self.timeout;
         async move {
-            self.scope.node.manager().check_space(shard)?;
-            let cell = self.slot().session();
-            let session = match cell.get() {
-                Some(session) => session,
-                None => {
-                    // Wait no longer than the deadline for a session that another caller opens.
-                    let opened = cell.get_or_try_init(|| self.open_session(deadline));
-                    // Boxed to keep the future of every later proposal small.
-                    let opened = timeout_at(deadline, opened).boxed().await;
-                    opened.map_err(|_| self.not_open())??
+            // A low disk must not prevent a caller from learning the outcome.
+            if matches!(progress, Progress::NotApplied) {
+                self.scope.node.manager().check_space(&self.slot().name)?;
+            }
+            loop {
+                if let Some(response) = self.attempt(value, progress, deadline).await? {
+                    return Ok(response);
                 }
-            };
-            let command = |id, oldest| Command::new(id, oldest, value);
-            let proposed = session.propose_acknowledging(deadline, command).await;
-            let (shard, response) = (|| shard.clone(), proposed.map(|it| it.response));
-            let error = match response {
-                Ok(Response::Value(response)) => return Ok(response),
-                Ok(Response::Unencodable(reason)) => {
-                    let shard = shard();
-                    return Err(Problem::NoResponse { shard, reason }.into());
-                }
-                Ok(Response::Skipped) => Problem::SessionExpired { shard: shard() }.into(),
-                Err(error @ RequestError::Stopped { .. }) => self.without_effect(error),
-                Err(error) => return Err(error.into()),
-            };
-            self.slot().discard_session(&cell);
-            Err(error)
+            }
         }
         .boxed()
+    }
+
+    /// Sends a command in the shard's current session. Returns `None` if the command was not
+    /// applied and needs a new session.
+    async fn attempt(
+        &self,
+        value: &[u8],
+        progress: &mut Progress,
+        deadline: Instant,
+    ) -> Result<Option<Payload>, Error> {
+        let (slot, shard) = (self.slot(), || self.slot().name.clone());
+        let cell = slot.session();
+        let session = match cell.get() {
+            Some(session) => session,
+            None => {
+                // Wait no longer than the deadline for a session that another caller opens.
+                let opened = cell.get_or_try_init(|| self.open_session(deadline));
+                // Boxed to keep the future of every later proposal small.
+                let opened = timeout_at(deadline, opened).boxed().await;
+                opened.map_err(|_| self.not_open())??
+            }
+        };
+        let (id, oldest, is_first) = if let Progress::Unknown(reservation) = progress {
+            (reservation.id(), reservation.oldest(), false)
+        } else {
+            // A proposal that the application keeps would otherwise block all later ones.
+            let Ok(reservation) = session.reserve() else {
+                slot.discard_session(&cell);
+                return Ok(None);
+            };
+            let first = (reservation.id(), reservation.oldest(), true);
+            *progress = Progress::Unknown(reservation);
+            first
+        };
+        let command = Command::new(id, oldest, value);
+        let proposed = match session.send(deadline, command).await {
+            Ok(proposed) => proposed,
+            Err(error) => {
+                if is_first && !error.is_unknown() {
+                    *progress = Progress::NotApplied;
+                }
+                if !matches!(error, RequestError::Stopped { .. }) {
+                    return Err(error.into());
+                }
+                slot.discard_session(&cell);
+                return Err(self.without_effect(error));
+            }
+        };
+        *progress = Progress::Finished;
+        match proposed.response {
+            Response::Value(response) => Ok(Some(response)),
+            Response::Unencodable(reason) => {
+                let shard = shard();
+                Err(Problem::NoResponse { shard, reason }.into())
+            }
+            Response::Skipped => {
+                // After the first call, the ID may belong to a session that was already replaced.
+                if is_first {
+                    slot.discard_session(&cell);
+                }
+                if !is_first || proposed.was_repeated {
+                    return Err(Problem::SessionExpired { shard: shard() }.into());
+                }
+                // The skipped entry is the only copy of the command.
+                *progress = Progress::NotApplied;
+                Ok(None)
+            }
+        }
     }
 
     /// Waits until the local replica reflects every command that has been acknowledged.

@@ -5,6 +5,7 @@ mod entry;
 mod family;
 mod host;
 mod payload;
+mod proposal;
 mod slot;
 mod state;
 
@@ -18,11 +19,12 @@ use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::CodecError;
 use tokio::time::{Instant, timeout_at};
 
-use self::client::{Client, Scope};
+use self::client::{Client, Progress, Scope};
 pub(crate) use self::entry::Types;
 pub(crate) use self::family::{Declaration, Family};
 pub(crate) use self::host::{Factory, Families, Host};
 use self::payload::Payload;
+pub use self::proposal::Proposal;
 pub(crate) use self::slot::Local;
 pub(crate) use self::state::Settings;
 use crate::error::Problem;
@@ -129,18 +131,33 @@ impl<S: StreamingStateMachine> Shard<S> {
     ///
     /// # Errors
     ///
-    /// The command may have been applied only if [`Error::is_outcome_unknown`] returns `true`.
+    /// The command may have been applied only if [`Error::is_outcome_unknown`] returns `true`. To
+    /// be able to resolve such an outcome, use [`Shard::prepare`] instead.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the command is applied at most once.
     pub async fn propose(&self, command: S::Command) -> Result<S::Response, Error> {
-        let shard = || self.name().clone();
-        let encoded = self.encode(&command)?;
+        let (encoded, mut progress) = (self.encode(&command)?, Progress::NotApplied);
         drop(command);
-        let response = self.client.propose(&encoded).await?;
-        let response = entry::decode(&response).map_err(|error| Problem::NoResponse {
-            shard: shard(),
+        self.decode(&self.client.propose(&encoded, &mut progress).await?)
+    }
+
+    /// Encodes a command, and returns a [`Proposal`] that can be sent repeatedly without applying
+    /// the command twice.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the command cannot be encoded, or exceeds the
+    /// [limits](Shard::propose).
+    #[expect(clippy::needless_pass_by_value, reason = "this matches `propose`")]
+    pub fn prepare(&self, command: S::Command) -> Result<Proposal<S>, Error> {
+        Ok(Proposal::new(self.clone(), self.encode(&command)?))
+    }
+
+    fn decode(&self, response: &[u8]) -> Result<S::Response, Error> {
+        let response = entry::decode(response).map_err(|error| Problem::NoResponse {
+            shard: self.name().clone(),
             reason: error.in_full(),
         });
         Ok(response?)

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use quicraft::manager::{ChangeOptions, GroupSelection};
+use quicraft::manager::{ChangeOptions, GroupSelection, SessionLimits};
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, StateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::{PATIENCE, assert_error, cluster, count, increment, leader, shard};
+use crate::{PATIENCE, assert_error, cluster, count, counters, increment, leader, shard};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_in_flight_during_a_failover_are_applied_exactly_once() {
@@ -62,6 +63,73 @@ async fn isolated_leader_serves_no_stale_read_and_acknowledges_no_command() {
     assert_error(&error, ErrorKind::Unavailable, &isolated.name().to_string());
     cluster.heal();
     assert_eq!(count(cluster.node(old), "a").await, 2);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proposal_with_an_unknown_outcome_is_applied_once_when_sent_again() {
+    let mut cluster = cluster(2).await;
+    let id = leader(cluster.node(1), "a").await;
+    let node = cluster.node(id).clone();
+    increment(&node, "a").await;
+    // The leader appends the command, but cannot commit it until the partition ends.
+    cluster.partition([id]);
+    let mut proposal = shard(&node, "a").prepare("a".to_owned()).unwrap();
+    // The second call times out before it sends anything.
+    for timeout in [Duration::from_millis(100), Duration::ZERO] {
+        proposal.set_timeout(timeout);
+        let error = proposal.send().await.unwrap_err();
+        assert!(error.is_outcome_unknown(), "{error:?}");
+    }
+    cluster.heal();
+    // Later commands must not make the shard forget the first one.
+    increment(&node, "a").await;
+    increment(&node, "a").await;
+    proposal.set_timeout(PATIENCE);
+    let response = proposal.send().await.unwrap();
+    assert_eq!(proposal.send().await.unwrap(), response);
+    assert_eq!(count(&node, "a").await, 4);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_proposal_is_applied_once_when_sent_again() {
+    let cluster = cluster(1).await;
+    let node = cluster.node(1);
+    increment(node, "a").await;
+    let mut proposal = shard(node, "a").prepare("a".to_owned()).unwrap();
+    drop(proposal.send().now_or_never());
+    assert_eq!(proposal.send().await.unwrap(), 2);
+    assert_eq!(increment(node, "a").await, 3);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_of_an_evicted_session_is_applied_in_a_new_session() {
+    let limits = SessionLimits::new(1, 64);
+    let cluster = TestCluster::start(2, move |node| counters(node).session_limits(limits)).await;
+    let cluster = cluster.unwrap();
+    // Each command evicts the session of the other node.
+    for (expected, id) in (1..).zip([1, 2, 1, 2]) {
+        assert_eq!(increment(cluster.node(id), "a").await, expected);
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unresolved_proposal_does_not_block_later_commands() {
+    let limits = SessionLimits::new(8, 2);
+    let cluster = TestCluster::start(1, move |node| counters(node).session_limits(limits)).await;
+    let cluster = cluster.unwrap();
+    let node = cluster.node(1);
+    increment(node, "a").await;
+    let mut proposal = shard(node, "a").prepare("a".to_owned()).unwrap();
+    drop(proposal.send().now_or_never());
+    for _ in 0..3 {
+        increment(node, "a").await;
+    }
+    proposal.send().await.unwrap();
+    assert_eq!(count(node, "a").await, 5);
     cluster.shutdown().await.unwrap();
 }
 
