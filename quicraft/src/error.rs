@@ -279,6 +279,7 @@ impl From<RecoveryError> for Error {
     fn from(error: RecoveryError) -> Self {
         let kind = match error {
             RecoveryError::Group { .. }
+            | RecoveryError::Unusable { .. }
             | RecoveryError::Backup(_)
             | RecoveryError::Incarnation(_) => ErrorKind::Storage,
             _ => ErrorKind::Rejected,

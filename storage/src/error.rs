@@ -89,6 +89,16 @@ impl StorageError {
         }
     }
 
+    /// Returns whether a group's snapshot file is damaged or missing. Unlike after other errors, the
+    /// group's data on this node is then lost for good.
+    pub fn is_snapshot_lost(&self) -> bool {
+        match self {
+            Self::MissingSnapshot { .. } => true,
+            Self::Io { source, .. } | Self::Restore { source, .. } => Damage::of(source).is_some(),
+            Self::Log(_) | Self::Apply { .. } => false,
+        }
+    }
+
     /// Returns the error message, followed by the messages of all its sources.
     pub fn in_full(&self) -> String {
         let first = std::error::Error::source(self);

@@ -115,6 +115,15 @@ impl Storage {
         }
     }
 
+    /// Creates a state machine on which a copy of the group `id` can be tried out, without changing
+    /// the group's files. `state` must be the group's initial, empty state.
+    ///
+    /// The snapshots that the state machine installs or builds are written to temporary files, and
+    /// then discarded. If a build fails, `build_snapshot` returns the error.
+    pub fn scratch<C: RaftTypeConfig, S: State>(&self, id: GroupId, state: S) -> Machine<C, S> {
+        Machine::new(id, state, self.snapshots.scratch(id))
+    }
+
     /// Deletes the log and the snapshot of a group, whose Raft must have been shut down. Succeeds
     /// if nothing is stored for the group.
     ///

@@ -1,6 +1,6 @@
 //! Describes the contents of a backup.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 use bytes::{Bytes, BytesMut};
@@ -76,6 +76,17 @@ pub struct BackupSummary {
     pub groups: Vec<BackupGroup>,
     /// The size of the backup in bytes.
     pub bytes: u64,
+    /// The reason why each group was left out of a [partial](crate::RaftManager::backup_partial)
+    /// backup. The file does not store the reasons, so the map is empty after reading a file.
+    pub errors: BTreeMap<GroupName, String>,
+}
+
+impl BackupSummary {
+    /// Returns the groups for which the backup has no data.
+    pub fn missing(&self) -> impl Iterator<Item = &GroupName> {
+        let missing = self.groups.iter().filter(|it| it.last_index.is_none());
+        missing.map(|it| &it.name)
+    }
 }
 
 /// The progress of writing or reading a backup.

@@ -9,6 +9,7 @@
 //! # Guarantees
 //!
 //! - A backup contains every write that was acknowledged before the backup began.
+//!   A [partial](crate::RaftManager::backup_partial) backup may lack whole groups, and lists them.
 //! - Each group is captured at one point in its log.
 //! - Different groups are captured at different times. Of two writes to different groups that are
 //!   made during the backup, the backup may contain only the later one.

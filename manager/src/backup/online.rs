@@ -5,23 +5,25 @@
 
 use std::time::Duration;
 
-use quicraft_transport::chance;
 use quicraft_transport::limits::WAIT_MAX;
+use quicraft_transport::{GroupId, chance};
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
 use super::{
-    BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupSnapshot,
+    BackupError, BackupHeader, BackupKind, BackupProgress, BackupSummary, GroupHead, GroupSnapshot,
     LEADER_WAIT, Writer, remote,
 };
 use crate::cluster::Cluster;
 use crate::{ClusterError, GroupName, GroupRecord};
 
-/// Writes a backup of the whole cluster to `output`.
+/// Writes a backup of the whole cluster to `output`. If `is_partial` is `true`, a group that no
+/// member can provide is left out, unless it is the meta group.
 pub(crate) async fn write_backup(
     cluster: &Cluster,
     mut output: impl AsyncWrite + Send + Unpin,
     step_timeout: Duration,
+    is_partial: bool,
     mut progress: impl FnMut(BackupProgress<'_>) + Send,
 ) -> Result<BackupSummary, BackupError> {
     let limit = step_timeout.min(WAIT_MAX);
@@ -50,6 +52,12 @@ pub(crate) async fn write_backup(
             Ok(snapshot) => writer.group(snapshot, &mut progress).await,
             // The meta group's snapshot may still list the group. It is then restored empty.
             Err(_) if cluster.meta.state().retired.contains(&record.id) => Ok(()),
+            Err(BackupError::Group { group, reason })
+                if is_partial && Some(name) != state.meta.as_ref() =>
+            {
+                let head = GroupHead::empty(group, GroupId::new(record.id));
+                writer.leave_out(head, reason).await
+            }
             Err(error) => Err(error),
         };
         if let Err(error) = written {

@@ -1,6 +1,6 @@
 //! Reads and verifies a backup. No payload is used before its checksum has been verified.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -62,6 +62,7 @@ async fn scan(
         header,
         groups: heads.iter().map(|head| head.group.clone()).collect(),
         bytes: reader.length,
+        errors: BTreeMap::new(),
     };
     Ok((summary, heads))
 }

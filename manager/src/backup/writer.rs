@@ -1,5 +1,6 @@
 //! Writes a backup, frame by frame.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -9,7 +10,9 @@ use tokio::time::timeout;
 
 use super::frame::{FORMAT_VERSION, MAGIC, checksum, kind, payload_max};
 use super::limits::CHUNK_BYTES_MAX;
-use super::{BackupError, BackupHeader, BackupProgress, BackupSummary, GroupSnapshot, encode};
+use super::{
+    BackupError, BackupHeader, BackupProgress, BackupSummary, GroupHead, GroupSnapshot, encode,
+};
 
 type Output<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
 
@@ -38,6 +41,7 @@ impl<'a> Writer<'a> {
                 header,
                 groups: Vec::new(),
                 bytes: 0,
+                errors: BTreeMap::new(),
             },
         };
         writer.write(MAGIC).await?;
@@ -85,6 +89,16 @@ impl<'a> Writer<'a> {
         }
         self.summary.groups.push(group.clone());
         self.flush().await
+    }
+
+    /// Lists a group without any data, and records the reason in the summary.
+    pub(crate) async fn leave_out(
+        &mut self,
+        head: GroupHead,
+        reason: String,
+    ) -> Result<(), BackupError> {
+        self.summary.errors.insert(head.group.name.clone(), reason);
+        self.group(GroupSnapshot::empty(head), &mut |_| {}).await
     }
 
     /// Writes an encoded log entry of the current group.

@@ -232,7 +232,30 @@ impl RaftManager {
     ) -> Result<BackupSummary, BackupError> {
         let runtime = self.runtime();
         let runtime = runtime.map_err(|error| BackupError::Cluster(Box::new(error)))?;
-        write_backup(&runtime.cluster, output, step_timeout, progress).await
+        write_backup(&runtime.cluster, output, step_timeout, false, progress).await
+    }
+
+    /// Writes a backup like [`backup`](Self::backup), but leaves out each group of which no member
+    /// can provide a snapshot. [`BackupSummary::errors`] lists those groups. A restore refuses the
+    /// backup unless they are [discarded](crate::recovery::StoppedNode::discard).
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`BackupError`] if the `meta` group is unavailable, if a snapshot fails after part
+    /// of it has been written, or if `output` fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`backup`](Self::backup).
+    pub async fn backup_partial(
+        &self,
+        output: impl AsyncWrite + Send + Unpin,
+        step_timeout: Duration,
+        progress: impl FnMut(BackupProgress<'_>) + Send,
+    ) -> Result<BackupSummary, BackupError> {
+        let runtime = self.runtime();
+        let runtime = runtime.map_err(|error| BackupError::Cluster(Box::new(error)))?;
+        write_backup(&runtime.cluster, output, step_timeout, true, progress).await
     }
 
     fn leaders(&self) -> Leaders<'_> {

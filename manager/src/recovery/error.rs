@@ -79,6 +79,19 @@ pub enum RecoveryError {
         #[source]
         source: FactoryError,
     },
+    /// A group's data is damaged or missing, or the application cannot apply it or snapshot it. To
+    /// continue without that data, [discard](super::StoppedNode::discard) the group.
+    #[error(
+        "nothing was changed, because the data of group {group} is unusable (fix the cause, or \
+         discard the group to continue without that data)"
+    )]
+    Unusable {
+        /// The group's name.
+        group: GroupName,
+        /// The underlying error.
+        #[source]
+        source: FactoryError,
+    },
 }
 
 impl RecoveryError {
@@ -86,5 +99,11 @@ impl RecoveryError {
     pub(super) fn of(group: &GroupName) -> impl FnOnce(FactoryError) -> Self + use<> {
         let group = group.clone();
         |source| Self::Group { group, source }
+    }
+
+    /// Returns a function that reports the data of a group as unusable.
+    pub(super) fn unusable(group: &GroupName) -> impl FnOnce(FactoryError) -> Self + use<> {
+        let group = group.clone();
+        |source| Self::Unusable { group, source }
     }
 }

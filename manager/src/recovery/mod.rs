@@ -13,6 +13,9 @@
 //! When the node starts, it is a working cluster on its own. The other nodes start with empty
 //! storage and join it as new nodes do, so the node must have room for all groups at first.
 //!
+//! If the application provides a [`RecoveryStorage`], a recovery first tries each group's chosen
+//! copy on a scratch state machine, and can replace a group whose data on this node is unusable.
+//!
 //! A file in the incarnation's directory records that the operation has begun. Until the operation
 //! has finished, [`initialize_cluster`](crate::RaftManager::initialize_cluster) fails with
 //! [`ClusterError::RecoveryUnfinished`](crate::ClusterError::RecoveryUnfinished). Every step can be
@@ -49,6 +52,7 @@ mod plan;
 mod replica;
 mod report;
 mod run;
+mod scratch;
 mod state;
 
 pub use error::RecoveryError;
@@ -56,5 +60,6 @@ pub(crate) use journal::Journal;
 pub use node::StoppedNode;
 pub use plan::Recovery;
 pub use replica::StoppedGroup;
-pub use report::{DataLoss, GroupCopy, GroupRecovery, RecoveryReport};
+pub use report::{DataLoss, DeletedCopy, GroupCopy, GroupRecovery, RecoveryReport};
 pub use run::{RecoveryAction, RecoveryPlan, RecoveryStep};
+pub use scratch::{RecoveryStorage, ScratchGroup};

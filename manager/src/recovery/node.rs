@@ -1,7 +1,7 @@
 //! The storage of a node that is not running, and its export to a file.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
@@ -9,12 +9,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use openraft::RaftTypeConfig;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use quicraft_storage::StorageError;
 use quicraft_transport::limits::WAIT_MAX;
 use quicraft_transport::openraft_010::{NodeIds, SnapshotIo};
 use quicraft_transport::{GroupId, StoppedIncarnation, chance};
 use tokio::io::AsyncWrite;
 
-use super::{Journal, RecoveryError, StoppedGroup};
+use super::{Journal, RecoveryError, RecoveryStorage, StoppedGroup};
 use crate::backup::{BackupHeader, BackupKind, BackupSummary, GroupHead, GroupSnapshot, Writer};
 use crate::cluster::stored_groups;
 use crate::{ClusterNode, FactoryError, GroupName, GroupSpec, Meta, MetaCommand};
@@ -32,6 +33,12 @@ pub struct StoppedNode {
     open: Box<dyn FnMut(GroupName, GroupId) -> Opening + Send>,
     /// The groups that are open, by ID, with the state that each had when it was opened.
     groups: BTreeMap<u64, (StoppedGroup, GroupHead)>,
+    pub(super) storage: Option<Box<dyn RecoveryStorage>>,
+    /// The groups whose data the operator has given up.
+    pub(super) discarded: BTreeSet<GroupName>,
+    /// The groups that are treated as having no data on this node, by ID. A group has an error if
+    /// its data is damaged, and none if it is discarded.
+    pub(super) unusable: BTreeMap<u64, (GroupName, Option<StorageError>)>,
 }
 
 impl fmt::Debug for StoppedNode {
@@ -92,7 +99,31 @@ impl StoppedNode {
             meta_id: group.id.get(),
             open: Box::new(move |name, id| open(name, id).boxed()),
             groups: BTreeMap::from([(group.id.get(), (group, loaded))]),
+            storage: None,
+            discarded: BTreeSet::new(),
+            unusable: BTreeMap::new(),
         })
+    }
+
+    /// Makes a recovery try the chosen copy of each group before it changes anything. A group whose
+    /// snapshot is [lost](StorageError::is_snapshot_lost) is then replaced, if a file has a copy.
+    #[must_use]
+    pub fn with_storage(mut self, storage: impl RecoveryStorage + 'static) -> Self {
+        self.storage = Some(Box::new(storage));
+        self
+    }
+
+    /// Gives up the survivors' data of `groups`, so that the other groups can be saved. The `meta`
+    /// group cannot be discarded.
+    ///
+    /// An export leaves these groups out. A recovery deletes them from this node, for which it needs
+    /// [`with_storage`](Self::with_storage), and ignores their copies in exports. In a recovery or
+    /// restore, they continue from an online backup if one has them, and otherwise start empty.
+    #[must_use]
+    pub fn discard(mut self, groups: impl IntoIterator<Item = GroupName>) -> Self {
+        self.discarded.extend(groups);
+        self.discarded.remove(&self.meta_name);
+        self
     }
 
     /// Writes this node's snapshots and logs to `output`, for use in a
@@ -124,16 +155,9 @@ impl StoppedNode {
             return Err(RecoveryError::NoData { node });
         }
         let mut heads = self.heads().await?;
+        self.check_damage(|_| false)?;
         heads.sort_by_key(|head| head.group.id != self.meta_id);
-        let header = BackupHeader {
-            id: chance::random(),
-            kind: BackupKind::Export,
-            cluster: cluster.to_owned(),
-            uid,
-            node,
-            began: None,
-            groups: heads.len(),
-        };
+        let header = self.header(cluster, heads.len());
         let mut writer = Writer::start(&mut output, header, WAIT_MAX).await?;
         for head in heads {
             // A group without data is listed, so that a recovery can report that it has no copy.
@@ -148,6 +172,63 @@ impl StoppedNode {
             exported.map_err(failed)?;
         }
         Ok(writer.finish().await?)
+    }
+
+    /// Returns the header for an export of `groups` groups.
+    pub(super) fn header(&self, cluster: &str, groups: usize) -> BackupHeader {
+        BackupHeader {
+            id: chance::random(),
+            kind: BackupKind::Export,
+            cluster: cluster.to_owned(),
+            uid: self.directory.cluster_uid(),
+            node: self.me,
+            began: None,
+            groups,
+        }
+    }
+
+    /// Fails if the data of a group is damaged, unless `is_replaced` returns `true` for its ID.
+    pub(super) fn check_damage(
+        &self,
+        is_replaced: impl Fn(u64) -> bool,
+    ) -> Result<(), RecoveryError> {
+        for (&id, (name, damage)) in &self.unusable {
+            if let Some(damage) = damage.as_ref().filter(|_| !is_replaced(id)) {
+                return Err(RecoveryError::unusable(name)(damage.clone().into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens a group and describes its data. A group that is discarded or damaged has no data.
+    pub(super) async fn head(
+        &mut self,
+        name: &GroupName,
+        id: u64,
+    ) -> Result<GroupHead, RecoveryError> {
+        if self.discarded.contains(name) {
+            self.unusable.insert(id, (name.clone(), None));
+        }
+        if !self.unusable.contains_key(&id) {
+            let can_replace = self.storage.is_some();
+            let source = match self.group(name, id).await {
+                Ok((_, head)) => return Ok(head.clone()),
+                Err(RecoveryError::Group { source, .. }) if can_replace => source,
+                Err(error) => return Err(error),
+            };
+            let damage = source.downcast_ref::<StorageError>();
+            let Some(damage) = damage.filter(|it| it.is_snapshot_lost()).cloned() else {
+                return Err(RecoveryError::unusable(name)(source));
+            };
+            self.unusable.insert(id, (name.clone(), Some(damage)));
+        }
+        Ok(GroupHead::empty(name.clone(), GroupId::new(id)))
+    }
+
+    /// Returns the application's storage, which is needed to replace the group `name`.
+    pub(super) fn storage(&self, name: &GroupName) -> Result<&dyn RecoveryStorage, RecoveryError> {
+        let missing = || RecoveryError::of(name)("call with_storage to discard a group".into());
+        self.storage.as_deref().ok_or_else(missing)
     }
 
     /// Describes this node's data for every group that the node knows. Opens only the groups that
@@ -167,7 +248,7 @@ impl StoppedNode {
         }
         for (id, name) in stored {
             if !state.retired.contains(&id) {
-                heads.push(self.group(&name, id).await?.1.clone());
+                heads.push(self.head(&name, id).await?);
             }
         }
         Ok(heads)

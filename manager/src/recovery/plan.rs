@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quicraft_transport::chance;
+use quicraft_transport::{GroupId, chance};
 
 use super::report::data_loss;
 use super::{
-    GroupCopy, GroupRecovery, Journal, RecoveryError, RecoveryPlan, RecoveryReport, StoppedNode,
-    state,
+    DeletedCopy, GroupCopy, GroupRecovery, Journal, RecoveryError, RecoveryPlan, RecoveryReport,
+    ScratchGroup, StoppedNode, state,
 };
 use crate::backup::{BackupFile, BackupKind, GroupHead};
 use crate::{ClusterSpec, GroupName};
+
+/// The copies of each group. A copy has the position of its file, unless it is the node's own.
+type Copies = BTreeMap<(GroupName, u64), Vec<(Option<usize>, GroupHead)>>;
 
 /// A restore or recovery whose arguments have been checked. Call [`Recovery::plan`] next.
 #[derive(Debug)]
@@ -106,44 +109,31 @@ impl Recovery {
         for file in &self.files {
             check_origin(file, journal.former, &node)?;
         }
-        let mut copies = BTreeMap::<(GroupName, u64), Vec<(Option<usize>, &GroupHead)>>::new();
-        let retired = node.meta.state().retired.clone();
-        let mut in_files = Vec::new();
-        for (at, file) in self.files.iter().enumerate() {
-            for head in &file.heads {
-                let group = &head.group;
-                if retired.contains(&group.id) {
-                    continue;
-                }
-                // An interrupted run may have stored a group that is not assigned to this node.
-                if group.last_index.is_some() {
-                    node.group(&group.name, group.id).await?;
-                }
-                in_files.push((Some(at), head));
-            }
-        }
-        let own = node.heads().await?;
-        let all: Vec<_> = own.iter().map(|it| (None, it)).chain(in_files).collect();
-        for (file, head) in all {
-            let key = (head.group.name.clone(), head.group.id);
-            let of_group = copies.entry(key).or_default();
-            of_group.extend(head.group.last_index.map(|_| (file, head)));
-        }
-        let (mut groups, mut imports) = (Vec::new(), BTreeMap::new());
-        for ((name, id), copies) in copies {
-            let heads: Vec<_> = copies.iter().map(|(_, head)| *head).collect();
-            let mut newest = None;
-            if !heads.is_empty() {
-                let (group, _) = node.group(&name, id).await?;
-                let position = group.replica.newest(&heads);
-                newest = position.map_err(RecoveryError::of(&name))?;
-            }
+        let (mut groups, mut imports, mut kept) = (Vec::new(), BTreeMap::new(), Vec::new());
+        for ((name, id), copies) in self.copies(&mut node).await? {
+            let copies: Vec<_> = copies.iter().map(|(file, head)| (*file, head)).collect();
+            let newest = newest(&mut node, &name, id, &copies).await?;
             match newest.and_then(|at| copies.get(at)) {
                 Some(&(Some(file), _)) => drop(imports.insert(id, file)),
+                Some((None, _)) => kept.push((name.clone(), id)),
                 None if id == node.meta_id => return Err(RecoveryError::NoData { node: node.me }),
-                _ => {}
+                None if self.is_restore && !node.discarded.contains(&name) => {
+                    let error = "the backup is partial, and has no data for the group";
+                    return Err(RecoveryError::unusable(&name)(error.into()));
+                }
+                None => {}
             }
-            groups.push(self.describe(name, &copies, newest));
+            let mut group = self.describe(name, &copies, newest);
+            group.deleted = node.unusable.get(&id).map(|(_, damage)| match damage {
+                Some(_) => DeletedCopy::Damaged,
+                None => DeletedCopy::Discarded,
+            });
+            groups.push(group);
+        }
+        node.check_damage(|id| imports.contains_key(&id))?;
+        // A restore has no data to lose, so it does not have to be tried first.
+        if !self.is_restore && node.storage.is_some() {
+            self.try_copies(&mut node, &kept, &imports).await?;
         }
         let survivors = self.survivors();
         let mut lost = BTreeSet::from_iter(node.meta.state().admitted().map(|it| it.record.node));
@@ -163,6 +153,68 @@ impl Recovery {
             imports,
             report,
         })
+    }
+
+    /// Returns all copies of each group, by its name and ID. The node's own copy comes first.
+    async fn copies(&self, node: &mut StoppedNode) -> Result<Copies, RecoveryError> {
+        let retired = node.meta.state().retired.clone();
+        let mut in_files = Vec::new();
+        for (at, file) in self.files.iter().enumerate() {
+            let is_export = file.summary.header.kind == BackupKind::Export;
+            for head in file
+                .heads
+                .iter()
+                .filter(|it| !retired.contains(&it.group.id))
+            {
+                let group = &head.group;
+                // An interrupted run may have stored a group that is not assigned to this node.
+                if group.last_index.is_some() {
+                    node.head(&group.name, group.id).await?;
+                }
+                let mut head = head.clone();
+                if is_export && node.discarded.contains(&group.name) {
+                    head.group.last_index = None;
+                }
+                in_files.push((Some(at), head));
+            }
+        }
+        let own = node.heads().await?.into_iter().map(|head| (None, head));
+        let mut copies = Copies::new();
+        for (file, head) in own.chain(in_files) {
+            let key = (head.group.name.clone(), head.group.id);
+            let of_group = copies.entry(key).or_default();
+            of_group.extend(head.group.last_index.map(|_| (file, head)));
+        }
+        Ok(copies)
+    }
+
+    /// Tries the chosen copy of each group other than `meta` on a scratch state machine. `kept`
+    /// lists the groups that keep the node's own copy.
+    async fn try_copies(
+        &self,
+        node: &mut StoppedNode,
+        kept: &[(GroupName, u64)],
+        imports: &BTreeMap<u64, usize>,
+    ) -> Result<(), RecoveryError> {
+        let meta = node.meta_id;
+        for (name, id) in kept.iter().filter(|(_, id)| *id != meta) {
+            let (scratch, header) = (scratch(node, name, *id).await?, node.header("", 1));
+            let (group, head) = node.group(name, *id).await?;
+            let tried = scratch.try_replica(&mut *group.replica, head.clone(), header);
+            tried.await.map_err(RecoveryError::unusable(name))?;
+        }
+        for (at, file) in self.files.iter().enumerate() {
+            let mut reader = file.read().await?;
+            while let Some(head) = reader.next_group().await? {
+                let (name, id) = (&head.group.name, head.group.id);
+                if id != meta && imports.get(&id) == Some(&at) {
+                    let mut scratch = scratch(node, name, id).await?;
+                    let tried = scratch.0.try_copy(&head, &mut reader).await;
+                    tried.map_err(RecoveryError::unusable(name))?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the record of this operation, after checking that the node is in the right state.
@@ -244,8 +296,38 @@ impl Recovery {
             loss: data_loss(voters, &described, chosen),
             copies: described,
             chosen,
+            deleted: None,
         }
     }
+}
+
+/// Returns the position of the most recent of a group's `copies`.
+async fn newest(
+    node: &mut StoppedNode,
+    name: &GroupName,
+    id: u64,
+    copies: &[(Option<usize>, &GroupHead)],
+) -> Result<Option<usize>, RecoveryError> {
+    let heads: Vec<_> = copies.iter().map(|(_, head)| *head).collect();
+    let position = if node.unusable.contains_key(&id) {
+        scratch(node, name, id).await?.0.newest(&heads)
+    } else if heads.is_empty() {
+        Ok(None)
+    } else {
+        node.group(name, id).await?.0.replica.newest(&heads)
+    };
+    position.map_err(RecoveryError::of(name))
+}
+
+fn scratch(
+    node: &StoppedNode,
+    name: &GroupName,
+    id: u64,
+) -> impl Future<Output = Result<ScratchGroup, RecoveryError>> + use<> {
+    let created = node.storage(name);
+    let created = created.map(|storage| storage.scratch(name.clone(), GroupId::new(id)));
+    let failed = RecoveryError::of(name);
+    async move { created?.await.map_err(failed) }
 }
 
 /// Checks that `file` comes from the cluster `uid`, and from the application that runs on `node`.

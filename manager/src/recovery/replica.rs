@@ -23,14 +23,15 @@ use tokio::fs::File;
 
 use super::RecoveryAction as Action;
 use crate::backup::{GroupHead, GroupSnapshot, RaftHead, Reader, Writer, decode, encode};
+use crate::health::LogSizes;
 use crate::{ClusterNode, FactoryError, GroupName, GroupSpec, MetaCommand, NodeRecord};
 
 /// The number of entries that are read, appended or applied at a time. openraft replays a log in
 /// batches of the same size.
-const BATCH_ENTRIES: u64 = 64;
+pub(super) const BATCH_ENTRIES: u64 = 64;
 
-type Outcome<T = ()> = Result<T, FactoryError>;
-type Work<'a, T = ()> = BoxFuture<'a, Outcome<T>>;
+pub(super) type Outcome<T = ()> = Result<T, FactoryError>;
+pub(super) type Work<'a, T = ()> = BoxFuture<'a, Outcome<T>>;
 
 /// A function that is called after each change to the storage.
 pub(super) type Done<'a> = &'a mut (dyn FnMut(Action) + Send);
@@ -131,6 +132,18 @@ pub(super) trait Replica: Send {
         command: Option<MetaCommand>,
         done: Done<'a>,
     ) -> Work<'a>;
+}
+
+/// Returns the position of the most recent log in `copies`. The first one wins a tie.
+pub(super) fn newest<C: RaftTypeConfig>(copies: &[&GroupHead]) -> Outcome<Option<usize>> {
+    let (mut newest, mut position) = (None, None);
+    for (at, copy) in copies.iter().enumerate() {
+        let last = decode::<RaftHead<C>>(&copy.raft)?.last;
+        if last > newest {
+            (newest, position) = (last, Some(at));
+        }
+    }
+    Ok(position)
 }
 
 struct Typed<C: RaftTypeConfig, L, SM, S> {
@@ -237,14 +250,7 @@ where
     }
 
     fn newest(&self, copies: &[&GroupHead]) -> Outcome<Option<usize>> {
-        let (mut newest, mut position) = (None, None);
-        for (at, copy) in copies.iter().enumerate() {
-            let last = decode::<RaftHead<C>>(&copy.raft)?.last;
-            if last > newest {
-                (newest, position) = (last, Some(at));
-            }
-        }
-        Ok(position)
+        newest::<C>(copies)
     }
 
     fn export<'a>(&'a mut self, loaded: GroupHead, writer: &'a mut Writer<'_>) -> Work<'a> {
@@ -373,7 +379,10 @@ where
             self.apply_all().await?;
             done(Action::ApplyLog);
             if self.build_snapshot().await?.meta.last_log_id.as_ref() != Some(&last) {
-                return Err("the state machine built a snapshot without its last entry".into());
+                let disk = self.spec.log_sizes.as_deref().map(LogSizes::disk);
+                let error = disk.and_then(|disk| disk.snapshot_errors().get(self.spec.id));
+                let other = || "the state machine built a snapshot without its last entry".into();
+                return Err(error.map_or_else(other, Into::into));
             }
             done(Action::BuildSnapshot);
             self.spec.log.purge(last).await?;

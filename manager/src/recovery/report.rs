@@ -36,6 +36,18 @@ pub struct GroupRecovery {
     pub chosen: Option<GroupCopy>,
     /// The acknowledged writes that may be missing from the chosen copy.
     pub loss: DataLoss,
+    /// The reason why this node's own data is not among the copies and will be deleted, if so.
+    pub deleted: Option<DeletedCopy>,
+}
+
+/// The reason why a recovery deletes a node's own copy of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DeletedCopy {
+    /// The group's snapshot is damaged or missing.
+    Damaged,
+    /// The operator has [discarded](super::StoppedNode::discard) the group.
+    Discarded,
 }
 
 /// One copy of a group's data.
@@ -126,6 +138,18 @@ impl fmt::Display for RecoveryReport {
         let [a, b, c] = [0, 1, 2].map(|column| width(column).unwrap_or(0));
         for [name, voters, copies, loss] in &rows {
             write!(f, "\n{name:a$}  {voters:b$}  {copies:c$}  {loss}")?;
+        }
+        for group in &self.groups {
+            let reason = match group.deleted {
+                Some(DeletedCopy::Damaged) => "is damaged",
+                Some(DeletedCopy::Discarded) => "was discarded",
+                None => continue,
+            };
+            let name = &group.name;
+            write!(
+                f,
+                "\nThis node's copy of {name} {reason}, and will be deleted."
+            )?;
         }
         Ok(())
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quicraft_transport::GroupId;
+
 use super::{Journal, Recovery, RecoveryError, RecoveryReport, StoppedNode, state};
 use crate::cluster::reset_inventory;
 use crate::{GroupName, MetaCommand};
@@ -30,6 +32,8 @@ pub enum RecoveryAction {
     PurgeLog,
     /// Record that the operation has finished. The node can start again.
     Finish,
+    /// Delete this node's copy of a group, because it is damaged or was discarded.
+    DeleteGroup,
 }
 
 /// A completed step of a restore or recovery.
@@ -84,6 +88,14 @@ impl RecoveryPlan {
         done(RecoveryAction::Begin, None);
         self.node.directory.change_cluster(self.journal.uid)?;
         done(RecoveryAction::ChangeClusterId, None);
+        for (id, (name, _)) in std::mem::take(&mut self.node.unusable) {
+            let deleted = self
+                .node
+                .storage(&name)?
+                .delete(name.clone(), GroupId::new(id));
+            deleted.await.map_err(RecoveryError::of(&name))?;
+            done(RecoveryAction::DeleteGroup, Some(&name));
+        }
         self.import(&mut done).await?;
         self.take_over(&mut done).await?;
         reset_inventory(&self.node.directory, self.node.opened())?;

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use quicraft_manager::ClusterSpec;
 use quicraft_manager::backup::{BackupFile, BackupSummary};
 use quicraft_manager::recovery::{Recovery, RecoveryReport, StoppedGroup, StoppedNode};
-use quicraft_storage::Storage;
+use quicraft_manager::{ClusterSpec, FactoryError, GroupName};
+use quicraft_storage::{Storage, StorageError};
 use tokio::fs::{self, File};
 
 use super::start::Checked;
 use super::{Node, NodeBuilder};
 use crate::Error;
 use crate::error::Problem;
-use crate::shard::Types;
+use crate::shard::{Factory, Host, Types};
 
 /// How long one shard may take to build its snapshot for a backup.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -45,11 +45,43 @@ impl Node {
         output.finish().await?;
         Ok(summary)
     }
+
+    /// Writes a backup like [`Node::backup`], but leaves out each shard of which no replica can
+    /// provide a snapshot. The `errors` field of the result lists those shards. To restore the
+    /// backup, pass them to [`NodeBuilder::discard_shards`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the cluster has no majority, if a snapshot fails after part of it has
+    /// been copied, or if the file cannot be written.
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`Node::backup`].
+    pub async fn backup_partial(&self, path: impl AsRef<Path>) -> Result<BackupSummary, Error> {
+        let mut output = Output::create(path.as_ref()).await?;
+        let manager = self.manager();
+        let summary = manager.backup_partial(&mut output.file, SNAPSHOT_TIMEOUT, |_| {});
+        let summary = summary.await?;
+        output.finish().await?;
+        Ok(summary)
+    }
 }
 
 /// These methods work on the data directory of a node that is not running. If one of them is
 /// cancelled or interrupted by a crash, call it again with the same arguments.
 impl NodeBuilder {
+    /// Gives up the data of some shards, so that the other shards can be exported, recovered or
+    /// restored. This setting has no effect on [`start`](Self::start).
+    ///
+    /// An [export](Self::export) leaves these shards out. A [recovery](Self::recover) **deletes**
+    /// them from this node, and ignores their copies in exports. In a recovery or a
+    /// [restore](Self::restore), they continue from a backup that has them, or else start empty.
+    pub fn discard_shards(mut self, shards: impl IntoIterator<Item = GroupName>) -> Self {
+        self.discarded.extend(shards);
+        self
+    }
+
     /// Restores a [backup](Node::backup) into this node's empty data directory, as a new cluster.
     ///
     /// Afterwards, start this node, and start the other [members](Self::members) with empty data
@@ -57,8 +89,8 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// Returns an error if the directory already has data, or if the backup is damaged or belongs to
-    /// a cluster with another name.
+    /// Returns an error if the directory already has data, or if the backup is damaged, belongs to
+    /// a cluster with another name, or lacks a shard that is not [discarded](Self::discard_shards).
     pub async fn restore(&self, backup: impl AsRef<Path>) -> Result<(), Error> {
         let file = BackupFile::open(backup.as_ref(), |_, _| Ok(())).await?;
         let stopped = self.open_stopped().await?;
@@ -74,7 +106,8 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// Returns an error if the node is running or has no data, or if the file cannot be written.
+    /// Returns an error if the node is running or has no data, if the file cannot be written, or if
+    /// a shard is unusable and not [discarded](Self::discard_shards).
     pub async fn export(&self, path: impl AsRef<Path>) -> Result<(), Error> {
         let mut output = Output::create(path.as_ref()).await?;
         let stopped = self.open_stopped().await?;
@@ -85,7 +118,11 @@ impl NodeBuilder {
 
     /// Turns this node into a new cluster, after the majority of the old cluster has been lost for
     /// good. Each shard continues from the most recent copy on this node or in `exports`, which are
-    /// the [exports](Self::export) of any other survivors.
+    /// the [exports](Self::export) of any other survivors, and any [backups](Node::backup). A copy
+    /// whose snapshot is damaged is ignored if there is another one.
+    ///
+    /// Each shard's copy is first loaded, applied and saved on a temporary state, so that a failure
+    /// of the state machine leaves the node unchanged.
     ///
     /// **Acknowledged commands may be lost.** `confirm` receives a report of what may be lost, and
     /// nothing is changed unless it returns `true`. Afterwards, start this node and
@@ -93,8 +130,9 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// Returns an error if the recovery is not confirmed, if the node is running or has no data, or
-    /// if an export is damaged or belongs to another cluster.
+    /// Returns an error if the recovery is not confirmed, if the node is running or has no data, if
+    /// an export is damaged or belongs to another cluster, or if a shard is unusable and not
+    /// [discarded](Self::discard_shards).
     pub async fn recover(
         &self,
         exports: &[PathBuf],
@@ -107,7 +145,10 @@ impl NodeBuilder {
         let stopped = self.open_stopped().await?;
         let recovered = async {
             let recovery = Recovery::from_survivors(stopped.cluster, files)?;
-            let plan = recovery.plan(stopped.node).await?;
+            let plan = recovery.plan(stopped.node).await;
+            let removed = stopped.host.remove_scratch().await;
+            let plan = plan?;
+            removed?;
             if !confirm(plan.report()) {
                 return Err(Error::from(Problem::NotConfirmed));
             }
@@ -131,15 +172,19 @@ impl NodeBuilder {
     async fn load_stopped(&self, checked: Checked, storage: Storage) -> Result<Stopped, Error> {
         let (host, group) = self.host(checked.families, storage.clone()).await?;
         let (meta, directory) = (host.meta.clone(), self.directory.incarnation());
+        let opener = Arc::clone(&host);
         let open = move |name, id| {
-            let host = Arc::clone(&host);
+            let host = Arc::clone(&opener);
             async move {
-                let (spec, _) = host.load(&name, id).await?;
+                let (spec, _) = host.load(&name, id).await.map_err(unwrap_storage_error)?;
                 Ok(StoppedGroup::new::<Types, _, _, _>(spec))
             }
         };
+        let node = StoppedNode::open(checked.cluster.me, &directory, meta, group, open).await?;
+        let node = node.with_storage(Factory(Arc::clone(&host)));
         Ok(Stopped {
-            node: StoppedNode::open(checked.cluster.me, &directory, meta, group, open).await?,
+            node: node.discard(self.discarded.iter().cloned()),
+            host,
             storage,
             cluster: checked.cluster,
             cluster_name: checked.credentials.identity().cluster().to_string(),
@@ -149,9 +194,18 @@ impl NodeBuilder {
 
 struct Stopped {
     node: StoppedNode,
+    host: Arc<Host>,
     storage: Storage,
     cluster: ClusterSpec,
     cluster_name: String,
+}
+
+/// Returns the storage's own error if there is one, so that a recovery can recognise damage.
+fn unwrap_storage_error(error: Error) -> FactoryError {
+    match error.downcast_ref::<StorageError>() {
+        Some(error) => error.clone().into(),
+        None => error.into(),
+    }
 }
 
 /// Closes `storage`, and returns `result` unless only the closing has failed.

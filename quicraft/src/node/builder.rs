@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quicraft_identity::{CredentialFiles, CredentialStore};
 use quicraft_manager::zones::Zone;
-use quicraft_manager::{NodeRecord, RaftManagerConfig, SessionLimits, raft_config};
+use quicraft_manager::{GroupName, NodeRecord, RaftManagerConfig, SessionLimits, raft_config};
 use quicraft_transport::TransportConfig;
 use quicraft_transport::openraft_010::RaftTiming;
 
@@ -35,6 +35,7 @@ pub struct NodeBuilder {
     pub(super) bind: Option<SocketAddr>,
     pub(super) zone: Option<Zone>,
     pub(super) release: u64,
+    pub(super) discarded: Vec<GroupName>,
     pub(super) settings: Settings,
     pub(super) raft: openraft::Config,
     pub(super) manager: RaftManagerConfig,
@@ -58,6 +59,7 @@ impl NodeBuilder {
             bind: None,
             zone: None,
             release: 0,
+            discarded: Vec::new(),
             settings: Settings {
                 sessions: SESSIONS,
                 snapshot_after_bytes: 1 << 20,

@@ -57,6 +57,7 @@ impl Lifecycle {
         tokio::spawn(async move {
             if let Some(error) = stop.run_until_cancelled(fatal).await {
                 host.report(&error);
+                drop(host.stopped.set(error));
                 stop.cancel();
             }
         });
@@ -78,13 +79,11 @@ impl Parts {
     async fn stop(self) -> Result<(), Error> {
         let node = self.manager.transport().node_id().get();
         let stopped = Error::from(Problem::Stopped { node });
-        let reason = self
-            .host
-            .failure
-            .get()
-            .filter(|it| it.kind() != ErrorKind::ShardFailed);
+        // A fatal error may already be the reason.
+        drop(self.host.stopped.set(stopped.clone()));
+        let reason = self.host.stopped.get().unwrap_or(&stopped);
         for slot in self.host.families.slots() {
-            slot.set(Local::Ended(reason.unwrap_or(&stopped).clone()));
+            slot.set(Local::Ended(reason.clone()));
         }
         // Only wake the callers of `Node::failed`. A shutdown is not worth an error in the log.
         drop(self.host.failure.set(stopped));

@@ -8,6 +8,7 @@ mod lifecycle;
 mod socket;
 mod start;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quicraft_manager::health::Health;
 use quicraft_manager::zones::{Zone, ZonePolicy};
 use quicraft_manager::{
-    ChangeOptions, ClusterStatus, GroupSelection, MetaState, NewGroup, NodeRecord, NodeStanding,
-    RaftManager,
+    ChangeOptions, ClusterStatus, GroupName, GroupSelection, MetaState, NewGroup, NodeRecord,
+    NodeStanding, RaftManager,
 };
 use quicraft_storage::StorageError;
 use quicraft_transport::{Transport, TransportHandle};
@@ -114,7 +115,8 @@ impl Node {
     /// # Errors
     ///
     /// Returns an error that lists what is missing if `timeout` expires, and the error of
-    /// [`Node::failed`] if the node fails first.
+    /// [`Node::failed`] if the node or one of its shards fails first. The other shards can still
+    /// be used after a shard has failed.
     ///
     /// # Cancel safety
     ///
@@ -135,15 +137,36 @@ impl Node {
 
     /// Waits until this node or one of its shards has stopped, and returns the reason.
     ///
-    /// If a shard has failed, for example because its state machine panicked, the other shards keep
-    /// running. If the disk has failed or the node was removed from its cluster, the whole node
-    /// shuts down. In both cases, fix the cause and restart the process.
+    /// Do not exit the process when this returns, but wait for [`Node::stopped`] instead. A command
+    /// that makes a state machine panic stops its shard on every node, while the other shards keep
+    /// running.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.
     pub async fn failed(&self) -> Error {
         self.host().failure.wait().await.clone()
+    }
+
+    /// Waits until the whole node has begun to shut down, and returns the reason. A node shuts down
+    /// by itself if its disk fails or if it is removed from its cluster, but not if a shard fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn stopped(&self) -> Error {
+        self.host().stopped.wait().await.clone()
+    }
+
+    /// Returns the shards that have stopped on this node, each with the reason. They stay stopped
+    /// until the node restarts. Once the whole node has stopped, this includes all shards.
+    pub fn failed_shards(&self) -> BTreeMap<GroupName, Error> {
+        let slots = self.host().families.slots();
+        let failed = slots.filter_map(|slot| match slot.local() {
+            Local::Ended(error) => Some((slot.name.clone(), error)),
+            Local::Absent | Local::Running(_) => None,
+        });
+        failed.collect()
     }
 
     /// Returns an error for each shard whose latest attempt to take a snapshot has failed. Such a

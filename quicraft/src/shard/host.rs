@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use openraft::{Config, Raft, SnapshotPolicy};
+use quicraft_manager::recovery::{RecoveryStorage, ScratchGroup};
 use quicraft_manager::{FactoryError, GroupFactory, GroupName, Meta, RaftManager, StoredGroup};
 use quicraft_storage::Storage;
 use quicraft_transport::GroupId;
@@ -24,6 +25,9 @@ use super::slot::{Local, Replica, ShardMachine, Slot};
 use super::state::{Settings, ShardState, remove_directory};
 use crate::Error;
 use crate::error::Problem;
+
+/// The name of the directory of a streaming state that a recovery only tries out.
+const SCRATCH: &str = "scratch";
 
 /// All shards that the application has declared.
 #[derive(Debug)]
@@ -64,6 +68,8 @@ pub(crate) struct Host {
     pub(crate) settings: Settings,
     /// The first error that has stopped a shard or the whole node.
     pub(crate) failure: SetOnce<Error>,
+    /// The reason why the whole node has stopped.
+    pub(crate) stopped: SetOnce<Error>,
     raft: Arc<Config>,
     /// The parent of the directories of streaming state machines.
     directory: PathBuf,
@@ -89,6 +95,7 @@ impl Host {
             meta,
             settings,
             failure: SetOnce::new(),
+            stopped: SetOnce::new(),
             raft,
             directory,
         })
@@ -100,18 +107,36 @@ impl Host {
         name: &GroupName,
         id: GroupId,
     ) -> Result<(StoredGroup<Types, ShardState>, watch::Receiver<u64>), Error> {
-        let constructor = self.families.get(name.family())?.constructor;
-        let (directory, settings) = (self.directory_of(id), self.settings);
+        let state = self.empty_state(name, self.directory_of(id)).await?;
+        let (applied_bytes, raft) = (state.applied_bytes(), Arc::clone(&self.raft));
+        let group = StoredGroup::open(&self.storage, name.clone(), id, raft, state);
+        Ok((group.await?, applied_bytes))
+    }
+
+    /// Creates an empty state for a shard, after deleting any files in `directory`.
+    async fn empty_state(&self, name: &GroupName, directory: PathBuf) -> Result<ShardState, Error> {
+        let (constructor, settings) =
+            (self.families.get(name.family())?.constructor, self.settings);
         let failed = Error::io("create the state in", directory.clone());
         let create = move || ShardState::new(constructor, directory, settings);
         let state = match constructor.is_in_memory {
             true => create(),
             false => blocking(create).await,
         };
-        let state = state.map_err(failed)?;
-        let (applied_bytes, raft) = (state.applied_bytes(), Arc::clone(&self.raft));
-        let group = StoredGroup::open(&self.storage, name.clone(), id, raft, state);
-        Ok((group.await?, applied_bytes))
+        state.map_err(failed)
+    }
+
+    /// Removes the files that the scratch states of a recovery have left.
+    pub(crate) async fn remove_scratch(&self) -> Result<(), Error> {
+        let mut families = self.families.0.values();
+        if families.all(|family| family.constructor.is_in_memory) {
+            return Ok(());
+        }
+        let directory = self.directory.join(SCRATCH);
+        let failed = Error::io("delete", directory.clone());
+        blocking(move || remove_directory(&directory))
+            .await
+            .map_err(failed)
     }
 
     fn directory_of(&self, id: GroupId) -> PathBuf {
@@ -279,5 +304,28 @@ impl GroupFactory for Factory {
         id: GroupId,
     ) -> BoxFuture<'static, Result<(), FactoryError>> {
         Arc::clone(&self.0).delete(name, id).boxed()
+    }
+}
+
+impl RecoveryStorage for Factory {
+    fn scratch(
+        &self,
+        name: GroupName,
+        id: GroupId,
+    ) -> BoxFuture<'static, Result<ScratchGroup, FactoryError>> {
+        let host = Arc::clone(&self.0);
+        async move {
+            let state = host
+                .empty_state(&name, host.directory.join(SCRATCH))
+                .await?;
+            let machine: ShardMachine = host.storage.scratch(id, state);
+            let snapshots = machine.snapshots();
+            Ok(ScratchGroup::new::<Types, _, _>(machine, snapshots))
+        }
+        .boxed()
+    }
+
+    fn delete(&self, name: GroupName, id: GroupId) -> BoxFuture<'static, Result<(), FactoryError>> {
+        self.destroy(name, id)
     }
 }

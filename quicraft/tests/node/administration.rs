@@ -73,6 +73,8 @@ async fn removed_node_stops_and_the_others_continue() {
     cluster.node(1).remove_node(3).await.unwrap();
     let error = timeout(PATIENCE, cluster.node(3).failed()).await.unwrap();
     assert_error(&error, ErrorKind::Stopped, "node 3 is removed");
+    let error = cluster.node(3).stopped().await;
+    assert_error(&error, ErrorKind::Stopped, "node 3 is removed");
     cluster.node(2).remove_node(2).await.unwrap();
     assert_eq!(increment(cluster.node(1), "a").await, 2);
     let error = cluster.node(1).remove_node(1).await.unwrap_err();

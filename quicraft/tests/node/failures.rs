@@ -33,13 +33,15 @@ async fn panic_stops_only_its_shard_and_is_reported_again_after_a_restart() {
         let error = poisoned.propose("a".to_owned()).await.unwrap_err();
         assert_error(&error, ErrorKind::ShardFailed, "counters/0");
         healthy.propose("a".to_owned()).await.unwrap();
+        assert!(node.failed_shards().keys().eq([poisoned.name()]));
+        assert!(node.stopped().now_or_never().is_none());
         cluster.restart(1).await.unwrap();
     }
     cluster.shutdown().await.unwrap();
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Ambiguous(Option<Option<u8>>);
+pub(crate) struct Ambiguous(Option<Option<u8>>);
 
 impl StateMachine for Ambiguous {
     type Command = ();
@@ -133,7 +135,7 @@ async fn commands_are_refused_while_the_disk_is_low() {
 }
 
 /// Makes the first shard depend on its snapshot.
-async fn snapshot_and_purge(node: &Node) {
+pub(crate) async fn snapshot_and_purge(node: &Node) {
     snapshot(node).await;
     let group = node.manager().operations(&"counters/0".parse().unwrap());
     let (purge, deadline) = (GroupAction::Purge { upto: 1 }, Instant::now() + PATIENCE);
@@ -141,7 +143,7 @@ async fn snapshot_and_purge(node: &Node) {
 }
 
 /// Damages the data in the first shard's snapshot.
-fn flip_a_bit(raft: &Path) {
+pub(crate) fn flip_a_bit(raft: &Path) {
     let file = raft.join("snapshots/2.snapshot");
     let mut bytes = fs::read(&file).unwrap();
     bytes[20] ^= 1;

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers fail the test by panicking")]
 
 mod administration;
+mod bad_shards;
 mod configuration;
 mod failures;
 mod file_state;

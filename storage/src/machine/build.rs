@@ -84,6 +84,9 @@ impl<C: RaftTypeConfig, S: State> RaftSnapshotBuilder<C> for Machine<C, S> {
     /// Builds a snapshot. If that fails, this method returns a snapshot without any entries, which
     /// openraft ignores. An error would stop the group, although its log is intact.
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<C, SnapshotData>> {
+        if self.0.snapshots.is_scratch() {
+            return self.write_snapshot().await;
+        }
         Ok(self.build().await.unwrap_or_else(|| Snapshot {
             meta: SnapshotMetaOf::<C>::default(),
             snapshot: SnapshotData::NONE,

@@ -64,15 +64,10 @@ impl<C: RaftTypeConfig, S> fmt::Debug for Machine<C, S> {
 }
 
 impl<C: RaftTypeConfig, S: State> Machine<C, S> {
-    /// Loads the group's snapshot into `state`, if there is one. Also returns the index of the last
-    /// entry in that snapshot.
-    pub(crate) async fn open(
-        group: GroupId,
-        state: S,
-        snapshots: Snapshots,
-    ) -> Result<(Self, Option<u64>), StorageError> {
+    /// Creates a state machine that has applied nothing.
+    pub(crate) fn new(group: GroupId, state: S, snapshots: Snapshots) -> Self {
         let position = SnapshotMetaOf::<C>::default();
-        let machine = Self(Arc::new(Shared {
+        Self(Arc::new(Shared {
             group,
             may_block: state.may_block(),
             applied: Arc::new(RwLock::new(Applied { state, position })),
@@ -81,7 +76,17 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             snapshot_turn: Arc::default(),
             snapshot_bytes: Mutex::new(None),
             rebuild_turn: Arc::default(),
-        }));
+        }))
+    }
+
+    /// Loads the group's snapshot into `state`, if there is one. Also returns the index of the last
+    /// entry in that snapshot.
+    pub(crate) async fn open(
+        group: GroupId,
+        state: S,
+        snapshots: Snapshots,
+    ) -> Result<(Self, Option<u64>), StorageError> {
+        let machine = Self::new(group, state, snapshots);
         let unreadable = StorageError::io("read", machine.0.snapshots.path());
         let Some((position, contents)) = machine.current().await.map_err(unreadable)? else {
             return Ok((machine, None));
@@ -173,10 +178,10 @@ impl<C: RaftTypeConfig, S: State> Machine<C, S> {
             let (_turn, bytes) = (turn, &this.0.snapshot_bytes);
             let mut load = |contents: &Contents| {
                 let mut input = contents.reader();
-                applied.state.restore(&mut input)?;
+                let restored = applied.state.restore(&mut input);
                 *lock(bytes) = Some(contents.length());
-                // The state machine may have ignored an error, or stopped reading early.
-                io::copy(&mut input, &mut io::sink()).map(drop)
+                // The state machine may have ignored or replaced an error, or stopped reading early.
+                io::copy(&mut input, &mut io::sink()).and(restored)
             };
             let restored = catch_panic(|| source(&mut load)).map_err(|source| {
                 let (path, source) = (this.0.snapshots.path(), Arc::new(source));

@@ -84,7 +84,16 @@ impl SnapshotDirectory {
         Snapshots {
             directory: Arc::clone(self),
             group,
-            owner,
+            owner: Some(owner),
+        }
+    }
+
+    /// Returns a handle whose snapshots are discarded as soon as they are complete.
+    pub(crate) fn scratch(self: &Arc<Self>, group: GroupId) -> Snapshots {
+        Snapshots {
+            directory: Arc::clone(self),
+            group,
+            owner: None,
         }
     }
 
@@ -104,7 +113,8 @@ impl SnapshotDirectory {
 pub struct Snapshots {
     directory: Arc<SnapshotDirectory>,
     group: GroupId,
-    owner: u64,
+    /// The number of this handle, or `None` for a scratch handle.
+    owner: Option<u64>,
 }
 
 impl Snapshots {
@@ -135,7 +145,12 @@ impl Snapshots {
     }
 
     fn is_owner(&self, owners: &Owners) -> bool {
-        !owners.is_closed && owners.groups.get(&self.group) == Some(&self.owner)
+        let is_current = |owner| owners.groups.get(&self.group) == Some(&owner);
+        !owners.is_closed && self.owner.is_some_and(is_current)
+    }
+
+    pub(crate) const fn is_scratch(&self) -> bool {
+        self.owner.is_none()
     }
 
     /// Opens the current snapshot, if there is one, and returns its data and its metadata.
@@ -217,8 +232,10 @@ impl Draft {
         let snapshots = file.snapshots.clone();
         let contents = writer.finish(snapshots.group, metadata)?;
         check(&contents)?;
-        snapshots.change(|disk| disk.rename(file.name(), &snapshots.name()))?;
-        file.name = None;
+        if !snapshots.is_scratch() {
+            snapshots.change(|disk| disk.rename(file.name(), &snapshots.name()))?;
+            file.name = None;
+        }
         Ok(contents)
     }
 }

@@ -1,0 +1,146 @@
+//! Backups and recoveries of a cluster in which one shard is unusable.
+
+use std::fs;
+
+use quicraft::manager::GroupName;
+use quicraft::manager::recovery::{DataLoss, DeletedCopy, RecoveryReport};
+use quicraft::testing::TestCluster;
+use quicraft::{ErrorKind, Node, Shard};
+
+use crate::failures::{Ambiguous, flip_a_bit, snapshot_and_purge};
+use crate::file_state::FileState;
+use crate::{Counters, PATIENCE, assert_error, cluster};
+
+fn shard(node: &Node, number: u32) -> Shard<Counters> {
+    let shards = node.shards::<Counters>("counters").unwrap();
+    shards.get(number).unwrap().with_timeout(PATIENCE)
+}
+
+fn first() -> [GroupName; 1] {
+    ["counters/0".parse().unwrap()]
+}
+
+async fn increment_both(node: &Node) -> [u64; 2] {
+    let increment = async |number| shard(node, number).propose("a".to_owned()).await.unwrap();
+    [increment(0).await, increment(1).await]
+}
+
+async fn poison_first(node: &Node) {
+    let poisoned = shard(node, 0).propose("poison".to_owned()).await;
+    poisoned.unwrap_err();
+    node.failed().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partial_backup_names_the_poisoned_shard_and_restores_the_others() {
+    let (mut cluster, directory) = (cluster(1).await, tempfile::tempdir().unwrap());
+    let (node, backup) = (cluster.node(1), directory.path().join("backup"));
+    increment_both(node).await;
+    poison_first(node).await;
+    let error = node.backup(&backup).await.unwrap_err();
+    assert_error(&error, ErrorKind::Unavailable, "counters/0");
+    let summary = node.backup_partial(&backup).await.unwrap();
+    assert!(summary.missing().eq(&first()) && summary.errors.keys().eq(&first()));
+
+    cluster.stop(1).await.unwrap();
+    fs::remove_dir_all(cluster.directory(1)).unwrap();
+    let error = cluster.builder(1).restore(&backup).await.unwrap_err();
+    assert_error(&error, ErrorKind::Storage, "counters/0");
+    let builder = cluster.builder(1).discard_shards(first());
+    builder.restore(&backup).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    assert_eq!(increment_both(cluster.node(1)).await, [1, 2]);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn poisoned_shard_is_left_out_only_if_it_is_discarded() {
+    let (mut cluster, directory) = (cluster(1).await, tempfile::tempdir().unwrap());
+    increment_both(cluster.node(1)).await;
+    poison_first(cluster.node(1)).await;
+    cluster.stop(1).await.unwrap();
+    let (builder, export) = (cluster.builder(1), directory.path().join("export"));
+    let error = builder.recover(&[], |_| true).await.unwrap_err();
+    assert_error(&error, ErrorKind::Storage, "counters/0 is unusable");
+    assert_error(&error, ErrorKind::Storage, "the counter is poisoned");
+
+    let builder = builder.discard_shards(first());
+    builder.export(export).await.unwrap();
+    let confirm = |report: &RecoveryReport| {
+        let group = &report.groups[0];
+        (group.loss, group.deleted) == (DataLoss::Everything, Some(DeletedCopy::Discarded))
+    };
+    builder.recover(&[], confirm).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    assert_eq!(increment_both(cluster.node(1)).await, [1, 2]);
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_takes_only_the_damaged_shard_from_a_backup() {
+    let (mut cluster, directory) = (cluster(1).await, tempfile::tempdir().unwrap());
+    let backup = [directory.path().join("backup")];
+    increment_both(cluster.node(1)).await;
+    cluster.node(1).backup(&backup[0]).await.unwrap();
+    increment_both(cluster.node(1)).await;
+    snapshot_and_purge(cluster.node(1)).await;
+    cluster.stop(1).await.unwrap();
+    flip_a_bit(&cluster.directory(1).join("raft"));
+
+    let builder = cluster.builder(1);
+    let export = builder.export(directory.path().join("export")).await;
+    for result in [export, builder.recover(&[], |_| true).await] {
+        assert_error(&result.unwrap_err(), ErrorKind::Storage, "wrong checksum");
+    }
+    let confirm = |report: &RecoveryReport| report.to_string().contains("counters/0 is damaged");
+    builder.recover(&backup, confirm).await.unwrap();
+    cluster.restart(1).await.unwrap();
+    assert_eq!(increment_both(cluster.node(1)).await, [2, 3]);
+    cluster.shutdown().await.unwrap();
+}
+
+/// The state that cannot be saved is first in the node's own log, and then only in an export.
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_that_could_not_save_a_shard_changes_nothing() {
+    let cluster = TestCluster::start(3, |node| node.shards::<Ambiguous>("state", 1)).await;
+    let (mut cluster, directory) = (cluster.unwrap(), tempfile::tempdir().unwrap());
+    let state = |node: &Node| {
+        let shards = node.shards::<Ambiguous>("state").unwrap();
+        shards.for_key("").with_timeout(PATIENCE)
+    };
+    cluster.stop(1).await.unwrap();
+    state(cluster.node(2)).propose(()).await.unwrap();
+    for id in 2..=3 {
+        cluster.kill(id).await.unwrap();
+    }
+    let exports = [directory.path().join("export")];
+    cluster.builder(2).export(&exports[0]).await.unwrap();
+    for (id, exports) in [(2, &[][..]), (1, &exports)] {
+        let error = cluster.builder(id).recover(exports, |_| true).await;
+        assert_error(&error.unwrap_err(), ErrorKind::Storage, "a different value");
+        cluster.restart(id).await.unwrap();
+    }
+    state(cluster.node(1)).propose(()).await.unwrap();
+    for id in 1..=2 {
+        cluster.kill(id).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_of_a_streaming_state_leaves_no_scratch_files() {
+    let cluster = TestCluster::start(1, |node| node.shards::<FileState>("file", 1)).await;
+    let mut cluster = cluster.unwrap();
+    let file = |node: &Node| node.shards::<FileState>("file").unwrap().for_key("");
+    file(cluster.node(1)).propose((1, 600_000)).await.unwrap();
+    crate::snapshot(cluster.node(1)).await;
+    cluster.stop(1).await.unwrap();
+    cluster.builder(1).recover(&[], |_| true).await.unwrap();
+    let states = fs::read_dir(cluster.directory(1).join("state")).unwrap();
+    assert_eq!(states.count(), 1);
+    cluster.restart(1).await.unwrap();
+    assert_eq!(
+        file(cluster.node(1)).propose((1, 1)).await.unwrap(),
+        600_001
+    );
+    cluster.shutdown().await.unwrap();
+}
