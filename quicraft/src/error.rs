@@ -137,7 +137,7 @@ pub(crate) enum Problem {
     },
     #[error(
         "{} belongs to {owner}, but the certificate is for {own}; use another data directory or \
-         certificate",
+         certificate, or if the file incarnation/owner is damaged, call replace_node",
         directory.display()
     )]
     OtherNode {

@@ -132,6 +132,11 @@ where
         &self.group
     }
 
+    /// Returns whether the session has no command in flight.
+    pub fn is_idle(&self) -> bool {
+        self.numbers.is_idle()
+    }
+
     /// Proposes a command and returns the result of applying it.
     ///
     /// The closure `command` receives a new [`CommandId`], and must return a command that includes

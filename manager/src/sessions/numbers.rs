@@ -59,6 +59,11 @@ impl Numbers {
         })
     }
 
+    /// Returns whether no command is in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        self.state().in_flight.is_empty()
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         // The state is consistent between calls, even after a panic.
         lock(&self.state)

@@ -140,7 +140,8 @@ impl NodeBuilder {
     }
 
     /// Sets the size in bytes of the commands after which a shard takes a snapshot and shortens its
-    /// log. Defaults to 1 MiB. A shard whose last snapshot is larger waits for that size instead.
+    /// log. Defaults to 1 MiB. A shard with a larger snapshot also waits until its new log entries
+    /// are as large as that snapshot, counting 128 extra bytes for each entry.
     pub const fn snapshot_after_bytes(mut self, bytes: u64) -> Self {
         self.settings.snapshot_after_bytes = bytes;
         self

@@ -90,11 +90,11 @@ impl Client {
     ) -> Result<Option<Payload>, Error> {
         let (slot, shard) = (self.slot(), || self.slot().name.clone());
         let cell = slot.session();
-        let session = match cell.get() {
+        let session = match cell.client.get() {
             Some(session) => session,
             None => {
                 // Wait no longer than the deadline for a session that another caller opens.
-                let opened = cell.get_or_try_init(|| self.open_session(deadline));
+                let opened = cell.client.get_or_try_init(|| self.open_session(deadline));
                 // Boxed to keep the future of every later proposal small.
                 let opened = timeout_at(deadline, opened).boxed().await;
                 opened.map_err(|_| self.not_open())??
@@ -109,6 +109,9 @@ impl Client {
                 return Ok(None);
             };
             let first = (reservation.id(), reservation.oldest(), true);
+            if reservation.oldest() == reservation.id().sequence {
+                cell.acknowledged();
+            }
             *progress = Progress::Unknown(reservation);
             first
         };
@@ -128,7 +131,12 @@ impl Client {
         };
         *progress = Progress::Finished;
         match proposed.response {
-            Response::Value(response) => Ok(Some(response)),
+            Response::Value(response) => {
+                if is_first {
+                    cell.received(id, response.len());
+                }
+                Ok(Some(response))
+            }
             Response::Unencodable(reason) => {
                 let shard = shard();
                 Err(Problem::NoResponse { shard, reason }.into())

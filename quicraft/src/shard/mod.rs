@@ -6,6 +6,7 @@ mod family;
 mod host;
 mod payload;
 mod proposal;
+mod session;
 mod slot;
 mod state;
 

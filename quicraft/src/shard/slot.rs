@@ -2,19 +2,17 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quicraft_manager::{ClientSession, Group, GroupName};
+use quicraft_manager::{Group, GroupName};
 use quicraft_storage::Machine;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::entry::Types;
+use super::session::Session;
 use super::state::ShardState;
 use crate::Error;
 
 pub(crate) type ShardMachine = Machine<Types, ShardState>;
-
-/// A session that the first proposal opens.
-pub(crate) type Session = Arc<OnceCell<ClientSession<Types>>>;
 
 /// A replica that runs on this node.
 #[derive(Debug)]
@@ -40,7 +38,7 @@ pub(crate) enum Local {
 pub(crate) struct Slot {
     pub(crate) name: GroupName,
     local: watch::Sender<Local>,
-    session: Mutex<Session>,
+    session: Mutex<Arc<Session>>,
 }
 
 impl Slot {
@@ -74,15 +72,15 @@ impl Slot {
         self.discard_session(&self.session());
     }
 
-    pub(crate) fn session(&self) -> Session {
+    pub(crate) fn session(&self) -> Arc<Session> {
         Arc::clone(&self.session.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Makes the next proposal open a new session, unless `session` has already been replaced.
-    pub(crate) fn discard_session(&self, session: &Session) {
+    pub(crate) fn discard_session(&self, session: &Arc<Session>) {
         let mut current = self.session.lock().unwrap_or_else(PoisonError::into_inner);
         if Arc::ptr_eq(&current, session) {
-            *current = Session::default();
+            *current = Arc::default();
         }
     }
 }

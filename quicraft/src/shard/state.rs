@@ -16,6 +16,10 @@ use tokio::sync::watch;
 use super::entry::{Command, Response, decode, encode_response};
 use crate::StreamingStateMachine;
 
+/// The size of snapshot data that is considered as expensive as a log entry without its command. It
+/// covers the entry's header on disk, and the time to replay the entry when the node starts.
+const ENTRY_COST_BYTES: u64 = 128;
+
 /// A [`StreamingStateMachine`] of any type, with encoded commands and responses.
 trait Application: Any + Send + Sync {
     fn apply(&mut self, command: &[u8]) -> io::Result<Response>;
@@ -100,10 +104,11 @@ pub(crate) struct ShardState {
     constructor: Constructor,
     directory: PathBuf,
     settings: Settings,
-    /// The total size of the applied commands. It grows in steps of `snapshot_after_bytes`, so that
-    /// most commands wake no task.
+    /// The total size of the applied commands, plus [`ENTRY_COST_BYTES`] for each. It is updated
+    /// after every `snapshot_after_bytes` of commands, so that most commands wake no task.
     applied_bytes: watch::Sender<u64>,
     unreported_bytes: u64,
+    unreported_entries: u64,
 }
 
 impl ShardState {
@@ -121,10 +126,11 @@ impl ShardState {
             settings,
             applied_bytes: watch::Sender::new(0),
             unreported_bytes: 0,
+            unreported_entries: 0,
         })
     }
 
-    /// Returns a receiver for the total size of the commands that this state has applied.
+    /// Returns a receiver for the total cost in bytes of the commands that this state has applied.
     pub(crate) fn applied_bytes(&self) -> watch::Receiver<u64> {
         self.applied_bytes.subscribe()
     }
@@ -137,8 +143,10 @@ impl ShardState {
 
     fn count(&mut self, command: &Command) {
         self.unreported_bytes += command.len() as u64;
+        self.unreported_entries += 1;
         if self.unreported_bytes >= self.settings.snapshot_after_bytes {
-            let bytes = mem::take(&mut self.unreported_bytes);
+            let entries = mem::take(&mut self.unreported_entries);
+            let bytes = mem::take(&mut self.unreported_bytes) + entries * ENTRY_COST_BYTES;
             self.applied_bytes.send_modify(|total| *total += bytes);
         }
     }
@@ -255,5 +263,27 @@ mod tests {
         // The client has acknowledged this response, so the table has dropped it.
         assert_eq!(add(&mut after, 2, 1), None);
         assert_eq!(after.get::<Sum>().unwrap().0, 30);
+    }
+
+    #[test]
+    fn repeated_id_without_a_value_releases_the_earlier_responses() {
+        let mut state = empty();
+        assert_eq!(add(&mut state, 1, 1), Some(10));
+        assert_eq!(add(&mut state, 2, 1), Some(20));
+        let id = CommandId {
+            client: 7,
+            opened: 0,
+            sequence: 2,
+        };
+        state.apply(2, Command::new(id, 2, &[])).unwrap();
+        assert_eq!(add(&mut state, 1, 1), None);
+        assert_eq!(state.get::<Sum>().unwrap().0, 20);
+    }
+
+    #[test]
+    fn small_commands_count_with_the_cost_of_their_entries() {
+        let mut state = empty();
+        add(&mut state, 1, 1);
+        assert!(*state.applied_bytes().borrow() > ENTRY_COST_BYTES);
     }
 }

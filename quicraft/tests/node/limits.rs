@@ -1,5 +1,6 @@
 //! Commands, responses and states that are too large or too deep.
 
+use futures_util::future::try_join_all;
 use quicraft::testing::TestCluster;
 use quicraft::{ErrorKind, StateMachine};
 use serde::{Deserialize, Serialize, Serializer};
@@ -91,4 +92,38 @@ async fn deep_state_and_response_are_refused_without_overflowing_the_stack() {
     assert_error(&node.snapshot_errors()[0], ErrorKind::Storage, "136 levels");
     assert_eq!(shard.propose(Command::Set(Tree(1))).await.unwrap().0, 1);
     cluster.stop(1).await.unwrap();
+}
+
+/// Responds to each command with the requested number of bytes.
+#[derive(Default, Serialize, Deserialize)]
+struct Source;
+
+impl StateMachine for Source {
+    type Command = usize;
+    type Response = String;
+
+    fn apply(&mut self, bytes: usize) -> String {
+        "x".repeat(bytes)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn responses_to_a_burst_do_not_stay_in_the_snapshot() {
+    let cluster = TestCluster::start(1, |node| node.shards::<Source>("source", 1)).await;
+    let (cluster, directory) = (cluster.unwrap(), tempfile::tempdir().unwrap());
+    let node = cluster.node(1);
+    let shard = node.shards::<Source>("source").unwrap().for_key("");
+    shard.propose(0).await.unwrap();
+    let burst = (0..16).map(|_| shard.propose(32 << 10));
+    try_join_all(burst).await.unwrap();
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let summary = node.backup(directory.path().join("backup")).await.unwrap();
+        let bytes = summary.groups[1].snapshot_bytes;
+        if bytes < 64 << 10 {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the snapshot has {bytes} bytes");
+    }
+    cluster.shutdown().await.unwrap();
 }

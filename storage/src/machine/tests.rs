@@ -6,6 +6,7 @@ use std::path::Path;
 use futures_util::{FutureExt as _, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftSnapshotBuilder as _};
+use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::testing::log_id;
 use quicraft_transport::openraft_010::{SnapshotIo as _, SnapshotSink as _};
 use tempfile::TempDir;
@@ -265,4 +266,21 @@ async fn power_failure_at_any_step_leaves_the_old_or_the_new_snapshot() {
     let expected = [(false, "a"), (false, "ab"), (true, "ab")];
     let expected = expected.map(|(is_built, text)| (is_built, text.to_owned()));
     assert_eq!(outcomes, expected.into());
+}
+
+struct Builder;
+
+type Built = (TempDir, GroupLog<Types>, Machine<Types, Text>);
+
+impl StoreBuilder<Types, GroupLog<Types>, Machine<Types, Text>, TempDir> for Builder {
+    async fn build(&self) -> Result<Built, openraft::StorageError<Types>> {
+        let directory = TempDir::new().unwrap();
+        let Group { log, machine } = Group::open(&open(directory.path())).await.unwrap();
+        Ok((directory, log, machine))
+    }
+}
+
+#[tokio::test]
+async fn passes_the_openraft_suite() {
+    Suite::test_all(Builder).await.unwrap();
 }

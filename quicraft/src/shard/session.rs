@@ -1,0 +1,71 @@
+//! This node's client session with one shard, and the release of the responses that it has received.
+//!
+//! A shard keeps a response until a later command of the same session acknowledges it. The
+//! responses to a session's last burst of commands would therefore stay in memory and in every
+//! snapshot, even after the process has ended.
+//!
+//! A session that falls idle after such a burst repeats the ID of its latest command, and thereby
+//! acknowledges all earlier ones. A shard never applies a repeated ID, so no value is needed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quicraft_manager::{ClientSession, CommandId};
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+use super::TIMEOUT;
+use super::entry::{Command, Types};
+use super::payload::INLINE_BYTES;
+
+/// The size in bytes of the responses that are worth an extra log entry to release.
+const RETAINED_BYTES_MAX: u64 = 64 << 10;
+
+/// A session that the first proposal opens.
+#[derive(Debug, Default)]
+pub(crate) struct Session {
+    pub(super) client: OnceCell<ClientSession<Types>>,
+    /// The total size of the large responses that the shard may still keep.
+    retained_bytes: AtomicU64,
+    /// The highest sequence number among the commands that had a large response.
+    latest: AtomicU64,
+}
+
+impl Session {
+    /// Records that a new command acknowledges all earlier responses.
+    pub(super) fn acknowledged(&self) {
+        // Most sessions have only small responses, and then never write to this shared value.
+        if self.retained_bytes.load(Ordering::Relaxed) != 0 {
+            self.retained_bytes.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that the command `id` was applied and had a response of `bytes` bytes. Releases the
+    /// earlier responses if they are large and no command is in flight.
+    pub(super) fn received(self: &Arc<Self>, id: CommandId, bytes: usize) {
+        let earlier = if bytes > INLINE_BYTES {
+            self.latest.fetch_max(id.sequence, Ordering::SeqCst);
+            self.retained_bytes
+                .fetch_add(bytes as u64, Ordering::SeqCst)
+        } else {
+            self.retained_bytes.load(Ordering::SeqCst)
+        };
+        if earlier < RETAINED_BYTES_MAX {
+            return;
+        }
+        // This is read first, so that an idle session has no earlier command in flight.
+        let sequence = self.latest.load(Ordering::SeqCst);
+        let is_idle = self.client.get().is_some_and(ClientSession::is_idle);
+        if is_idle && self.retained_bytes.swap(0, Ordering::SeqCst) != 0 {
+            let command = Command::new(CommandId { sequence, ..id }, sequence, &[]);
+            tokio::spawn(Arc::clone(self).release(command));
+        }
+    }
+
+    async fn release(self: Arc<Self>, command: Command) {
+        if let Some(client) = self.client.get() {
+            // After a failure, the responses are released by the next command or with the session.
+            drop(client.send(Instant::now() + TIMEOUT, command).await);
+        }
+    }
+}
